@@ -99,6 +99,8 @@ pub struct Event {
     pub recorded_index: Option<u64>,
     /// The line at which the event begins, from 1; 0 if the history was not read from text.
     pub line: u64,
+    /// The field by which the answer to an `acquire` or `release` may say no, although the program that recorded it wrote `ok`.
+    pub refusal: Option<Arc<str>>,
 }
 
 impl Event {
@@ -117,6 +119,7 @@ impl Event {
             position: None,
             recorded_index: None,
             line: 0,
+            refusal: None,
         }
     }
 

@@ -315,19 +315,27 @@ pub(crate) fn read_flag(value: &Value, name: &str) -> Result<Option<bool>, Strin
 
 /// Whether an answer has nothing in it, or a word for that, or for a failure. Other programs write `OK` or a number instead.
 pub fn is_nothing(answer: &Value) -> bool {
-    const WORDS: &str = "nil null none false f no n fail failed failure error busy held locked taken timeout timed_out \
-                         denied rejected refused unavailable";
     match answer {
         Value::Nil | Value::Bool(false) => true,
         Value::Integer(number) => *number <= 0,
         Value::List(items) => items.is_empty(),
         Value::Map(entries) => entries.is_empty(),
         Value::Text(text) | Value::Keyword(text) => {
-            let text = text.trim();
-            text.is_empty() || WORDS.split(' ').any(|word| is_same_name(word, text))
+            text.trim().is_empty() || find_no(text).is_some()
         }
         Value::Bool(true) | Value::Decimal(_) => false,
     }
+}
+
+/// The word by which a text says no: `busy`, `not_acquired`, `already held by c0`.
+pub(crate) fn find_no(text: &str) -> Option<&'static str> {
+    const WORDS: &str = "nil null none false f no n fail failed failure error busy held locked taken timeout timed denied \
+                         rejected refused unavailable conflict queued waiting pending expired already not cannot unable \
+                         alreadyheld alreadylocked notacquired notfound notheld notowner timedout";
+    let separators = |letter: char| letter.is_whitespace() || ",.:;!-_()".contains(letter);
+    let parts = text.split(separators).filter(|part| part.len() > 1);
+    let mut all = std::iter::once(text.trim()).chain(parts);
+    all.find_map(|part| WORDS.split(' ').find(|word| is_same_name(word, part)))
 }
 
 /// A fencing token may stand alone instead of in a map.

@@ -88,6 +88,19 @@ pub(crate) fn listening_ports(pids: &[u32]) -> BTreeSet<u16> {
     sockets.map(|((port, _), _)| port).collect()
 }
 
+/// Two nodes of which the first is connected to a port at which the other one listens.
+pub(crate) fn find_direct_connection(nodes: &[(usize, u32)]) -> Option<(usize, usize)> {
+    let owners = Reading::now(nodes).owners;
+    let listening = owners.iter().filter(|((_, remote), _)| *remote == 0);
+    let listening: HashMap<u16, usize> =
+        listening.map(|((port, _), node)| (*port, *node)).collect();
+    let direct = owners.iter().filter_map(|((_, remote), node)| {
+        let other = listening.get(remote)?;
+        (other != node).then_some((*node, *other))
+    });
+    direct.min()
+}
+
 impl Reading {
     fn now(nodes: &[(usize, u32)]) -> Self {
         let began = Instant::now();
@@ -148,6 +161,22 @@ mod tests {
         let later = TcpStream::connect(("127.0.0.1", to)).await.unwrap();
         let ends = (later.local_addr().unwrap().port(), to);
         assert_eq!(dialers.find_node(ends, || vec![(4, own)]).await, Some(4));
+    }
+
+    #[tokio::test]
+    async fn find_direct_connection_names_both_nodes() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = server.local_addr().unwrap().port().to_string();
+        let dial = "exec 3<>/dev/tcp/127.0.0.1/$0; exec sleep 60";
+        let mut other = std::process::Command::new("bash");
+        let mut other = other.args(["-c", dial, &port]).spawn().unwrap();
+        let _accepted = server.accept().await.unwrap();
+        let own = (0, std::process::id());
+        let found = find_direct_connection(&[own, (1, other.id())]);
+        other.kill().unwrap();
+        other.wait().unwrap();
+        assert_eq!(found, Some((1, 0)));
+        assert_eq!(find_direct_connection(&[own]), None);
     }
 
     #[tokio::test]

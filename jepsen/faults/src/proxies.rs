@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::dialers::Dialers;
+use crate::dialers::{Dialers, find_direct_connection};
 use crate::links::{End, Layout, NodeAddresses, Rule, Rules};
 use crate::ports::Ports;
 
@@ -132,6 +132,14 @@ impl Proxies {
     pub fn set(&self, rules: &Rules) {
         let replace = |state: &mut State| state.rules.clone_from(rules);
         self.state.send_modify(replace);
+    }
+
+    /// Two nodes of which the first is connected to the other one without a proxy. No rule can affect that connection.
+    pub async fn find_direct_connection(&self) -> Option<(usize, usize)> {
+        let pids = self.state.borrow().pids.clone();
+        let nodes: Vec<(usize, u32)> = pids.into_iter().collect();
+        let found = tokio::task::spawn_blocking(move || find_direct_connection(&nodes));
+        found.await.ok()?
     }
 
     /// Sets the process of a node; `None` if the node does not run. Connections to a node that does not run are

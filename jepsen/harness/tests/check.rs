@@ -267,7 +267,13 @@ const OF_LOCKS: &str = r#"
     mutex --ignore shard | 0 ok acquire "shard":"a" / 1 ok acquire "shard":"b"                 | 1 | invalid
     mutex        | 0 ok acquire "host":"a" / 1 ok acquire "host":"b"                           | 1 | invalid
     mutex        | 0 ok acquire "value":"OK" / 1 ok acquire "value":"busy"                     | 3 | line 4: the operation is `ok`, but its `value`
+    mutex        | 0 ok acquire / 1 ok acquire "value":"busy"                                  | 3 | line 4: the operation is `ok`, but its `value`
     mutex        | 0 ok acquire "value":{"got":true} / 1 ok acquire "value":{"got":false}      | 3 | but its `got` may say that it failed
+    mutex        | 0 ok acquire "value":{"token":1} / 1 ok acquire "value":{"error":"held"}    | 0 | valid
+    mutex        | 0 ok acquire "value":{"state":"new"} / 1 ok acquire "value":{"state":"queued"} | 3 | its `state` may say that it failed
+    mutex        | 0 ok acquire / 0 ok release "value":{"locked":false} / 1 ok acquire         | 0 | valid
+    mutex        | 0 ok acquire "released":false / 1 ok acquire "released":false               | 1 | invalid
+    owner-mutex  | 0 ok acquire / 0 ok release "value":{"existed":false}                       | 3 | If it does, write "was_held": false
     mutex        | 0 ok acquire "value":"t" / 1 ok acquire "value":"f"                         | 0 | valid
     owner-mutex  | 0 ok acquire "uuid":"a" / 1 ok release "uuid":"a"                           | 3 | `uuid` may name the lock or its holder
     owner-mutex  | 0 ok acquire "owner":"a" / 0 ok release                                     | 0 | valid
@@ -277,6 +283,24 @@ const OF_LOCKS: &str = r#"
     semaphore:3  | 0 ok acquire "count":2 / 1 ok acquire "count":2                             | 3 | rename it to `permits`
     semaphore:2  | 0 ok acquire / 0 ok acquire / 0 ok release                                  | 3 | how many `permits` it gives back
     lease-lock   | 0 ok acquire "lease":"a","time":0                                           | 3 | has no `ttl_ms`
+    lease-lock   | 0 ok acquire "ttl":"15s","lease":"a","time":0 / 1 ok acquire "ttl":"15s","lease":"b","time":9000000000 | 1 | invalid
+    owner-mutex  | 0 ok acquire / 1 ok acquire "value":{"http_status":"409 Conflict"}          | 0 | valid
+    owner-mutex  | 0 ok acquire / 1 ok acquire "value":{"code":503}                            | 0 | valid
+    owner-mutex  | 0 ok acquire / 1 ok acquire "value":{"result":{"acquired":false}}           | 0 | valid
+    owner-mutex  | 0 ok acquire "value":{"a":{"acquired":true}} / 1 ok acquire "value":{"a":{"acquired":true}} | 1 | invalid
+    owner-mutex  | 0 ok acquire / 1 ok acquire "value":{"rows":[{"locked":false}]}             | 0 | valid
+    owner-mutex  | 0 ok acquire / 1 ok acquire "value":{"body":"{\"acquired\":false}"}          | 0 | valid
+    owner-mutex  | 0 ok acquire / 1 ok acquire "value":"a","acquired":false                    | 0 | valid
+    owner-mutex  | 0 ok acquire / 1 ok acquire "value":"already held by c0"                    | 3 | its `value` may say that it failed
+    owner-mutex  | 0 ok acquire / 1 ok acquire "value":{"message":"lock is busy"}              | 3 | its `message` may say that it failed
+    owner-mutex  | 0 ok acquire "value":"locked" / 1 ok acquire "value":"busy"                 | 3 | line 4: the operation is `ok`, but its `value`
+    rw-lock      | 0 ok acquire "lock":{"name":"a","mode":"shared"} / 1 ok acquire "lock":{"name":"a"} | 1 | invalid
+    owner-mutex  | 0 ok acquire / 0 ok release "value":{"result":{"was_held":false}}           | 1 | does hold them
+    owner-mutex  | 0 ok acquire / 0 ok release "value":{"status":404}                          | 3 | its `status` may say that the lock was not held
+    owner-mutex  | 0 ok acquire / 0 ok release "value":{"error":"not the owner"}               | 3 | its `error` may say that the lock was not held
+    owner-mutex --ignore error | 0 ok acquire / 0 ok release "value":{"error":"not the owner"} | 0 | valid
+    owner-mutex  | 0 ok acquire / 0 ok release "value":0                                       | 3 | its `value` may say that the lock was not held
+    owner-mutex  | 0 ok acquire / 1 ok release "value":{"released":false} / 0 ok release       | 0 | valid
 "#;
 
 #[test]
@@ -310,6 +334,7 @@ const TIMES: &str = "
     1766500000 1766500000.01 1766500005 1766500005.01       |                | 0 | times in s
     0 10000000 5000000000 5010000000                        |                | 0 | valid
     0 10000000 1000000000 1010000000                        |                | 1 | invalid
+    1766500000000000 1766500000010000 1766500005000000 1766500005010000 |    | 0 | times in us
     0 10 5000 5010                                          |                | 3 | name its unit with --time-unit
     0 10 5000 5010                                          | --time-unit ms | 0 | times in ms
     0 10 5000 5010                                          | --time-unit us | 1 | times in us";
@@ -362,6 +387,9 @@ const OF_DATA: &str = r#"
     register | 0 invoke write 1 / 0 ok write false                                         | 3 | write `fail` in place of `ok`
     register | 0 invoke write 1 / 0 ok write 1 / 0 invoke read {"id":7} / 0 ok read 1      | 3 | line 3: `read` takes no value
     register | 0 invoke write 1,"row":1 / 0 ok write 1 / 0 invoke read null,"row":"1" / 0 ok read null | 3 | line 3: the `read` uses "1"
+    register | 0 invoke write 1 / 0 ok write 1,"status":409 / 1 invoke read null / 1 ok read null | 0 | valid
+    register | 0 invoke write 1 / 0 ok write 1,"status":503 / 1 invoke read null / 1 ok read null | 0 | valid
+    register | 0 invoke write 1 / 0 ok write 1 / 1 invoke read null / 1 ok read null,"status":404 | 1 | invalid
     counter  | 0 invoke add 1 / 0 ok add 5                                                 | 3 | only `read` answers the sum
     queue    | 0 invoke dequeue null / 0 ok dequeue -1                                     | 3 | write null
     kv       | 0 invoke put 1,"key":"a" / 0 ok put null / 0 invoke get null,"key":"a" / 0 ok get 1 | 0 | valid
@@ -425,6 +453,25 @@ fn check_decides_large_sets_in_little_memory() {
         let output = check(&folder(&[("h", &text)]), &arguments);
         assert_said(&output, 0, &["valid"]);
     }
+}
+
+#[test]
+fn check_places_enqueues_of_unknown_outcome_in_little_memory() {
+    let mut text = String::new();
+    let mut event = |process: u32, kind: &str, f: &str, value: &str| {
+        text += &format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n");
+    };
+    for element in 0..8_000 {
+        let kind = if element % 50 == 0 { "info" } else { "ok" };
+        event(0, "invoke", "enqueue", &element.to_string());
+        event(0, kind, "enqueue", &element.to_string());
+    }
+    for element in 0..8_000 {
+        event(0, "invoke", "dequeue", "nil");
+        event(0, "ok", "dequeue", &element.to_string());
+    }
+    let output = check(&folder(&[("h", &text)]), "h --memory-mib 100");
+    assert_said(&output, 0, &["valid"]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::lock_events;
 use super::names::{self, strip_colon};
 use super::unread::find_unread;
+use crate::lock_operation::LockFunction;
 use crate::value::is_same_name;
 use crate::{Event, EventKind, Malformed, Process, Value};
 
@@ -73,6 +74,13 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
     let known = known.find(|known| function.eq_ignore_ascii_case(known));
     let function: Arc<str> = known.unwrap_or(function).into();
     let is_on_object = known.is_some_and(|function| function != "txn");
+    let unwrapped;
+    let fields = if function.parse::<LockFunction>().is_ok() {
+        unwrapped = lock_events::unwrap_nested(fields);
+        &unwrapped
+    } else {
+        fields
+    };
     let mut unread = if is_on_object {
         find_unread(fields, &function)
     } else {
@@ -106,9 +114,24 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
     let position = words("position")?.map(|words| words.parse().map_err(malformed));
     let mut key = optional("key").cloned();
     let mut value = optional("value").cloned().unwrap_or_default();
-    if let Some((lock, of_lock, outcome)) = lock_events::read(fields, &function, kind) {
-        key = key.or(lock);
-        (value, kind) = (of_lock, outcome);
+    let mut refusal = None;
+    let lock_event = lock_events::read(fields, &function, kind);
+    let answer = lock_event.as_ref().map(|event| &event.value);
+    let mut answers = std::iter::once(fields).chain(answer);
+    if is_on_object
+        && kind == EventKind::Ok
+        && let Some((name, status)) = answers.find_map(find_http_status)
+    {
+        kind = outcome_of_http_status(status, &function);
+        let is_release = kind == EventKind::Fail && &*function == "release";
+        refusal = is_release.then(|| name.into());
+    }
+    if let Some(event) = lock_event {
+        key = key.or(event.lock);
+        value = event.value;
+        if kind == EventKind::Ok {
+            (kind, refusal) = (event.kind, event.refusal);
+        }
     } else if is_on_object {
         let mut others = names::OTHER_KEYS.into_iter();
         let other = others.find(|name| key.is_none() && optional(name).is_some());
@@ -131,6 +154,7 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         position: position.transpose()?,
         recorded_index: number("index")?,
         line,
+        refusal,
     };
     let mut times = names::TIMES.into_iter();
     let time = times.find_map(optional).cloned().unwrap_or_default();
@@ -139,6 +163,31 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         time,
         unread,
     })
+}
+
+/// The HTTP status of an error, and its field: `{"status": 409}`, `{"http_code": "409 Conflict"}`.
+fn find_http_status(fields: &Value) -> Option<(&str, u64)> {
+    let mut entries = fields.entries().iter();
+    entries.find_map(|(name, value)| {
+        let status = match value.as_str() {
+            Some(text) => text.split_whitespace().next()?.parse().ok()?,
+            None => value.as_count()?,
+        };
+        let name = name.as_str().filter(|_| (400..600).contains(&status))?;
+        let lower = name.to_ascii_lowercase();
+        let is_status = lower.ends_with("status") || lower.ends_with("code");
+        is_status.then_some((name, status))
+    })
+}
+
+/// What an operation did that was answered with this HTTP status. After a timeout or an error of the server, nobody knows.
+fn outcome_of_http_status(status: u64, function: &str) -> EventKind {
+    match status {
+        408 | 500.. => EventKind::Info,
+        // There is nothing to read.
+        404 if matches!(function, "read" | "get" | "dequeue") => EventKind::Ok,
+        _ => EventKind::Fail,
+    }
 }
 
 /// The fields of an event, in reading order. `name` turns a type, a function or a process name into a value.

@@ -1,7 +1,12 @@
 //! Operations on locks as programs write them: with arguments and answers beside `value`, and with an `ok` that says that
 //! nothing was acquired.
 
-use crate::lock_operation::{LOCK_NAMES, LockFunction, OTHER_NAMES, find_field, read_flag};
+use std::sync::Arc;
+
+use super::{json, names};
+use crate::lock_operation::{
+    LOCK_NAMES, LockFunction, OTHER_NAMES, find_field, find_no, read_flag,
+};
 use crate::value::is_same_name;
 use crate::{EventKind, Value};
 
@@ -10,27 +15,49 @@ const FIELDS: [&str; 10] = [
     "lease", "owner", "token", "ttl_ms", "mode", "permits", "limit", "locks", "granted", "was_held",
 ];
 
-/// Fields that say whether an operation succeeded.
-const SUCCESS: [&str; 8] = [
-    "acquired", "locked", "obtained", "released", "unlocked", "renewed", "success", "ok",
+/// Fields that say whether an operation succeeded, with its function if they say that of one only: a release can answer that
+/// the lock is not `locked` any more.
+const SUCCESS: [(&str, Option<&str>); 8] = [
+    ("acquired", Some("acquire")),
+    ("locked", Some("acquire")),
+    ("obtained", Some("acquire")),
+    ("released", Some("release")),
+    ("unlocked", Some("release")),
+    ("renewed", Some("renew")),
+    ("success", None),
+    ("ok", None),
 ];
+
+const ERRORS: [&str; 3] = ["error", "err", "exception"];
+
+/// Sentences about how an operation went.
+const REMARKS: [&str; 2] = ["message", "msg"];
 
 /// Whether this is a field of an operation on locks.
 pub(super) fn is_known(name: &str) -> bool {
     let others = OTHER_NAMES.iter().map(|(_, other)| other);
     let mut known = FIELDS
         .iter()
-        .chain(&SUCCESS)
+        .chain(SUCCESS.iter().map(|(field, _)| field))
         .chain(others)
+        .chain(&REMARKS)
+        .chain(&ERRORS)
         .chain(&LOCK_NAMES);
     known.any(|known| is_same_name(known, name))
 }
 
-/// What an answer says about success: its value, and whether it has what a successful operation answers.
+/// What an answer says about success: its value, the remarks in it, and whether it has what a successful operation answers.
 pub(super) fn answers(answer: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let results = answer.entries().iter().filter_map(|(name, value)| {
         let name = name.as_str()?;
-        let mut results = ["token", "lease"].iter().chain(&SUCCESS);
+        if name == "value" || REMARKS.iter().any(|remark| is_same_name(remark, name)) {
+            return Some((name, value));
+        }
+        let others = OTHER_NAMES.iter();
+        let others = others.filter(|(field, _)| ["token", "lease"].contains(field));
+        let others = others.map(|(_, other)| other);
+        let results = ["token", "lease", "granted"].iter().chain(others);
+        let mut results = results.chain(SUCCESS.iter().map(|(field, _)| field));
         let is_result = results.any(|result| is_same_name(result, name));
         let value = if value.is_nil() {
             value
@@ -39,50 +66,170 @@ pub(super) fn answers(answer: &Value) -> impl Iterator<Item = (&str, &Value)> {
         };
         is_result.then_some((name, value))
     });
-    std::iter::once(("value", answer)).chain(results)
+    // If a part says no, the whole does not say yes.
+    let mut parts = answer.entries().iter();
+    let has_answer =
+        parts.any(|(name, part)| name.as_str() == Some("value") || says_no_in_words(part));
+    let whole = (!has_answer).then_some(("value", answer));
+    whole.into_iter().chain(results)
 }
 
-/// Reads the fields of an event on locks: the lock, the value, and the outcome. `None` if its function is about something
-/// else.
-pub(super) fn read(
-    fields: &Value,
-    function: &str,
-    kind: EventKind,
-) -> Option<(Option<Value>, Value, EventKind)> {
+fn says_no_in_words(answer: &Value) -> bool {
+    answer.as_str().and_then(find_no).is_some()
+}
+
+/// Moves the fields of nested maps into `value`. Many programs log the whole answer of a service, such as
+/// `{"response": {"acquired": false}}`, or write it as JSON in a text. If a name is there twice, the outer one counts.
+pub(super) fn unwrap_nested(event: &Value) -> Value {
+    let (mut values, mut nested, mut beside) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, field) in event.entries() {
+        let map = read_nested(name, field);
+        let is_value = name.as_str().is_some_and(|it| is_same_name(it, "value"));
+        match map {
+            map if is_value => values.push((field, map)),
+            Some(map) => nested.push(map),
+            None => beside.push((name.clone(), field.clone())),
+        }
+    }
+    let mut inside = Vec::new();
+    for (field, map) in values {
+        match map {
+            Some(map) => collect_fields(&map, &mut inside),
+            None if nested.is_empty() => return event.clone(),
+            None => inside.extend(name_value(field)),
+        }
+    }
+    for map in nested {
+        collect_fields(&map, &mut inside);
+    }
+    if !inside.is_empty() {
+        // The last one of a name counts.
+        inside.reverse();
+        inside.sort_by_key(|(_, field)| !field.is_nil());
+        beside.push(("value".into(), Value::map(inside)));
+    }
+    Value::map(beside)
+}
+
+/// The fields of a map, and then those of the maps in it.
+fn collect_fields(map: &Value, fields: &mut Vec<(Value, Value)>) {
+    let mut nested = Vec::new();
+    for (name, field) in map.entries() {
+        match read_nested(name, field) {
+            Some(map) => nested.push(map),
+            None => fields.push((name.clone(), field.clone())),
+        }
+    }
+    for map in nested {
+        collect_fields(&map, fields);
+    }
+}
+
+/// A map that only groups fields, also if it is JSON in a text or the only row of a table. An owner or an error can be a map itself.
+fn read_nested(name: &Value, field: &Value) -> Option<Value> {
+    let name = name.as_str()?;
+    let is_lock = LOCK_NAMES[1..].iter().any(|lock| is_same_name(lock, name));
+    let is_whole =
+        !is_same_name(name, "value") && !is_lock && (names::is_known(name) || is_known(name));
+    let map = match field {
+        _ if is_whole => return None,
+        Value::Text(text) if text.trim_start().starts_with('{') => json::read_value(text).ok()?,
+        Value::List(rows) if rows.len() == 1 => rows[0].clone(),
+        other => other.clone(),
+    };
+    matches!(map, Value::Map(_)).then_some(map)
+}
+
+/// An event on locks as its fields say it.
+pub(super) struct LockEvent {
+    pub(super) lock: Option<Value>,
+    pub(super) value: Value,
+    pub(super) kind: EventKind,
+    /// The field by which an `ok` release says no. It may have failed, or the lock was not held.
+    pub(super) refusal: Option<Arc<str>>,
+}
+
+/// Reads the fields of an event on locks. `None` if its function is about something else.
+pub(super) fn read(fields: &Value, function: &str, kind: EventKind) -> Option<LockEvent> {
     function.parse::<LockFunction>().ok()?;
     let value = fields.field_in_any_spelling("value").cloned();
     let value = with_fields_beside(value.unwrap_or_default(), fields);
-    let has_failed = kind == EventKind::Ok && says_no(&value);
     let names_lock = matches!(function, "acquire" | "release" | "cancel");
     let mut names = LOCK_NAMES.iter().filter(|_| names_lock);
     let lock = names.find_map(|name| find_field(fields, name)).cloned();
-    Some((lock, value, if has_failed { EventKind::Fail } else { kind }))
+    let is_ok = kind == EventKind::Ok;
+    let refusal = find_refusal(function, &value).filter(|_| is_ok);
+    let refusal = refusal.map(Arc::from);
+    Some(LockEvent {
+        lock,
+        value,
+        kind: if refusal.is_some() {
+            EventKind::Fail
+        } else {
+            kind
+        },
+        refusal: refusal.filter(|_| function == "release"),
+    })
 }
 
-/// Adds the fields beside `value` to it, unless it is something else than a map.
+/// The milliseconds of a duration with a unit, such as `"ttl": "15s"` or `"leaseTime": "2m"`.
+pub(super) fn read_lifetime(name: &str, duration: &Value) -> Option<Value> {
+    let lower = name.to_ascii_lowercase();
+    let is_lifetime = lower.starts_with("ttl") || lower.starts_with("lease");
+    let text = duration
+        .as_str()
+        .filter(|_| is_lifetime && !is_known(name))?;
+    let duration = humantime::parse_duration(text).ok()?;
+    Some(Value::Integer(i64::try_from(duration.as_millis()).ok()?))
+}
+
+/// Adds the fields beside `value` to it. A value that is no map keeps its name.
 fn with_fields_beside(value: Value, fields: &Value) -> Value {
-    let (Value::Nil | Value::Map(_), Value::Map(flat_fields)) = (&value, fields) else {
-        return value;
-    };
+    // The lock and the error have fields of their own in the event.
     let is_field = |name: &str| {
-        let others = OTHER_NAMES.iter().map(|(_, other)| other);
-        let mut known = FIELDS.iter().chain(&SUCCESS).chain(others);
-        known.any(|known| is_same_name(known, name))
+        let mut own = LOCK_NAMES.iter().chain(&["error"]);
+        is_known(name) && !own.any(|own| is_same_name(own, name))
     };
-    let flat_fields = flat_fields.iter();
-    let flat_fields = flat_fields.filter(|(name, _)| name.as_str().is_some_and(is_field));
-    let mut flat_fields = flat_fields.cloned().peekable();
-    if flat_fields.peek().is_none() {
+    let beside = fields.entries().iter();
+    let beside = beside.filter(|(name, _)| name.as_str().is_some_and(is_field));
+    let mut all = fields.entries().iter().chain(value.entries());
+    let lifetime = all.find_map(|(name, duration)| read_lifetime(name.as_str()?, duration));
+    let lifetime = lifetime.map(|ttl_ms| ("ttl_ms".into(), ttl_ms));
+    let mut beside = lifetime.into_iter().chain(beside.cloned()).peekable();
+    if beside.peek().is_none() {
         return value;
     }
-    Value::map(flat_fields.chain(value.entries().iter().cloned()))
+    match value {
+        Value::Nil => Value::map(beside),
+        Value::Map(inside) => Value::map(beside.chain(inside.iter().cloned())),
+        alone => Value::map(name_value(&alone).chain(beside)),
+    }
 }
 
-/// Whether an answer is `false`, or has a field that says so.
-fn says_no(answer: &Value) -> bool {
-    let text = answer.as_str().unwrap_or_default().to_ascii_lowercase();
-    let says_no = |name| matches!(read_flag(answer, name), Ok(Some(false)));
-    *answer == Value::Bool(false)
-        || ["false", "f", "no", "n"].contains(&&*text)
-        || SUCCESS.into_iter().any(says_no)
+/// The entry of a value that is no map, in a map. A number is a fencing token.
+fn name_value(value: &Value) -> impl Iterator<Item = (Value, Value)> + use<> {
+    let token = value.as_count().map(|_| ("token".into(), value.clone()));
+    std::iter::once(("value".into(), value.clone())).chain(token)
+}
+
+/// The field by which an answer says no: it is `false`, or an error.
+fn find_refusal<'a>(function: &str, answer: &'a Value) -> Option<&'a str> {
+    let says_no = |(name, of): &(&'static str, Option<&str>)| {
+        let is_no = of.is_none_or(|of| of == function)
+            && matches!(read_flag(answer, name), Ok(Some(false)));
+        is_no.then_some(*name)
+    };
+    let is_error = |error: &Value| match error.as_str() {
+        Some(text) => !["", "none", "null", "nil", "ok"].contains(&&*text.to_ascii_lowercase()),
+        None => *error == Value::Bool(true) || !error.entries().is_empty(),
+    };
+    let is_no = |answer: &Value| {
+        let text = answer.as_str().unwrap_or_default().to_ascii_lowercase();
+        *answer == Value::Bool(false) || ["false", "f", "no", "n"].contains(&&*text)
+    };
+    let mut errors = ERRORS.into_iter();
+    let error = errors.find(|name| answer.field_in_any_spelling(name).is_some_and(is_error));
+    let is_alone = is_no(answer) || answer.field("value").is_some_and(is_no);
+    let alone = is_alone.then_some("value");
+    alone.or(error).or_else(|| SUCCESS.iter().find_map(says_no))
 }

@@ -122,6 +122,7 @@ impl Format {
         {
             notes.push(format!("times in {unit}"));
         }
+        unread::mark_refusals(&mut recorded);
         let unclear_fields = unread::find_unclear_fields(&recorded);
         let events = recorded.into_iter().map(|recorded| recorded.event);
         let mut events: Vec<Event> = events.collect();

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::time::UNIX_EPOCH;
 
+use itertools::Itertools;
 use strum::{Display, EnumString, VariantArray};
 
 use super::fields::Recorded;
@@ -34,6 +35,10 @@ const USUAL_SECONDS: std::ops::Range<f64> = 2e-6..100.0;
 const SURELY_NANOSECONDS: f64 = 100_000.0;
 /// From 2001 to 2100, in seconds since 1970.
 const TODAY_SECONDS: std::ops::Range<f64> = 978_307_200.0..4_102_444_800.0;
+/// From 2020 to 2035. Few machines have run for just as many nanoseconds.
+const RECENT_SECONDS: std::ops::Range<f64> = 1_577_836_800.0..2_051_222_400.0;
+/// The shortest and the longest time, in seconds, that a whole history can take.
+const WHOLE_SECONDS: std::ops::Range<f64> = 1.0..1e6;
 
 /// The number that a text writes, or the seconds since 1970 of a date and time, such as `2026-12-24T06:00:00.5Z`; any
 /// other value as it is.
@@ -141,19 +146,31 @@ fn find_possible_units(recorded: &[Recorded], times: &[Option<f64>]) -> Vec<Time
     };
     let mut units: Vec<TimeUnit> = TimeUnit::VARIANTS.iter().copied().filter(may_be).collect();
     // Wall-clock times tell their unit by their size.
-    let is_today = |unit: &TimeUnit| {
-        let mut all = times.iter().flatten();
-        all.all(|time| TODAY_SECONDS.contains(&in_seconds(*unit, *time)))
+    let (first, last) = times
+        .iter()
+        .flatten()
+        .minmax()
+        .into_option()
+        .unwrap_or((&0.0, &0.0));
+    let is_within = |range: &std::ops::Range<f64>, unit: TimeUnit| {
+        [first, last]
+            .iter()
+            .all(|time| range.contains(&in_seconds(unit, **time)))
     };
+    let is_today = |unit: &TimeUnit| is_within(&TODAY_SECONDS, *unit);
     if let Some(unit) = units.iter().copied().find(is_today) {
-        let is_certain = unit == TimeUnit::Nanoseconds || !units.contains(&TimeUnit::Nanoseconds);
-        if is_certain {
-            return vec![unit];
-        }
+        let takes = |unit| in_seconds(unit, last - first);
+        let is_certain = unit == TimeUnit::Nanoseconds
+            || !units.contains(&TimeUnit::Nanoseconds)
+            || is_within(&RECENT_SECONDS, unit)
+                && WHOLE_SECONDS.contains(&takes(unit))
+                && !WHOLE_SECONDS.contains(&takes(TimeUnit::Nanoseconds));
         // They may also be nanoseconds since a machine began.
-        if usual.is_none_or(|usual| usual < SURELY_NANOSECONDS) {
-            return vec![unit, TimeUnit::Nanoseconds];
-        }
+        return if is_certain {
+            vec![unit]
+        } else {
+            vec![unit, TimeUnit::Nanoseconds]
+        };
     }
     // They are nanoseconds by convention.
     if units.is_empty() || units.contains(&TimeUnit::Nanoseconds) {
@@ -202,11 +219,12 @@ mod tests {
         1766500000000 1766500000010 1766500005000 1766500005010    | ms
         1766500000 1766500001 1766500005 1766500006                | s
         1766500000.5 1766500000.51 1766500005.1 1766500005.2       | s
-        1766500000000000 1766500000010000 1766500005000000 1766500005010000 | us ns
+        1766500000000000 1766500000010000 1766500005000000 1766500005010000 | us
         1766500000000000000 1766500000010000000 1766500005000000000 1766500005010000000 | ns
         341187643 342667129 371408519 384312016                    | ns
-        1766500000 1766500000 1766500005 1766500005                | s ns
+        1766500000 1766500000 1766500005 1766500005                | s
         "2026-12-24T06:00:00.5Z" "2026-12-24T06:00:00.75" "2026-12-24T06:00:01+00:00" "2026-12-24T06:00:02" | s
+        1766500000000000 1766500000010000 1766500000010500 1766500000020000 | us ns
         0 10 5000 5010                                             | s ms us ns
         0 10000 5000000 5010000                                    | ns ms us
         0 0.01 5 5.01                                              | s ms"#;

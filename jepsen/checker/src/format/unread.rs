@@ -7,7 +7,7 @@ use indexmap::IndexMap;
 
 use super::fields::Recorded;
 use super::{lock_events, names, times};
-use crate::lock_operation::{LockFunction, is_nothing};
+use crate::lock_operation::{LockFunction, find_no, is_nothing, read_flag};
 use crate::value::is_same_name;
 use crate::{Event, EventKind, Process, Value};
 
@@ -17,6 +17,10 @@ const IRRELEVANT: &str = "app attempt attempts caller client client_id client_ip
                           latency_ms latency_us level logger message module msg node_id op_id pid pod port region req_id \
                           request_id retries retry run_id seed server service source span_id test thread thread_id thread_name \
                           timeout timeout_ms took trace_id url version wait wait_ms worker worker_id zone";
+
+/// What programs call `was_held`. It can also mean that the lock is still held, so it is not read. A release that answers only a
+/// number usually counts deleted keys.
+const WAS_HELD: &str = "value deleted removed held existed exists found owned was_locked was_owner";
 
 /// A field that nothing reads, or that can mean two things.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,8 +35,6 @@ pub struct UnclearField {
 pub enum Doubt {
     /// It differs between operations, and may name what they use.
     Object,
-    /// It may say that an operation on a lock failed.
-    Failure,
     /// The events are not in its order.
     Order,
     /// It is the same in all operations on locks, and may still say how they hold them.
@@ -50,7 +52,9 @@ pub(super) fn find_unread(fields: &Value, function: &str) -> Vec<(Arc<str>, Valu
     let unread = entries.filter_map(|(name, value)| {
         let name = name.as_str()?;
         let is_irrelevant = || IRRELEVANT.split(' ').any(|other| is_same_name(other, name));
-        let is_read = names::is_known(name) || is_lock && lock_events::is_known(name);
+        let is_of_lock =
+            || lock_events::is_known(name) || lock_events::read_lifetime(name, value).is_some();
+        let is_read = names::is_known(name) || is_lock && is_of_lock();
         (!is_read && !is_irrelevant()).then(|| (name.into(), value.clone()))
     });
     unread.collect()
@@ -78,20 +82,28 @@ struct Field<'r> {
 /// What successful operations on locks answer in a field.
 #[derive(Default)]
 struct Answers {
-    /// The line of the first one that says no, or nothing.
-    no: Option<u64>,
-    /// The line of the first 0, which may be a fencing token.
-    zero: Option<u64>,
+    /// The events that say no or nothing, with their word for it, or else the answer.
+    no: Vec<(usize, Value)>,
+    /// Zeros may be fencing tokens.
+    zeros: Vec<usize>,
     /// There is a number above 1, or something larger, so 0 and 1 do not mean no and yes.
     has_count: bool,
     has_yes: bool,
 }
 
 impl Answers {
-    fn add(&mut self, answer: &Value, line: u64) {
+    fn add(&mut self, answer: &Value, event: usize) {
         match answer.as_count() {
-            Some(0) => drop(self.zero.get_or_insert(line)),
-            _ if is_nothing(answer) => drop(self.no.get_or_insert(line)),
+            Some(0) => self.zeros.push(event),
+            _ if is_nothing(answer) => {
+                let word = answer.as_str().and_then(find_no);
+                let said = match word {
+                    Some("nil" | "null" | "none") => Value::Nil,
+                    Some(word) => Value::text(word),
+                    None => answer.clone(),
+                };
+                self.no.push((event, said));
+            }
             count => {
                 self.has_yes = true;
                 self.has_count |= count > Some(1) || matches!(answer, Value::Map(_));
@@ -99,17 +111,65 @@ impl Answers {
         }
     }
 
-    /// The line of a success that may be a failure.
-    fn find_failure(&self) -> Option<u64> {
-        let zero = self.zero.filter(|_| !self.has_count);
-        self.no.or(zero).filter(|_| self.has_yes)
+    /// The events that may have failed, of this many. If all answers are equal, only the name of the field tells.
+    fn find_refusals(&self, is_release: bool, name: &str, events: usize) -> Vec<usize> {
+        let mut names = WAS_HELD.split(' ');
+        let may_be_held = is_release && names.any(|other| is_same_name(other, name));
+        let first = self.no.first().map(|(_, said)| said);
+        let is_word = |said: &Value| match said {
+            Value::Bool(_) => true,
+            said => said.as_str().is_some_and(|word| !word.trim().is_empty()),
+        };
+        let words = self.no.iter().filter(|(_, said)| is_word(said)).count();
+        let says_no = words > 0;
+        let is_refusal = |said: &Value| {
+            // The first `acquire` usually succeeds, whatever its word for that.
+            let differs = Some(said) != first;
+            if is_word(said) {
+                differs || self.has_yes || words < events || may_be_held
+            } else {
+                // Null may be a success if others answer `busy`.
+                !says_no && (differs || self.has_yes)
+            }
+        };
+        let no = self.no.iter().filter(|(_, said)| is_refusal(said));
+        let may_be_no = !self.has_count && (self.has_yes || may_be_held || says_no);
+        let zeros = self.zeros.iter().filter(|_| may_be_no);
+        no.map(|(event, _)| event).chain(zeros).copied().collect()
+    }
+}
+
+/// Marks answers that may say no, although the program that recorded them wrote `ok`.
+pub(super) fn mark_refusals(recorded: &mut [Recorded]) {
+    let mut answers: IndexMap<(&str, &str), Answers> = IndexMap::new();
+    let mut successes: HashMap<&str, usize> = HashMap::new();
+    for (at, Recorded { event, unread, .. }) in recorded.iter().enumerate() {
+        let is_waiting = matches!(read_flag(&event.value, "granted"), Ok(Some(false)));
+        let is_success = event.client().is_some() && event.kind == EventKind::Ok && !is_waiting;
+        if is_success && matches!(&*event.function, "acquire" | "release") {
+            *successes.entry(&event.function).or_default() += 1;
+            let unread = unread.iter().map(|(name, value)| (&**name, value));
+            for (name, answer) in lock_events::answers(&event.value).chain(unread) {
+                let answers = answers.entry((&event.function, name)).or_default();
+                answers.add(answer, at);
+            }
+        }
+    }
+    let refusals = answers.iter().flat_map(|((function, name), answers)| {
+        let is_release = *function == "release";
+        let events = answers.find_refusals(is_release, name, successes[function]);
+        let name: Arc<str> = (*name).into();
+        events.into_iter().map(move |event| (event, name.clone()))
+    });
+    let refusals: Vec<(usize, Arc<str>)> = refusals.collect();
+    for (event, name) in refusals {
+        recorded[event].event.refusal.get_or_insert(name);
     }
 }
 
 /// The fields that may change the verdict, by line.
 pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
     let mut fields: IndexMap<&str, Field<'_>> = IndexMap::new();
-    let mut answers: IndexMap<(&str, &str), Answers> = IndexMap::new();
     let mut pending: HashMap<&Process, &Recorded> = HashMap::new();
     let clients = || recorded.iter().filter(|it| it.event.client().is_some());
     for record in clients() {
@@ -141,12 +201,6 @@ pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
                 field.last = number;
             }
         }
-        if event.kind == EventKind::Ok && matches!(&*event.function, "acquire" | "release") {
-            for (name, answer) in lock_events::answers(&event.value).chain(unread()) {
-                let answers = answers.entry((&event.function, name)).or_default();
-                answers.add(answer, event.line);
-            }
-        }
     }
     let count = clients().count();
     let has_order = clients().all(|it| it.event.recorded_index.is_some() || !it.time.is_nil());
@@ -170,16 +224,11 @@ pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
         };
         Some((*name, line, doubt))
     });
-    let of_answers = answers.iter();
-    let of_answers = of_answers
-        .filter_map(|((_, name), answers)| Some((*name, answers.find_failure()?, Doubt::Failure)));
-    let unclear = of_answers
-        .chain(of_fields)
-        .map(|(name, line, doubt)| UnclearField {
-            name: name.into(),
-            line,
-            doubt,
-        });
+    let unclear = of_fields.map(|(name, line, doubt)| UnclearField {
+        name: name.into(),
+        line,
+        doubt,
+    });
     let mut unclear: Vec<UnclearField> = unclear.collect();
     unclear.sort_by_key(|field| field.line);
     unclear
@@ -187,8 +236,11 @@ pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
 
 /// The argument of an `acquire`, if it is none that has names.
 fn argument(event: &Event) -> Option<(&str, &Value)> {
-    let is_alone = event.kind == EventKind::Invoke
-        && &*event.function == "acquire"
-        && !matches!(event.value, Value::Nil | Value::Map(_));
-    is_alone.then_some(("value", &event.value))
+    let is_acquire = event.kind == EventKind::Invoke && &*event.function == "acquire";
+    let alone = match &event.value {
+        Value::Nil => None,
+        Value::Map(_) => event.value.field("value"),
+        alone => Some(alone),
+    };
+    Some(("value", alone.filter(|_| is_acquire)?))
 }

@@ -45,8 +45,13 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
         operations.push(operation.id);
         *has_succeeded |= operation.answer().is_some();
         if operation.outcome == OperationOutcome::Info {
+            let completion = history.completion(operation);
+            let error = completion.and_then(|event| event.error.as_ref());
+            let outcome = error.map_or("it was never answered".to_owned(), |error| {
+                format!("its outcome is unknown: {}", error.to_plain_text())
+            });
             let words = format!(
-                "{} began more than {within_ms} ms after all was healed, and was never answered",
+                "{} began more than {within_ms} ms after all was healed, and {outcome}",
                 name(history, operation.id)
             );
             report.find([operation.id], words);
@@ -125,7 +130,7 @@ mod tests {
             3 acquire a nil -> 1
             4 acquire a nil
             4 fail lock_held
-        # one is unanswered => was never answered
+        # one is unanswered => it was never answered
             3 acquire a nil -> 1
             4 acquire a nil
         # a function always fails => none of 1 `renew`

@@ -300,8 +300,15 @@ impl Model for Data {
                 _ => false,
             }),
         };
+        let removed = calls.iter().filter_map(|timed| match timed.call {
+            DataCall::Remove(Some(element)) => Some((timed.returned, element)),
+            _ => None,
+        });
+        let removed = removed.sorted_unstable().map(|(_, element)| Some(element));
+        let removed = std::iter::once(None).chain(removed);
         let specification = DataSpecification {
             data_type: self.data_type,
+            followers: removed.tuple_windows().collect(),
             known,
             seen,
             only_grows,
@@ -434,6 +441,8 @@ pub enum DataCall {
 pub struct DataSpecification {
     data_type: DataType,
     known: Known,
+    /// By element of a queue: the one that was removed next. The first one follows `None`.
+    followers: FxHashMap<Option<u32>, Option<u32>>,
     /// All strings that were ever read.
     seen: BTreeSet<Value>,
     /// The content only grows, unless a `put` replaces it.
@@ -536,11 +545,16 @@ impl Specification for DataSpecification {
         matches!(call, DataCall::Write(_))
     }
 
-    /// Whether a list or string that begins like this was ever read. If all additions are different, few orders
-    /// remain.
+    /// Whether a list or string that begins like this was ever read, or the last two elements of a queue were removed one after
+    /// the other. If all additions are different, few orders remain.
     fn is_promising(&mut self, state: &u32) -> bool {
         match self.data_type {
             DataType::List => self.known.collections.begins_a_read(*state),
+            DataType::Queue => {
+                let mut last = self.known.collections.elements(*state).rev();
+                let (last, before) = (last.next(), last.next());
+                last.is_none() || self.followers.get(&before) == Some(&last)
+            }
             DataType::KeyValue => {
                 let content = self.known.values.value(*state);
                 match (content, self.seen.range(content..).next()) {

@@ -101,6 +101,12 @@ impl Cut {
         watch(command, self.disk.clone());
     }
 
+    /// Looks whether a running program changes files in a way that nobody can follow. Then [`apply`](Cut::apply) refuses. Call
+    /// this before the program is killed.
+    pub fn check_mappings(&self, process: u32) {
+        self.disk.check_mappings(process);
+    }
+
     /// How many syncs were slow, failed or lied on request so far.
     pub fn disturbed_syncs(&self) -> u64 {
         self.disk.disturbed_syncs.load(Ordering::Relaxed)

@@ -57,7 +57,7 @@
 //!   each file's changes (which [`Cut::apply_torn`] models), the second of two pages, an unlink without the
 //!   rename before it. [`Cut::apply`] keeps none of it, and a plain `kill -9` keeps all of it.
 //! * **Writes through `mmap`** to files above 256 MiB, for which `apply` refuses, and to a mapping that became writable
-//!   only by `mprotect`. `io_uring` and `io_submit` are absent for the program (`ENOSYS`), as in many containers.
+//!   only by `mprotect`, which [`Cut::check_mappings`] notices. `io_uring` and `io_submit` are absent for the program (`ENOSYS`), as in many containers.
 //! * Collapsing or inserting ranges of a durable file (`fallocate`) ends the model: `apply` refuses.
 //! * Owners, extended attributes, times and modes of files (modes of directories are kept); hard
 //!   links count as one file; sockets, pipes and devices in the directory vanish.

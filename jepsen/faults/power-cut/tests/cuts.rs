@@ -447,6 +447,29 @@ fn cut_loses_unsynced_mapped_writes() {
 }
 
 #[test]
+fn cut_refuses_mappings_that_mprotect_made_writable() {
+    for is_writable in [false, true] {
+        let machine = Machine::boot();
+        machine.run("printf AAAA > log; sync log .");
+        let mut options = File::options();
+        options.read(true).write(true);
+        let file = options.open(machine.path("log")).unwrap();
+        let descriptor = std::os::fd::AsRawFd::as_raw_fd(&file);
+        let (nowhere, shared) = (std::ptr::null_mut(), libc::MAP_SHARED);
+        // SAFETY: the kernel chooses the address.
+        let mapped = unsafe { libc::mmap(nowhere, 4, libc::PROT_READ, shared, descriptor, 0) };
+        assert_ne!(mapped, libc::MAP_FAILED);
+        if is_writable {
+            // SAFETY: this was mapped.
+            assert_eq!(unsafe { libc::mprotect(mapped, 4, libc::PROT_WRITE) }, 0);
+        }
+        machine.cut.check_mappings(std::process::id());
+        let gave_up = matches!(machine.cut.apply(), Err(Error::GaveUp(_)));
+        assert_eq!(gave_up, is_writable);
+    }
+}
+
+#[test]
 fn begin_refuses_a_folder_within_the_directory() {
     let folder = tempfile::tempdir().unwrap();
     let refusal = Cut::begin(folder.path(), folder.path().join("kept"));

@@ -25,7 +25,7 @@ pub(super) fn refuse_unclear_fields(
         let may_matter = match field.doubt {
             Doubt::Mode => has_modes,
             Doubt::Holder => has_holders,
-            Doubt::Object | Doubt::Failure | Doubt::Order => true,
+            Doubt::Object | Doubt::Order => true,
         };
         may_matter && !is_ignored
     });
@@ -35,9 +35,6 @@ pub(super) fn refuse_unclear_fields(
     };
     let name = &first.name;
     let problem = match (first.doubt, locks) {
-        (Doubt::Failure, _) => format!(
-            "the operation is `ok`, but its `{name}` may say that it failed. If it did, write `fail` in place of `ok`"
-        ),
         (Doubt::Order, _) => format!(
             "the events are not in the order of `{name}`. If this is their order, rename it to `index` or `time`"
         ),
@@ -175,6 +172,71 @@ pub(super) struct OtherReading {
     pub(super) problem: String,
 }
 
+/// The history if the answers that may say no do so: then an `acquire` failed, and a released lock was not held.
+pub(super) fn with_refusals(
+    model: &AnyModel,
+    history: &History,
+    ignored: &[String],
+) -> Option<OtherReading> {
+    let refusal = |event: &Event| {
+        let name = event.refusal.clone()?;
+        (!ignored.iter().any(|ignored| **ignored == *name)).then_some(name)
+    };
+    let is_release = |event: &Event| &*event.function == "release";
+    let mut doubtful = history.events().iter();
+    let first = doubtful.find(|event| refusal(event).is_some())?;
+    let name = refusal(first)?;
+    let problem = if is_release(first) {
+        format!(
+            "the `release` is `ok`, but its `{name}` may say that the lock was not held. If it does, write \"was_held\": false"
+        )
+    } else {
+        format!(
+            "the operation is `ok`, but its `{name}` may say that it failed. If it did, write `fail` in place of `ok`"
+        )
+    };
+    let names = history
+        .events()
+        .iter()
+        .filter_map(refusal)
+        .unique()
+        .join(",");
+    let as_refused = |event: &Event| {
+        refusal(event)?;
+        let (kind, value) = if is_release(event) {
+            let was_held = ("was_held".into(), Value::Bool(false));
+            (EventKind::Ok, Value::map([was_held]))
+        } else {
+            (EventKind::Fail, Value::Nil)
+        };
+        Some(Event {
+            kind,
+            value,
+            ..event.clone()
+        })
+    };
+    let problem = format!("{problem}. Otherwise, add --ignore {names}");
+    read_again(model, history, as_refused, &problem)
+}
+
+/// The history with some events changed; `None` if that changes none.
+fn read_again(
+    model: &AnyModel,
+    history: &History,
+    change: impl Fn(&Event) -> Option<Event>,
+    problem: &str,
+) -> Option<OtherReading> {
+    let changed = |event: &Event| change(event).map(|_| event.line);
+    let line = history.events().iter().find_map(changed)?;
+    let events = history.events().iter();
+    let events = events.map(|event| change(event).unwrap_or_else(|| event.clone()));
+    Some(OtherReading {
+        model: model.clone(),
+        history: History::new(events, history.fail_meaning()).ok()?,
+        problem: format!("line {line}: {problem}"),
+    })
+}
+
 /// Words in errors after which an operation may still have had its effect.
 const OPEN_ERRORS: [&str; 9] = [
     "timeout",
@@ -214,21 +276,6 @@ pub(super) fn find_other_readings(
     if let AnyModel::Locks(Locks::Mutex | Locks::OwnerMutex | Locks::FencedMutex) = model {
         readings.extend(without_nested_acquires(model, history));
     }
-    let mut read_again = |change: &dyn Fn(&Event) -> Option<Event>, problem: &str| {
-        let changed = |event: &Event| change(event).map(|_| event.line);
-        let Some(line) = history.events().iter().find_map(changed) else {
-            return;
-        };
-        let events = history.events().iter();
-        let events = events.map(|event| change(event).unwrap_or_else(|| event.clone()));
-        readings.extend(
-            History::new(events, history.fail_meaning()).map(|history| OtherReading {
-                model: model.clone(),
-                history,
-                problem: format!("line {line}: {problem}"),
-            }),
-        );
-    };
     let without_outcome = |event: &Event| {
         let error = event.error.as_ref()?.to_string().to_lowercase();
         let is_open = OPEN_ERRORS.iter().any(|words| error.contains(words));
@@ -237,11 +284,13 @@ pub(super) fn find_other_readings(
             ..event.clone()
         })
     };
-    read_again(
-        &without_outcome,
+    readings.extend(read_again(
+        model,
+        history,
+        without_outcome,
         "the operation is `fail`, but after such an error it may have had its effect, which would explain this history: write \
          `info` in place of `fail`",
-    );
+    ));
     if &*stuck.function == "dequeue"
         && matches!(&stuck.outcome, OperationOutcome::Ok(Value::Integer(0 | -1)))
     {
@@ -258,10 +307,12 @@ pub(super) fn find_other_readings(
                 ..event.clone()
             })
         };
-        read_again(
-            &without_element,
+        readings.extend(read_again(
+            model,
+            history,
+            without_element,
             "`dequeue` answers a number that was not in the queue. If it means that the queue was empty, write null",
-        );
+        ));
     }
     readings
 }

@@ -138,6 +138,17 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
             }
             doubts::refuse_unclear_fields(&unclear_fields, model, &arguments.ignore)?;
             let decision = check_objects(arguments, model, &history, started)?;
+            if matches!(model, AnyModel::Locks(_))
+                && let Some(other) = doubts::with_refusals(model, &history, &arguments.ignore)
+            {
+                let again = check_objects(arguments, model, &other.history, started)?.verdict();
+                let differs = again != decision.verdict() && again != RunVerdict::Unknown;
+                // 0 and 1 may be no fencing tokens.
+                let is_fenced = matches!(model, AnyModel::Locks(Locks::FencedMutex));
+                if differs || is_fenced && again == RunVerdict::Invalid {
+                    return Err(other.problem);
+                }
+            }
             if let (AnyModel::Locks(Locks::LeaseLock), [_, others @ ..]) = (model, &time_units[..])
             {
                 // Leases expire by time, so another unit may make another verdict.

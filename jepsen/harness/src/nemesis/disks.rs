@@ -74,6 +74,11 @@ impl Injector<'_> {
         } else if !takes_all {
             doubt = None;
         }
+        for victim in &victims {
+            if let Some(process) = self.cluster.nodes[*victim].process.pid() {
+                self.disk(*victim)?.check_mappings(process);
+            }
+        }
         self.shared.begin_outage();
         victims.iter().try_for_each(|it| self.cluster.kill(*it))?;
         let mut targets = Vec::new();

@@ -90,7 +90,17 @@ impl Injector<'_> {
             }
         };
         self.cluster.network.set(&rules);
-        Ok(Injected::new(target, nodes, Heal::Network))
+        let direct = self.cluster.network.find_direct_connection().await;
+        let doubt = direct.map(|(one, other)| {
+            let [one, other] = [one, other].map(|node| self.cluster.name(node));
+            format!(
+                "{one} dials the port that {other} has bound, and not the one in `peers`, so their connection cannot be broken"
+            )
+        });
+        Ok(Injected {
+            doubt,
+            ..Injected::new(target, nodes, Heal::Network)
+        })
     }
 
     pub(super) fn break_links(&mut self, fault: Fault) -> Result<Injected> {

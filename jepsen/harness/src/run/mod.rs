@@ -135,7 +135,13 @@ impl Plan {
             match (missing, &possible) {
                 (Some(missing), _) => Err(format!("{name} has no {}", missing.description())),
                 (None, Some(possible)) if !possible.contains(&fault) => {
-                    Err(format!("not among the faults of {name}"))
+                    let why = match fault.group() {
+                        "partition" | "links" => {
+                            "; it works only if nodes dial each other at the ports in `peers`"
+                        }
+                        _ => "",
+                    };
+                    Err(format!("not among the faults of {name}{why}"))
                 }
                 _ => Ok(()),
             }

@@ -211,6 +211,33 @@ impl Disk {
         Ok(())
     }
 
+    /// Gives up if a program can write to a file through a mapping that only `mprotect` made writable: nobody has seen what was
+    /// there before.
+    pub(crate) fn check_mappings(&self, process: u32) {
+        // It may have ended.
+        let maps = fs::read_to_string(format!("/proc/{process}/maps")).unwrap_or_default();
+        let durable = self.durable.lock();
+        let is_unseen = |line: &str| {
+            let path = line.find('/').map_or("", |at| &line[at..]);
+            let mut fields = line.split_ascii_whitespace().skip(1);
+            let access = fields.next().unwrap_or_default();
+            let file = fields.nth(2).and_then(|inode| inode.parse().ok());
+            let known = file.and_then(|inode| durable.files.get(&Inode(inode)));
+            access.contains('w')
+                && access.ends_with('s')
+                && Path::new(path).starts_with(&self.directory)
+                && !path.ends_with(" (deleted)")
+                && known.is_none_or(|known| !known.is_mapped)
+        };
+        let has_unseen = maps.lines().any(is_unseen);
+        drop(durable);
+        if has_unseen {
+            self.give_up(
+                "the program writes through mmap, after mprotect, which cannot be followed",
+            );
+        }
+    }
+
     /// Keeps what is durable of a file that the program has mapped.
     fn keep_mapped(&self, known: &mut DurableFile, file: Inode, at: u64) -> io::Result<()> {
         if known.protected_bytes > MOST_MAPPED_BYTES {
