@@ -77,8 +77,9 @@ type Client struct {
 	accepted atomic.Bool
 
 	mutex sync.Mutex
-	// What frees locks in the background, and when there is none of it.
+	// What frees locks in the background, also by the name of the lock, and when there is none of it.
 	cleanUps int
+	freeing  map[string]int
 	cleaned  *sync.Cond
 }
 
@@ -119,6 +120,7 @@ func New(config Config) (*Client, error) {
 		budget:    budget{left: retries, counted: now()},
 		requests:  make(chan struct{}, mostRequests),
 		renewals:  make(chan struct{}, mostRenewals),
+		freeing:   make(map[string]int),
 	}
 	c.cleaned = sync.NewCond(&c.mutex)
 	if config.Transport != nil {
@@ -159,18 +161,36 @@ func (c *Client) Close() {
 	c.idle()
 }
 
-// cleanUp does work in the background, for which Close waits. The work must have a deadline.
-func (c *Client) cleanUp(work func()) {
-	c.mutex.Lock()
-	c.cleanUps++
-	c.mutex.Unlock()
+// cleanUp frees locks in the background, for which Close waits. The work must have a deadline.
+func (c *Client) cleanUp(locks []*lockOrder, work func()) {
+	count := func(change int) {
+		c.mutex.Lock()
+		defer c.mutex.Unlock()
+		c.cleanUps += change
+		for _, lock := range locks {
+			if c.freeing[lock.Name] += change; c.freeing[lock.Name] == 0 {
+				delete(c.freeing, lock.Name)
+			}
+		}
+	}
+	count(1)
 	go func() {
 		work()
-		c.mutex.Lock()
-		c.cleanUps--
-		c.mutex.Unlock()
+		count(-1)
 		c.cleaned.Broadcast()
 	}()
+}
+
+// isFreeing reports whether one of these locks is being freed in the background.
+func (c *Client) isFreeing(locks []*lockOrder) bool {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for _, lock := range locks {
+		if c.freeing[lock.Name] > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // Holder is somebody who holds a lock.

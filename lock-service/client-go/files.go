@@ -52,7 +52,7 @@ func newTLS(ca string, text []byte) (*tls.Config, error) {
 	}
 	if text == nil {
 		var err error
-		if text, err = readText(ca); err != nil {
+		if text, err = os.ReadFile(ca); err != nil {
 			return nil, fmt.Errorf("cannot read CA: %w", err)
 		}
 	}
@@ -72,7 +72,14 @@ func parseCertificates(text []byte) ([]*x509.Certificate, error) {
 	if der, err := x509.ParseCertificate(text); err == nil {
 		return []*x509.Certificate{der}, nil
 	}
-	parts := strings.Split(string(text), "-----BEGIN CERTIFICATE-----")
+	// Comments may be in any encoding, and the whole file in UTF-16.
+	ascii := strings.Map(func(c rune) rune {
+		if c == 0 || c > unicode.MaxASCII {
+			return -1
+		}
+		return c
+	}, string(text))
+	parts := strings.Split(ascii, "-----BEGIN CERTIFICATE-----")
 	if len(parts) == 1 {
 		return nil, errors.New("it does not say BEGIN CERTIFICATE")
 	}

@@ -238,7 +238,7 @@ func (l *lease) end(ctx context.Context) error {
 // freeInBackground goes on until the lease has ended by itself. undecided is the id of a request to acquire locks whose outcome
 // is open.
 func (l *lease) freeInBackground(undecided string) {
-	l.client.cleanUp(func() {
+	l.client.cleanUp(l.order.Locks, func() {
 		if err := l.free(context.Background(), undecided, l.order.ttl); err != nil {
 			l.client.log(l.order.names(), ": what was taken becomes free after its TTL: ", err)
 		}

@@ -57,7 +57,7 @@ func (o *order) names() string {
 // Option says how to acquire a lock.
 type Option func(*order)
 
-// TTL is how long the lock stays taken if this process dies. Default: 15 s.
+// TTL is how long others must wait for the lock if this process dies. Default: 15 s.
 func TTL(ttl time.Duration) Option { return func(o *order) { o.ttl = ttl } }
 
 // Wait limits how long to wait for the lock. Zero tries once. Unlike a deadline of the context, it does not limit how long
@@ -124,14 +124,15 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 		smallest := (o.stopTime + schedulingMargin + 500*time.Millisecond).Seconds() / (0.99 - 1.0/3)
 		return nil, fmt.Errorf("a TTL of %v is too short to stop in %v: take %.1f s or more", o.ttl, o.stopTime, smallest+0.05)
 	}
-	if o.wait > 0 {
-		if err := c.findOwn(ctx, o); err != nil {
-			return nil, err
-		}
-	}
 	until := forever
 	if o.wait < forever {
 		until = now() + o.wait
+	}
+	// What an earlier Lock may have taken, whose context has ended, must not be in the way of a request that does not wait.
+	for patience := now() + releasePatience; o.wait == 0 && c.isFreeing(o.Locks) && now() < patience; {
+		if sleep(ctx, time.Millisecond) != nil {
+			break
+		}
 	}
 	queue := false
 	var blocked *Error
@@ -150,6 +151,9 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 			}
 			return nil, err
 		case hasCode(err, "lock_held", "held_back") && !queue && left > 0:
+			if err := c.findOwn(ctx, o); err != nil {
+				return nil, err
+			}
 			errors.As(o.explain(err), &blocked)
 			queue = true
 			continue
@@ -354,24 +358,37 @@ func (c *lockContext) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// findOwn returns an error if ctx comes from a lock that would make this one wait for ever.
+// findOwn returns an error if a lock that was refused would wait for ever, because ctx comes from locks that keep it out. It cannot
+// outlast them: they end ctx.
 func (c *Client) findOwn(ctx context.Context, o *order) error {
-	for {
-		own, _ := ctx.Value(ownLock{}).(*lockContext)
-		if own == nil {
-			return nil
-		}
-		lease := own.handle.lease
-		for _, held := range lease.order.Locks {
-			for _, wanted := range o.Locks {
-				isExclusive := held.Mode == "" || wanted.Mode == ""
-				if held.Name == wanted.Name && isExclusive && lease.client == c && lease.check() == nil {
+	for _, wanted := range o.Locks {
+		permits := 0
+		for own := ownOf(ctx); own != nil; own = ownOf(own.Context) {
+			lease := own.handle.lease
+			if lease.client != c || lease.check() != nil {
+				continue
+			}
+			for _, held := range lease.order.Locks {
+				if held.Name != wanted.Name {
+					continue
+				}
+				if held.Limit != nil && wanted.Limit != nil {
+					// Others may give their permits back.
+					permits += *held.Permits
+				}
+				if held.Limit == nil || wanted.Limit == nil || permits+*wanted.Permits > *wanted.Limit {
 					return &Error{kind: ErrRefused, Code: "already_held", detail: held.Name + ": this context already holds the lock"}
 				}
 			}
 		}
-		ctx = own.Context
 	}
+	return nil
+}
+
+// ownOf returns the context of the innermost lock from which ctx comes, or nil.
+func ownOf(ctx context.Context) *lockContext {
+	own, _ := ctx.Value(ownLock{}).(*lockContext)
+	return own
 }
 
 // withoutCancel is context.WithoutCancel, which Go has since 1.21.

@@ -223,6 +223,51 @@ func TestATaskThatAlreadyHoldsTheLockDoesNotWaitForItself(t *testing.T) {
 	unlock(t, inner, outer)
 }
 
+func TestATaskDoesNotWaitForItsOwnPermitsOrBehindAWriter(t *testing.T) {
+	c, name := client(t)
+	isToldSo := func(err error) {
+		t.Helper()
+		var refused *palisade.Error
+		if !errors.As(err, &refused) || refused.Code != "already_held" {
+			t.Error(err)
+		}
+	}
+	two := take(t, c, name, palisade.Permits(2, 3))
+	_, err := c.Lock(two.Context(), name, palisade.Permits(2, 3), palisade.Wait(5*time.Second))
+	isToldSo(err)
+	one, err := c.Lock(two.Context(), name, palisade.Permits(1, 3))
+	if err != nil {
+		t.Fatal(err)
+	}
+	unlock(t, one, two)
+
+	reader := take(t, c, name+"/shared", palisade.Shared())
+	ctx, cancel := context.WithCancel(background)
+	writer := make(chan error)
+	go func() {
+		_, err := c.Lock(ctx, name+"/shared")
+		writer <- err
+	}()
+	eventually(t, "the writer waits", func() bool { return len(shared.view(t, name+"/shared").Queue) == 1 })
+	_, err = c.Lock(reader.Context(), name+"/shared", palisade.Shared(), palisade.Wait(5*time.Second))
+	isToldSo(err)
+	cancel()
+	<-writer
+	unlock(t, reader)
+}
+
+func TestACancelledLockIsNotInTheWayOfTheNext(t *testing.T) {
+	c, name := client(t)
+	for try := 0; try < 100; try++ {
+		ctx, cancel := context.WithTimeout(background, time.Duration(try%10)*300*time.Microsecond)
+		if lock, err := c.Lock(ctx, name); err == nil {
+			unlock(t, lock)
+		}
+		cancel()
+		unlock(t, take(t, c, name, palisade.Wait(0)))
+	}
+}
+
 func TestTheLossOfAnotherLockDoesNotRestartTheLeader(t *testing.T) {
 	c, name := client(t)
 	terms := 0

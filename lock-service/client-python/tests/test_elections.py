@@ -88,6 +88,20 @@ class Elections(unittest.TestCase):
         leader.join()
         self.assertEqual([leader["value"] for leader in leaders if leader], ["first"])
 
+    def test_on_leader_needs_no_thread_between_its_calls(self) -> None:
+        """Otherwise, Python 3.12 warns if the leader forks."""
+        leaders: list[object] = []
+
+        def lead(_: palisade.Lock) -> None:
+            eventually("it has returned", lambda: "palisade-leader" not in str(threading.enumerate()))
+
+        with self.other.lock(self.name):
+            leader = threading.Thread(target=lambda: self.client.lead(self.name, lead, on_leader=leaders.append))
+            leader.start()
+            eventually("the first is known", lambda: leaders)
+        leader.join(5)
+        self.assertFalse(leader.is_alive())
+
     def test_on_leader_is_told_that_nobody_leads(self) -> None:
         leaders: list[object] = []
         # Nobody gets the lock for a second after its release.
@@ -136,6 +150,19 @@ class Work(unittest.TestCase):
         with self.client.lock(self.name), self.assertRaises(palisade.LockHeld) as held:
             self.client.lock(self.name).acquire()
         self.assertEqual(held.exception.code, "already_held")
+
+    def test_a_thread_is_told_that_it_waits_for_its_own_permits(self) -> None:
+        with self.client.lock(self.name, permits=2, limit=3), self.client.lock(self.name, limit=3):
+            with self.assertRaises(palisade.LockHeld) as held:
+                self.client.lock(self.name, limit=3, timeout=5).acquire()
+        self.assertEqual(held.exception.code, "already_held")
+
+    def test_another_thread_can_release_permits(self) -> None:
+        first = self.client.lock(self.name, limit=1).acquire()
+        release = threading.Timer(0.5, first.release)
+        release.start()
+        self.client.lock(self.name, limit=1).acquire().release()
+        release.join()
 
     def test_a_maximum_hold_ends_the_lock(self) -> None:
         reported: list[palisade.LockLost] = []

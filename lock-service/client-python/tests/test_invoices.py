@@ -96,7 +96,7 @@ class Invoices(unittest.TestCase):
         printed = office.finish()
         self.assertEqual(office.mailed(), [1] * 60)
         self.assertIn("refused 20", printed)
-        self.assertIn("lost the lock is not held: no node confirmed a renewal in time", printed)
+        self.assertIn("the lock is not held: no node confirmed a renewal in time", printed)
         careless.finish()
         self.assertGreaterEqual(careless.mailed()[19], 2)
 

@@ -259,7 +259,7 @@ class Locks(unittest.TestCase):
             thread = threading.Thread(target=waiter.acquire)
             thread.start()
             eventually("it waits", lambda: view(self.name)["queue"])
-            with self.assertRaisesRegex(palisade.LockLost, "has not been acquired"):
+            with self.assertRaisesRegex(palisade.LockLost, f"{self.name}: .* has not been acquired"):
                 waiter.release()
             holder.release()
             thread.join()
@@ -332,13 +332,35 @@ class Locks(unittest.TestCase):
         with self.client.lock(self.name):
             pass
         deleted, closed = (self.client.watch(self.name, after="1.0") for _ in range(2))
-        streams = [iterator._stream for iterator in (deleted, closed)]  # type: ignore[attr-defined]
+        streams = [iterator._stream for iterator in (deleted, closed)]
         self.assertEqual(next(deleted), next(closed))
         del deleted
-        with contextlib.closing(closed):  # type: ignore[type-var]
+        with contextlib.closing(closed):
             pass
         self.assertEqual(list(closed), [])
-        self.assertIsNone(streams[1]._answer)
+        self.assertIsNone(streams[1]._connection)
+
+    def test_close_ends_a_watch_of_another_thread(self) -> None:
+        events = self.client.watch(self.name)
+        reader = threading.Thread(target=lambda: self.assertEqual(list(events), []))
+        reader.start()
+        eventually("it waits", lambda: events._stream._connection)
+        events.close()
+        reader.join(5)
+        self.assertFalse(reader.is_alive())
+
+    def test_the_name_of_the_host_can_have_any_bytes(self) -> None:
+        lines = [
+            "import socket, sys",
+            r"socket.gethostname = lambda: 'caf\udce9'",
+            f"sys.path.insert(0, {str(Path(palisade.__file__).parent.parent)!r})",
+            "import palisade",
+            f"client = palisade.Client({cluster.urls!r})",
+            f"with client.lock({self.name!r}):",
+            f"    print(ascii(client.holders({self.name!r})[0]['owner'][:4]))",
+        ]
+        printed = subprocess.check_output([sys.executable, "-c", "\n".join(lines)])
+        self.assertEqual(printed, b"'caf\\ufffd'\n")
 
 
 class AsyncLocks(unittest.IsolatedAsyncioTestCase):
@@ -367,6 +389,15 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
             with contextlib.suppress(asyncio.TimeoutError):
                 types.append((await asyncio.wait_for(events.__anext__(), 0.002 if len(types) % 2 else 1))["type"])
         self.assertEqual(types, ["granted", "released"])
+
+    async def test_aclose_ends_a_watch_of_another_task(self) -> None:
+        events = self.client.watch(self.name)
+        reader = asyncio.ensure_future(events.__anext__())
+        while not events._stream._connection:
+            await asyncio.sleep(0.01)
+        await events.aclose()
+        with self.assertRaises(StopAsyncIteration):
+            await asyncio.wait_for(reader, 5)
 
     async def test_a_cancelled_waiter_leaves_the_queue(self) -> None:
         async with self.client.lock(self.name):

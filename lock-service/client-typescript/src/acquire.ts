@@ -133,12 +133,15 @@ async function request(
 }
 
 /** Throws if the caller itself holds one of the locks, because nobody else would free it. */
-function refuseToWaitForOneself(cluster: Cluster, { names, request }: Wanted): void {
-  // Others may give their permits back.
-  if (JSON.stringify(request).includes('"limit"')) return;
-  const taken = names.find((name) => heldByCaller.getStore()?.some((lock) => lock.holds(cluster, name)));
+function refuseToWaitForOneself(cluster: Cluster, { locks }: Wanted): void {
+  const held = heldByCaller.getStore() ?? [];
+  const taken = locks.find(({ name, permits = 1, limit = 0 }) => {
+    // Others may give their permits back, but not the caller.
+    const own = held.reduce((sum, lock) => sum + lock.permitsOf(cluster, name), 0);
+    return own > 0 && own + permits > limit;
+  });
   if (taken === undefined) return;
-  const detail = `the work under this lock already holds ${taken}; use that lock, or take the new one after it`;
+  const detail = `the work under this lock already holds ${taken.name}; use that lock, or take the new one after it`;
   throw new LockHeldError({ code: "already_held", detail });
 }
 

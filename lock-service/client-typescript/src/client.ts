@@ -31,7 +31,7 @@ export interface LockOptions {
   readonly timeout?: number | undefined;
   /** Ends the wait. What the request may have taken is freed in the background. */
   readonly signal?: AbortSignal | undefined;
-  /** How long the lock stays taken if this process dies. Default: 15000. */
+  /** How long others must wait for the lock if this process dies. Default: 15000. */
   readonly ttl?: number | undefined;
   /** Share the lock with others who do. */
   readonly shared?: boolean | undefined;
@@ -130,8 +130,8 @@ export class Client {
   }
 
   /**
-   * Waits for a lock and returns it. Use `await using`, or call `release`: a lock that you forget stays taken until the
-   * process ends. Throws `LockHeldError` if it did not become free in time.
+   * Waits for a lock and returns it. Use `await using`, or call `release`: nobody else can acquire a lock that you
+   * forget until the process ends. Throws `LockHeldError` if it did not become free in time.
    */
   lock(names: LockNames, options: LockOptions = {}): Promise<Lock> {
     return this.take(names, options);
@@ -162,6 +162,7 @@ export class Client {
     // It becomes a line of the request.
     if (/[^ -~]/.test(traceparent ?? "")) throw new TypeError("`traceparent` must be a W3C trace context");
     return acquire(this.cluster, {
+      locks,
       names: locks.map(({ name }) => name),
       request: { locks, value, minimum_hold_ms: Math.ceil(duration("minimumHold", minimumHold)) || undefined },
       leaseRequest: { ttl_ms: Math.ceil(ttl), owner: this.owner },

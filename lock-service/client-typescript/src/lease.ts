@@ -29,8 +29,16 @@ export function smallestTtl(stopTime: number): number {
   return Math.ceil((SCHEDULING_MARGIN + 500 + stopTime) / (1 - RATE_DIFFERENCE - 1 / 3));
 }
 
+/** A lock as a request names it. */
+export interface RequestedLock {
+  readonly name: string;
+  readonly permits?: number | undefined;
+  /** Only locks with permits have it. */
+  readonly limit?: number | undefined;
+}
+
 export interface LeaseOptions {
-  /** Names of the locks. */
+  readonly locks: readonly RequestedLock[];
   readonly names: readonly string[];
   readonly ttl: number;
   readonly stopTime: number;
@@ -56,6 +64,12 @@ export class Lease {
     readonly cluster: Cluster,
     private readonly options: LeaseOptions,
   ) {}
+
+  /** How many permits of a lock the lease is for. All of them, if the lock is exclusive or shared. */
+  permitsOf(name: string): number {
+    const lock = this.options.locks.find((each) => each.name === name);
+    return lock ? (lock.limit === undefined ? Infinity : (lock.permits ?? 1)) : 0;
+  }
 
   /**
    * For how many milliseconds the locks are safe to use if no further renewal succeeds. Reports the loss if none are

@@ -1,3 +1,5 @@
+import { setMaxListeners } from "node:events";
+
 import type { Cluster } from "./cluster.js";
 import { LockLostError } from "./errors.js";
 import type { Lease } from "./lease.js";
@@ -78,6 +80,8 @@ export class Lock {
     if (!this.aborting) {
       const { lease } = this;
       const aborting = new AbortController();
+      // Programs pass it to everything that they call, and Node.js takes more than ten listeners for a leak.
+      setMaxListeners(0, aborting.signal);
       this.aborting = aborting;
       if (lease.loss) aborting.abort(lease.loss);
       lease.onLoss = (loss) => {
@@ -112,9 +116,9 @@ export class Lock {
     return this.lease.loss !== undefined;
   }
 
-  /** @internal Whether the caller holds these names in this cluster. */
-  holds(cluster: Cluster, name: string): boolean {
-    return this.lease.cluster === cluster && this.tokens.has(name) && this.held;
+  /** @internal How many permits of a lock of this cluster are held. See `Lease.permitsOf`. */
+  permitsOf(cluster: Cluster, name: string): number {
+    return this.lease.cluster === cluster && this.held ? this.lease.permitsOf(name) : 0;
   }
 
   private async free(): Promise<void> {

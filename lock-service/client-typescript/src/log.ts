@@ -3,7 +3,7 @@ import { debuglog } from "node:util";
 /** Shown if the environment has NODE_DEBUG=palisade. */
 export const log = debuglog("palisade");
 
-/** Always shown: a lock stays taken longer than the program expects. */
+/** Always shown, because others must wait for a lock longer than the program expects. */
 export function warn(text: string): void {
   process.emitWarning(text, "PalisadeWarning");
 }

@@ -15,7 +15,7 @@ export type Json = Record<string, unknown>;
 const LONGEST_CONNECT = 1000;
 /** How often a node at which somebody waits must give a sign of life. */
 const SIGN_OF_LIFE = 1000;
-/** For how long a node is asked last after it has failed: longer each time. */
+/** For how long the client prefers other nodes after a node has failed. The time grows with each failure. */
 const SHORTEST_REST = 500;
 const LONGEST_REST = 5000;
 /** Connections to one node that stay open for the next requests. */
@@ -43,7 +43,7 @@ export interface Request {
   readonly path: string;
   /** JSON, which makes it a POST. */
   readonly body?: string | undefined;
-  /** Whole lines. */
+  /** Complete lines of a header, with their ends. */
   readonly headers?: string;
   /** How long the node may take, once it is connected. */
   readonly limit: number;
@@ -54,7 +54,7 @@ export interface Request {
 
 /** Where a node is, how it does, and the connections to it. */
 export class Node {
-  /** Until when it is asked last. */
+  /** Until then, the client asks this node after all others. */
   restsUntil = 0;
   /** Why the last request has failed. */
   failure: NoAnswer | undefined;
@@ -191,6 +191,6 @@ export function parseObject(text: string): Json {
 function describeError(error: unknown): string {
   const { message, code } = error as NodeJS.ErrnoException;
   if (message.includes("wrong version number")) return "the node serves http, not https";
-  // Several addresses failed: the error of errors has no message.
+  // If several addresses failed, Node.js reports an `AggregateError` without a message.
   return message || (code ?? "unknown error");
 }

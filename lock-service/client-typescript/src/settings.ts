@@ -58,7 +58,9 @@ export function readCertificates(file: string | URL): string {
   const content = readFileSync(file);
   try {
     const isDer = content[0] === 0x30 && !content.includes("-----BEGIN");
-    return isDer ? new X509Certificate(content).toString() : parseCertificates(decodeText(content));
+    // Comments can be in any encoding, and the whole file in UTF-16.
+    const ascii = content.filter((byte) => byte > 0 && byte < 128).toString();
+    return isDer ? new X509Certificate(content).toString() : parseCertificates(ascii);
   } catch {
     throw new TypeError(`${String(file)} has no certificate, or a damaged one; expected PEM`);
   }

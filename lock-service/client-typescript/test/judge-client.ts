@@ -1,6 +1,7 @@
 /**
- * One user of the client, for a judge that drives many: requests and answers are lines of JSON on standard input and
- * output. PLANTED_BUG makes it misbehave, to show that the judge notices.
+ * A program that uses the client, for the judge that compares the clients of all languages. It reads requests as lines
+ * of JSON from standard input, and writes the answers to standard output. PLANTED_BUG makes it behave wrongly, to show
+ * that the judge finds that.
  */
 
 import { createInterface } from "node:readline";

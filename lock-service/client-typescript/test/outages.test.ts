@@ -142,8 +142,31 @@ void test("a maximum hold ends the lock, and lead only reacts to its own loss", 
   });
   await assert.rejects(failed, LockLostError);
   assert.equal(terms, 1);
-  const nested = client.withLock("nested", () => client.lock("nested"));
-  await assert.rejects(nested, (error) => error instanceof LockHeldError && error.code === "already_held");
+});
+
+void test("work is told that it waits for its own lock or permits", async (t) => {
+  const cluster = await Cluster.start();
+  t.after(() => cluster.close());
+  const client = new Client(cluster.urls, { timeout: PATIENCE });
+  const isToldSo = (error: unknown): boolean => error instanceof LockHeldError && error.code === "already_held";
+  for (const [name, options] of Object.entries({ exclusive: {}, permits: { permits: 2, limit: 3 } })) {
+    const nested = client.withLock(name, options, () => client.lock(name, { ...options, timeout: 5000 }));
+    await assert.rejects(nested, isToldSo);
+  }
+  await client.withLock("enough", { limit: 2 }, () => client.withLock("enough", { limit: 2 }, () => undefined));
+});
+
+void test("many functions can listen to the signal of a lock without a warning", async (t) => {
+  const cluster = await Cluster.start();
+  t.after(() => cluster.close());
+  const warnings: Error[] = [];
+  const listen = (warning: Error): number => warnings.push(warning);
+  process.on("warning", listen);
+  t.after(() => process.off("warning", listen));
+  await new Client(cluster.urls, { timeout: PATIENCE }).withLock("signal", ({ signal }) =>
+    Promise.all(Array.from({ length: 20 }, () => sleep(10, undefined, { signal }))),
+  );
+  assert.deepEqual(warnings, []);
 });
 
 void test("onLeader names other leaders, and tells when nobody leads", async (t) => {

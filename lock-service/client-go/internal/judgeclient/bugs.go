@@ -79,7 +79,7 @@ func (b *bug) RoundTrip(r *http.Request) (*http.Response, error) {
 		return made(r, `{"position":"1.0"}`), nil
 	case b.name == "believes-late-answers" && r.URL.Path == "/v1/renew" && ttl > 0:
 		answer, err := b.base.RoundTrip(r)
-		// The longer it is on its way, the more often the process is frozen meanwhile.
+		// The longer it is on its way, the more often the process is paused meanwhile.
 		time.Sleep(ttl / 8)
 		if err == nil && answer.StatusCode == http.StatusOK {
 			b.mutex.Lock()

@@ -1,5 +1,5 @@
-// Command judgeclient is one user of the client, driven by a judge that compares the clients of all languages: it reads
-// requests as lines of JSON from its standard input, and writes answers and events to its standard output.
+// Command judgeclient is a program that uses the client, for the judge that compares the clients of all languages. It
+// reads requests as lines of JSON from standard input, and writes answers and events to standard output.
 package main
 
 import (

@@ -11,6 +11,7 @@ from __future__ import annotations
 import _thread
 import asyncio
 import contextlib
+import functools
 import logging
 import os
 import selectors
@@ -29,17 +30,12 @@ LONGEST_PAUSE = 1.0
 _warnings = deque(range(100))
 
 
-def now() -> float:
-    """Seconds on a clock that runs on while the machine is suspended and never jumps."""
-    return time.clock_gettime(_CLOCK) if _CLOCK is not None else time.monotonic()
-
-
+# Seconds on a clock that runs on while the machine is suspended and never jumps.
+now: Callable[[], float] = time.monotonic
 if sys.platform == "linux":
-    _CLOCK: int | None = time.CLOCK_BOOTTIME
+    now = functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME)
 elif sys.platform == "darwin":
-    _CLOCK = time.CLOCK_MONOTONIC
-else:
-    _CLOCK = None
+    now = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
 
 class _Background:
@@ -115,6 +111,21 @@ def aside(name: str, function: Callable[..., object], *arguments: Any) -> None:
     with contextlib.suppress(RuntimeError):  # Python is shutting down
         # `start` waits for locks of `threading`, so it is called in yet another thread.
         _thread.start_new_thread(thread.start, ())
+
+
+async def wait_aside(name: str, function: Callable[..., object], *arguments: Any) -> None:
+    """Like `aside`, but waits until the function has returned."""
+    loop = asyncio.get_running_loop()
+    has_returned = asyncio.Event()
+
+    def call() -> None:
+        try:
+            function(*arguments)
+        finally:
+            loop.call_soon_threadsafe(has_returned.set)
+
+    aside(name, call)
+    await has_returned.wait()
 
 
 def warn(text: str, *arguments: object) -> None:

@@ -3,30 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import functools
 import inspect
 import math
 import os
 import socket
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Coroutine, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Callable, Generic, Optional, Protocol, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
 
-from ._background import aside
+from ._background import start, wait_aside
 from ._cluster import Cluster
+from ._connection import Json
 from ._election import Follower
 from ._errors import LockHeld, LockLost, Stopped
-from ._http import Json, Sockets
+from ._http import Sockets
 from ._keeper import finish
 from ._lease import Lease, Options
 from ._lock import AsyncLock, BaseLock, Lock, Lost
 from ._login import find_cluster
 from ._sockets import run
-from ._watch import AsyncEvents, Event, Events
+from ._watch import AsyncEvents, Events
 
 T = TypeVar("T")
 L = TypeVar("L", bound=BaseLock)
+# The name of a host can have any bytes.
+HOST = os.fsencode(socket.gethostname()).decode(errors="replace")
 
 
 class Holder(TypedDict, total=False):
@@ -132,7 +136,7 @@ class BaseClient(Generic[L]):
         options = Options(
             locks=locks,
             request=request,
-            owner=self._owner or _default_owner(),
+            owner=self._owner or f"{HOST}:{os.getpid()}",
             ttl=ttl,
             stop_time=stop_time,
             timeout=timeout,
@@ -228,9 +232,11 @@ class Client(BaseClient[Lock]):
         stop: an event, for example of `threading`. When any thread sets it, this stops waiting and returns None. `work`
             must look at it too.
         """
-        follower = Follower(self._cluster, name, on_leader or (lambda _: None))
+        tell = functools.partial(wait_aside, "palisade-leader", on_leader or (lambda _: None))
+        follower = Follower(self._cluster, name, tell)
         if on_leader is not None:
-            aside("palisade-leader", lambda: run(follower.follow(self._cluster.threads)))
+            # Without the caller's trace, because an election may go on for days.
+            contextvars.Context().run(start, follower.follow_aside)
         try:
             while True:
                 leadership = self.lock(
@@ -259,9 +265,10 @@ class Client(BaseClient[Lock]):
         `unknown` was never issued."""
         return run(_fence(self._cluster, self._cluster.threads, name, token))
 
-    def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> Iterator[Event]:
+    def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> Events:
         """The events of one lock, or of all whose names begin with `prefix`: from the first `next` on, or after the
-        `position` of an earlier event. It goes on through outages, without gaps, until you stop reading."""
+        `position` of an earlier event. It goes on through outages, without gaps, until you stop reading, or any thread
+        calls its `close`."""
         return Events(self._cluster, {"prefix": prefix} if name is None else {"lock": name}, after)
 
     def close(self) -> None:
@@ -316,7 +323,12 @@ class AsyncClient(BaseClient[AsyncLock]):
 
         on_leader: is called in this loop.
         """
-        follower = Follower(self._cluster, name, on_leader or (lambda _: None))
+
+        async def tell(leader: Holder | None) -> None:
+            if on_leader is not None:
+                on_leader(leader)
+
+        follower = Follower(self._cluster, name, tell)
         following = on_leader and asyncio.ensure_future(follower.follow(self._cluster.tasks()))
         try:
             while True:
@@ -340,8 +352,8 @@ class AsyncClient(BaseClient[AsyncLock]):
         """Like `Client.fence`."""
         return await _fence(self._cluster, self._cluster.tasks(), name, token)
 
-    def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> AsyncIterator[Event]:
-        """Like `Client.watch`."""
+    def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> AsyncEvents:
+        """Like `Client.watch`. Its `aclose` ends it."""
         return AsyncEvents(self._cluster, {"prefix": prefix} if name is None else {"lock": name}, after)
 
     async def close(self) -> None:
@@ -358,11 +370,6 @@ async def _holders(cluster: Cluster, sockets: Sockets, name: str) -> list[Holder
 async def _fence(cluster: Cluster, sockets: Sockets, name: str, token: int) -> str:
     reply = await cluster.call(sockets, f"/v1/fence?{urlencode({'lock': name, 'token': token})}")
     return str(reply["verdict"])
-
-
-def _default_owner() -> str:
-    # The name of a host can have any bytes.
-    return f"{os.fsencode(socket.gethostname()).decode(errors='replace')}:{os.getpid()}"
 
 
 def _hide_lock(function: Callable[..., object], call: Callable[..., object]) -> bool:

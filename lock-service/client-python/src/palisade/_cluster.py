@@ -12,11 +12,11 @@ import os
 import random
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from urllib.parse import urlencode
 
 from ._background import now, warn
+from ._connection import Json
 from ._errors import Refused, Unavailable
-from ._http import Answer, Json, NoAnswer, Node, Sockets
+from ._http import NoAnswer, Node, Sockets
 from ._settings import Credentials, parse_endpoints, tls_context
 from ._sockets import Tasks, Threads
 from ._trace import header
@@ -52,7 +52,7 @@ class Cluster:
     ) -> None:
         listed = parse_endpoints(urls)
         tls = tls_context(ca, pem) if any(endpoint.is_https for endpoint in listed) else None
-        self._credentials = Credentials(token)
+        self.credentials = Credentials(token)
         self._nodes = [Node(endpoint, tls, ca) for endpoint in listed]
         # Clients begin with different nodes, which spreads the load. Each stays with its node until that fails.
         self._preferred = random.randrange(len(self._nodes))
@@ -60,8 +60,6 @@ class Cluster:
         self._tasks: dict[asyncio.AbstractEventLoop, Tasks] = {}
         self.timeout = timeout
         self._threads = Threads()
-        # Whether the access token may be replaced while a call waits.
-        self.has_token_file = self._credentials.has_file
 
     @property
     def threads(self) -> Threads:
@@ -102,7 +100,7 @@ class Cluster:
         is_renewal: it is exempt from the budget of repeats, because it keeps locks held, and belongs to no trace,
             because it may go on for days.
         """
-        content = None if body is None else json.dumps(body).encode()
+        content = None if body is None else json.dumps(body)
         headers = "" if is_renewal else header(traceparent)
         called, ends_at = now(), math.inf if until is None else until
         failures: dict[Node, NoAnswer] = {}
@@ -110,9 +108,6 @@ class Cluster:
         rejected: set[tuple[Node, str]] = set()
         maybe_applied = is_repeat = has_warned = False
         bound = FIRST_PAUSE
-
-        def unavailable() -> Unavailable:
-            return Unavailable(_listed(failures), maybe_applied and body is not None)
 
         while True:
             if look is not None:
@@ -126,12 +121,13 @@ class Cluster:
                 if until is None:
                     # To wait for a turn takes no time from a call, unless no node answered anybody meanwhile.
                     ends_at = min(ends_at + sent - queued, sent + self.timeout)
-                    known = {node: node.failure for node in self._nodes if node.failure}
-                    if sent - queued > self.timeout and len(known) == len(self._nodes):
-                        ends_at, failures = sent, known
+                    if sent - queued > self.timeout:
+                        known = {node: node.failure for node in self._nodes if node.failure}
+                        if len(known) == len(self._nodes):
+                            ends_at, failures = sent, known
                 limit = min(ends_at - sent, attempt + wait)
                 if limit <= 0:
-                    raise unavailable()
+                    raise Unavailable(_listed(failures), maybe_applied)
                 node = self._choose(asked)
                 token = self._token(node, rejected)
                 status, reply = await node.request(sockets, path, content, headers + token, limit, look)
@@ -162,12 +158,12 @@ class Cluster:
                     # A turn that nobody took counts until its last reference is gone.
                     turn = None
 
-            maybe_applied = maybe_applied or failure.maybe_arrived
+            maybe_applied = maybe_applied or (failure.maybe_arrived and body is not None)
             if limit >= attempt or node not in failures:
                 # An attempt that had little time tells less than an earlier one.
                 failures[node] = failure
             if len(failures) == len(self._nodes) and all(it.is_for_good for it in failures.values()) and not wait:
-                raise unavailable()
+                raise Unavailable(_listed(failures), maybe_applied)
             if wait and not has_warned and now() > called + self.timeout:
                 warn("no node has answered for %s s, still trying (%s)", self.timeout, _listed(failures))
                 has_warned = True
@@ -179,37 +175,9 @@ class Cluster:
                 pause = max(pause, min(bound * random.random(), (ends_at - now()) / 2))
                 bound = min(2 * bound, LONGEST_PAUSE)
             if pause >= ends_at - now():
-                raise unavailable()
+                raise Unavailable(_listed(failures), maybe_applied)
             if pause > 0:
                 await sockets.sleep(pause)
-
-    async def events(self, sockets: Sockets, query: dict[str, str]) -> Answer:
-        """Opens a stream of events on one node. `NoAnswer` is worth a try on another one."""
-        rejected: set[tuple[Node, str]] = set()
-        asked: list[Node] = []
-        while True:
-            sent, node = now(), self._choose(asked)
-            token = self._token(node, rejected)
-            try:
-                answer = await node.open(sockets, f"/v1/events?{urlencode(query)}", None, token, ATTEMPT)
-                if answer.status == 200:
-                    return answer
-                problem = await answer.read_json(sent + 2 * ATTEMPT)
-                answer.connection.close()
-            except (NoAnswer, OSError, EOFError, ValueError) as error:
-                failure = NoAnswer(f"{node.url}: {error}", False)
-                self._failed(node, sent, failure)
-                raise failure from None
-            if problem.get("code") == "unauthenticated":
-                rejected.add((node, token))
-                others = self._with_other_token(rejected)
-                asked = [it for it in self._nodes if it not in others]
-                if others:
-                    continue
-            if "code" in problem and not problem.get("retryable"):
-                raise Refused(problem)
-            node.rest(SHORT_REST)
-            raise NoAnswer(f"{node.url}: HTTP {answer.status}", False)
 
     def look_after_waits(self) -> None:
         """Asks the nodes at which somebody waits for a sign of life, because a hung one keeps its connections open."""
@@ -240,8 +208,11 @@ class Cluster:
     def _token(self, node: Node, rejected: set[tuple[Node, str]]) -> str:
         """The header for a node: the newest that it has not rejected, if there is one. Tokens are replaced in the
         client's file and on one node after the other, in any order."""
-        headers = self._credentials.headers()
-        return next((header for header in headers if (node, header) not in rejected), headers[0])
+        headers = self.credentials.headers()
+        for each in headers:
+            if (node, each) not in rejected:
+                return each
+        return headers[0]
 
     def _with_other_token(self, rejected: set[tuple[Node, str]]) -> list[Node]:
         """The nodes that have not rejected all tokens that we know."""

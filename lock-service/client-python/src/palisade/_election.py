@@ -2,33 +2,44 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import random
+from collections.abc import Awaitable
 from typing import Any, Callable
 from urllib.parse import urlencode
 
 from ._background import warn
 from ._cluster import Cluster
-from ._errors import Refused, Stopped, Unavailable
-from ._http import Json, Sockets
+from ._connection import LOOK_AGAIN, Json
+from ._errors import Refused, Unavailable
+from ._http import Sockets
 from ._watch import Stream
 
 
 class Follower:
     """Follows the leaders of one election."""
 
-    def __init__(self, cluster: Cluster, name: str, tell: Callable[[Any], object]) -> None:
+    def __init__(self, cluster: Cluster, name: str, tell: Callable[[Any], Awaitable[object]]) -> None:
         self._cluster, self._name, self._tell = cluster, name, tell
         # The ids of our own leases, which are no news.
         self.ours: set[str] = set()
+        # Ends `follow_aside`.
         self.is_over = False
 
     def add_ours(self, secret: str) -> None:
         self.ours.add(hashlib.sha256(bytes.fromhex(secret)).hexdigest()[:32])
 
+    async def follow_aside(self) -> None:
+        """Follows them in the background thread until the election is over."""
+        following = asyncio.ensure_future(self.follow(self._cluster.tasks()))
+        while not self.is_over:
+            await asyncio.sleep(LOOK_AGAIN)
+        following.cancel()
+
     async def follow(self, sockets: Sockets) -> None:
         """Calls the program whenever another process has become the leader, or nobody leads any more."""
-        stream = Stream(self._cluster, {"lock": self._name}, None, self._look)
+        stream = Stream(self._cluster, {"lock": self._name}, None)
         leader: Json | None = None
         seen: str | None = None
         try:
@@ -39,8 +50,7 @@ class Follower:
                     if (newest and newest["token"]) != (leader and leader["token"]):
                         leader = newest
                         if newest is None or newest["lease_id"] not in self.ours:
-                            self._look()
-                            self._tell(newest)
+                            await self._tell(newest)
                     seen, _ = await stream.next(sockets, seen or reply["position"])
                 except (Refused, Unavailable) as error:
                     if isinstance(error, Refused) and error.code != "position_gone":
@@ -48,11 +58,5 @@ class Follower:
                         return
                     seen = None
                     await sockets.sleep(random.random())
-        except Stopped:
-            pass
         finally:
             stream.close()
-
-    def _look(self) -> None:
-        if self.is_over:
-            raise Stopped("the election is over")

@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-import json
+import functools
 import os
-import socket
 import ssl
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Union
+from typing import Union
 
 from ._background import now
+from ._connection import Connection, Json
 from ._settings import Endpoint, why_not_trusted
-from ._sockets import Connection, Tasks, Threads
+from ._sockets import Tasks, Threads
 
-Json = dict[str, Any]
 Sockets = Union[Threads, Tasks]
 
 # How long a node may take to accept a connection.
 LONGEST_CONNECT = 1.0
 # How long the body of an answer may take after its head, which comes with it.
 LONGEST_BODY = 2.0
-# How often a long wait looks whether it is still worth it.
-LOOK_AGAIN = 0.25
-MAX_ANSWER = 16 * 1024 * 1024
 # For how long a node is asked last after it has failed: longer each time.
 SHORTEST_REST, LONGEST_REST = 0.5, 5.0
 
@@ -37,96 +33,6 @@ class NoAnswer(Exception):
         self.maybe_arrived, self.is_for_good, self.pause = maybe_arrived, is_for_good, pause
 
 
-class Answer:
-    """An answer, as it arrives."""
-
-    def __init__(self, connection: Connection) -> None:
-        self.connection = connection
-        self._unread = b""
-        self.status = 0
-        self._headers: dict[bytes, bytes] = {}
-        # What is left of the body, or of its current chunk; None if it ends with the connection.
-        self._left: int | None = 0
-        self._is_chunked = False
-
-    async def read_head(self, until: float, look: Callable[[], object] | None) -> None:
-        """Calls `look` from time to time, which may raise an exception."""
-        while b"\r\n\r\n" not in self._unread:
-            if look is None:
-                await self._receive(until)
-                continue
-            look()
-            try:
-                await self._receive(min(until, now() + LOOK_AGAIN))
-            except socket.timeout:
-                if now() >= until:
-                    raise
-        head, _, self._unread = self._unread.partition(b"\r\n\r\n")
-        first, *lines = head.lower().split(b"\r\n")
-        self.status = int(first.split(b" ")[1])
-        for line in lines:
-            name, _, value = line.partition(b":")
-            self._headers[name] = value.strip()
-        self._is_chunked = self._headers.get(b"transfer-encoding") == b"chunked"
-        length = self._headers.get(b"content-length", b"0" if self._is_chunked else None)
-        self._left = None if length is None else int(length)
-
-    async def read_piece(self, until: float) -> bytes:
-        """The next piece of the body; empty at its end. A caller who was cancelled can go on with the same piece."""
-        while self._is_chunked and not self._left:
-            size = (await self._read_line(until)).partition(b";")[0]
-            if size:  # or else it is the end of the chunk before
-                self._left = int(size, 16)
-                if self._left == 0:
-                    self._is_chunked = False
-                    while await self._read_line(until):
-                        pass  # trailers
-        if self._left == 0:
-            return b""
-        if not self._unread:
-            self._unread = await self.connection.read(until - now())
-            if not self._unread and self._left is not None:
-                raise EOFError
-        if self._left is None:
-            piece, self._unread = self._unread, b""
-        else:
-            piece, self._unread = self._unread[: self._left], self._unread[self._left :]
-            self._left -= len(piece)
-        return piece
-
-    async def read_json(self, until: float) -> Json:
-        """The whole body; an empty object if it is something else, for example the page of a proxy."""
-        body = b""
-        while piece := await self.read_piece(until):
-            body += piece
-            if len(body) > MAX_ANSWER:
-                raise ValueError("the answer is too long")
-        try:
-            value = json.loads(body)
-        except ValueError:
-            return {}
-        return value if isinstance(value, dict) else {}
-
-    @property
-    def keeps_connection(self) -> bool:
-        is_framed = b"content-length" in self._headers or b"transfer-encoding" in self._headers
-        return is_framed and self._headers.get(b"connection") != b"close"
-
-    async def _read_line(self, until: float) -> bytes:
-        while b"\r\n" not in self._unread:
-            await self._receive(until)
-        line, _, self._unread = self._unread.partition(b"\r\n")
-        return line
-
-    async def _receive(self, until: float) -> None:
-        piece = await self.connection.read(until - now())
-        if not piece:
-            raise EOFError
-        self._unread += piece
-        if len(self._unread) > MAX_ANSWER:
-            raise ValueError("the answer is too long")
-
-
 class Node:
     """Where a node is, and how it does. Threads share this without a lock: at worst, one more asks a failed node."""
 
@@ -134,7 +40,7 @@ class Node:
         self.url = str(endpoint)
         self._host, self._ports = endpoint.host, endpoint.ports
         self._tls, self._ca = tls if endpoint.is_https else None, ca
-        self._headers = f"host: {endpoint.authority}\r\nuser-agent: palisade-python\r\n"
+        self._headers = f"HTTP/1.1\r\nhost: {endpoint.authority}\r\nuser-agent: palisade-python\r\n"
         # The address that worked last.
         self._address: object = None
         self._failures, self._failed_at = 0, 0.0
@@ -167,68 +73,46 @@ class Node:
         self,
         sockets: Sockets,
         path: str,
-        body: bytes | None,
+        body: str | None,
         headers: str,
         limit: float,
         look: Callable[[], object] | None = None,
     ) -> tuple[int, Json]:
-        """Sends a request and reads the whole answer."""
-        answer = await self.open(sockets, path, body, headers, limit, look)
-        until = now() + min(limit, LONGEST_BODY)
-        try:
-            reply = await answer.read_json(until)
-        except (OSError, EOFError, ValueError) as error:
-            answer.connection.close()
-            raise NoAnswer(f"the answer was cut off ({_words(error)})", True) from None
-        except BaseException:
-            answer.connection.close()
-            raise
-        if answer.keeps_connection:
-            sockets.put_idle(self, answer.connection)  # type: ignore[arg-type]  # it comes from there
-        else:
-            answer.connection.close()
-        return answer.status, reply
-
-    async def open(
-        self,
-        sockets: Sockets,
-        path: str,
-        body: bytes | None,
-        headers: str,
-        limit: float,
-        look: Callable[[], object] | None = None,
-    ) -> Answer:
-        """Sends a request, a POST if it has a body, and returns once the answer begins."""
+        """Sends a request, a POST if it has a body, and reads the answer. If that is a stream of events, its field
+        `events` is the connection."""
         # The node answers shortly before we hang up.
         headers = f"{self._headers}{headers}palisade-timeout-ms: {max(int(limit * 900), 1)}\r\n"
         if body is None:
-            data = f"GET {path} HTTP/1.1\r\n{headers}\r\n".encode()
-        else:
+            data = f"GET {path} {headers}\r\n"
+        else:  # JSON is in ASCII, so it has as many bytes as characters.
             headers += f"content-type: application/json\r\ncontent-length: {len(body)}\r\n"
-            data = f"POST {path} HTTP/1.1\r\n{headers}\r\n".encode() + body
+            data = f"POST {path} {headers}\r\n{body}"
         connection = sockets.take_idle(self) or await self._connect(sockets, min(limit, LONGEST_CONNECT))
-        answer = Answer(connection)
         # To connect has a limit of its own.
         sent = now()
-        until = sent + limit
-
-        def look_at_node() -> None:
-            self.waited_at = now()
-            if self.hung_at > sent:
-                raise OSError("the node gives no sign of life")
-            if look is not None:
-                look()
-
         try:
-            await connection.write(data, until - now())
-            await answer.read_head(until, look and look_at_node)
-            return answer
-        except (OSError, EOFError, ValueError, IndexError) as error:
+            connection.write(data.encode(), sent + limit)
+            look = look and functools.partial(self._look_at_node, sent, look)
+            status = await connection.read_head(sent + limit, look)
+            if connection.is_stream:
+                return status, {"position": None, "events": connection}
+            reply = await connection.read_json(now() + min(limit, LONGEST_BODY))
+        except BaseException as error:
             connection.close()
+            if not isinstance(error, (OSError, EOFError, ValueError)):
+                raise
             raise NoAnswer(f"no answer ({_words(error)})", True) from None
-        except BaseException:
+        if connection.is_reusable:
+            sockets.put_idle(self, connection)
+        else:
             connection.close()
-            raise
+        return status, reply
+
+    def _look_at_node(self, sent: float, look: Callable[[], object]) -> None:
+        self.waited_at = now()
+        if self.hung_at > sent:
+            raise OSError("the node gives no sign of life")
+        look()
 
     async def _connect(self, sockets: Sockets, limit: float) -> Connection:
         until = now() + limit

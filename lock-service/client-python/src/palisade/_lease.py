@@ -11,14 +11,14 @@ import functools
 import math
 import os
 import random
-import secrets
 from dataclasses import dataclass
 from typing import Any, Callable
 
 from ._background import now, warn
 from ._cluster import ATTEMPT, Cluster
+from ._connection import LOOK_AGAIN, Json
 from ._errors import LockHeld, LockLost, PalisadeError, Refused, Stopped, Unavailable
-from ._http import Json, Sockets
+from ._http import Sockets
 from ._keeper import LEASE_IS_GONE, free, free_later, keep, leases
 
 # The longest that the cluster lets a request wait. After that it queues again.
@@ -32,7 +32,7 @@ IS_TAKEN = ("lock_held", "held_back")
 WAIT_IS_OVER = (*LEASE_IS_GONE, "grant_ended", "wait_timeout")
 
 
-@dataclass(frozen=True)
+@dataclass
 class Options:
     """What `BaseClient.lock` explains, in seconds."""
 
@@ -111,8 +111,11 @@ class Lease:
             else:
                 self._loss = f"no node confirmed a renewal in time{self._failure}"
         if self._loss is not None:
-            raise LockLost(f"the lock is not held: {self._loss}")
+            raise self.loss_error(self._loss)
         return left
+
+    def loss_error(self, reason: str) -> LockLost:
+        return LockLost(f"{self._options.names}: the lock is not held: {reason}")
 
     @property
     def is_lost(self) -> bool:
@@ -162,14 +165,14 @@ class Lease:
     async def _request(self, sockets: Sockets, wait: float, until: float) -> None:
         """Requests the locks, with one HTTP request after the other while it waits, all with the same ids."""
         call = functools.partial(self.cluster.call, sockets, traceparent=self._options.traceparent)
-        sent, secret = now(), secrets.token_hex(16)
+        sent, secret = now(), os.urandom(16).hex()
         # Known before anything is sent, so that an interruption ends the lease.
         self.secret, self._undecided = secret, None
         self.on_secret(secret)
         keep(secret, self)
         if wait:
             self._confirm(sent, await call("/v1/leases", {**self._created, "lease": secret}))
-        self._undecided = secrets.token_hex(16)
+        self._undecided = os.urandom(16).hex()
         ids = {"lease": secret, "request_id": self._undecided, "wait_ms": math.ceil(wait * 1000)}
         body = {**self._created, **self._options.request, "locks": self._options.locks, **ids}
         reply: Json = {}
@@ -186,7 +189,7 @@ class Lease:
             except Refused as error:
                 # An access token that is being replaced can be unknown for a while. The lease keeps the place in the
                 # queue.
-                can_change = error.code == "unauthenticated" and self.cluster.has_token_file
+                can_change = error.code == "unauthenticated" and self.cluster.credentials.has_file
                 if not (wait and can_change and now() < self.deadline):
                     raise
                 await self._sleep(sockets, 1)
@@ -208,26 +211,33 @@ class Lease:
         if self._options.stop is not None and self._options.stop.is_set():
             raise Stopped(f"{self._options.names}: the program has stopped waiting")
         if not self.is_wanted:
-            raise LockLost("the lock is not held: it is no longer wanted")
+            raise self.loss_error("it is no longer wanted")
 
     async def _sleep(self, sockets: Sockets, seconds: float) -> None:
         until = now() + seconds
         while (left := until - now()) > 0:
             self._look()
-            await sockets.sleep(min(left, 0.25))
+            await sockets.sleep(min(left, LOOK_AGAIN))
 
     def _refuse_to_wait_for_oneself(self) -> None:
         """Nobody else would free the lock."""
-        for other in list(leases.values()):
-            is_caller = other.caller is self.caller or self.caller in other.work
-            names = other.tokens if is_caller and other.cluster is self.cluster else ()
-            taken = [lock["name"] for lock in self._options.locks if lock["name"] in names]
-            # Others may give their permits back.
-            if taken and "limit" not in self._options.locks[0] and other.is_wanted and not other.is_lost:
-                detail = (
-                    f"this {'task' if isinstance(self.caller, asyncio.Task) else 'thread'} already holds {taken[0]}"
-                )
-                detail += "; release it first, or use that lock"
+        others = [
+            other
+            for other in list(leases.values())
+            if (other.caller is self.caller or self.caller in other.work)
+            and (other.tokens and other.cluster is self.cluster and other.is_wanted and not other.is_lost)
+        ]
+        for lock in self._options.locks:
+            # How many permits nobody else can give back. Without `with`, another thread may release them.
+            own = sum(
+                held.get("permits", 1) * other.is_block if "limit" in held and "limit" in lock else math.inf
+                for other in others
+                for held in other._options.locks
+                if held["name"] == lock["name"]
+            )
+            if own and own + lock.get("permits", 1) > lock.get("limit", 0):
+                caller = "task" if isinstance(self.caller, asyncio.Task) else "thread"
+                detail = f"this {caller} already holds {lock['name']}; release it first, or use that lock"
                 raise LockHeld({"code": "already_held", "detail": detail}) from None
 
     def look(self) -> float:
@@ -262,7 +272,7 @@ class Lease:
         free_at = self._hold_until + self._options.stop_time
         if not self._is_reported:
             self._is_reported = True
-            warn("%s: %s", self._options.names, loss)
+            warn("%s", loss)
             self.on_loss(loss)
         if now() < self._hold_until:
             self._forget()

@@ -40,7 +40,7 @@ class BaseLock:
         """
         left = self._lease.check()
         if not self._lease.is_wanted:
-            raise LockLost("the lock is not held: it has been released")
+            raise self._lease.loss_error("it has been released")
         return left
 
     @property

@@ -74,6 +74,7 @@ class Credentials:
     def __init__(self, token: str | Path | None) -> None:
         # An empty variable means none.
         self._file = token if isinstance(token, Path) and token != Path() else None
+        # Whether the access token may be replaced while a call waits.
         self.has_file = self._file is not None
         given = token.strip(SURROUNDINGS) if isinstance(token, str) else ""
         self._headers = [_read_file(self._file) if self._file else _authorization(given, "token") if given else ""]
@@ -118,10 +119,11 @@ def tls_context(ca: str | Path | None, content: bytes | None = None) -> ssl.SSLC
 
 
 def _read_certificates(content: bytes) -> bytes:
-    """Returns them in DER, one after the other. Line ends may be lost, or written as `\\n`."""
+    """Returns them in DER, one after the other. Line ends may be lost, or written as `\\n`. Comments may be in any
+    encoding, and the whole file in UTF-16."""
     if content.startswith(b"\x30") and b"-----BEGIN" not in content:
         return content
-    first, *rest = re.split("-----BEGIN CERTIFICATE-----", decode(content))
+    _, *rest = re.sub(rb"[\0\x80-\xff]", b"", content).decode().split("-----BEGIN CERTIFICATE-----")
     bodies = [re.sub(r"\s|\\r|\\n", "", body.partition("-----END CERTIFICATE-----")[0]) for body in rest]
     return b"".join(base64.b64decode(body, validate=True) for body in bodies)
 

@@ -18,12 +18,12 @@ import time
 import weakref
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, Callable, Generic, Protocol, TypeVar
+from typing import Any, Callable, TypeVar
 
-from ._background import is_background
+from ._background import is_background, now
+from ._connection import Connection
 
 T = TypeVar("T")
-C = TypeVar("C", bound="Connection")
 Addresses = list[Any]
 
 # Quick requests that a client sends at the same time. Others wait for their turn, so that hundreds of threads or tasks
@@ -46,40 +46,28 @@ def run(work: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("only `Threads` can be used here")
 
 
-class Connection(Protocol):
-    """To one node. Times are in seconds; `socket.timeout` means that they were over."""
-
-    async def write(self, data: bytes, limit: float) -> None: ...
-
-    async def read(self, limit: float) -> bytes:
-        """What has arrived; nothing if the node has closed the connection."""
-
-    def is_open(self) -> bool: ...
-
-    def close(self) -> None: ...
-
-
 class Turn:
     """Allows a quick request. Whoever has waited longest is next, or else the quick ones would starve the others."""
 
 
-class Sockets(Generic[C]):
+class Sockets:
     """What `Threads` and `Tasks` have in common: the connections that are free for the next request, by node."""
 
     def __init__(self) -> None:
-        self._idle: defaultdict[object, list[C]] = defaultdict(list)
+        self._idle: defaultdict[object, list[Connection]] = defaultdict(list)
 
-    def take_idle(self, node: object) -> C | None:
+    def take_idle(self, node: object) -> Connection | None:
         idle = self._idle[node]
-        with contextlib.suppress(IndexError):
-            while True:
+        while True:
+            try:
                 connection = idle.pop()
-                if connection.is_open():
-                    return connection
-                connection.close()
-        return None
+            except IndexError:  # Other threads use them all.
+                return None
+            if connection.is_open() and not connection.unread:
+                return connection
+            connection.close()
 
-    def put_idle(self, node: object, connection: C) -> None:
+    def put_idle(self, node: object, connection: Connection) -> None:
         if len(self._idle[node]) < PARALLEL_REQUESTS:
             self._idle[node].append(connection)
         else:
@@ -91,7 +79,7 @@ class Sockets(Generic[C]):
                 idle.pop().close()
 
 
-class Threads(Sockets["SocketConnection"]):
+class Threads(Sockets):
     """For the calling thread. An exception from a signal handler can end any of these functions at any point."""
 
     def __init__(self) -> None:
@@ -107,8 +95,10 @@ class Threads(Sockets["SocketConnection"]):
 
     async def take_turn(self) -> Turn:
         while True:
-            with contextlib.suppress(IndexError):
+            try:
                 return self._free.pop()
+            except IndexError:
+                pass
             self._turns = [turn for turn in self._turns if turn() is not None]
             if len(self._turns) < PARALLEL_REQUESTS:
                 turn = Turn()
@@ -122,16 +112,16 @@ class Threads(Sockets["SocketConnection"]):
                 self._waiting.remove(given)
 
     def give_turn(self, turn: Turn) -> None:
-        try:
-            self._waiting.popleft().put(turn)
-        except IndexError:
-            self._free.append(turn)
+        if self._waiting:
+            with contextlib.suppress(IndexError):
+                return self._waiting.popleft().put(turn)
+        self._free.append(turn)
 
     async def look_up(self, host: str, port: int, limit: float) -> Addresses:
         found: queue.SimpleQueue[Addresses | OSError] = queue.SimpleQueue()
         _look_up(host, port, found.put)
         try:
-            return _checked(found.get(timeout=limit))
+            return _checked(found.get(timeout=max(limit, 0)))
         except queue.Empty:
             raise socket.timeout(f"no address within {limit:.1f} s") from None
 
@@ -148,20 +138,25 @@ class Threads(Sockets["SocketConnection"]):
             raise
 
 
-class SocketConnection:
+class SocketConnection(Connection):
     def __init__(self, connected: socket.socket) -> None:
+        super().__init__()
         self._socket = connected
 
-    async def write(self, data: bytes, limit: float) -> None:
-        self._socket.settimeout(max(limit, 0.001))
+    def write(self, data: bytes, until: float) -> None:
+        self._socket.settimeout(max(until - now(), 0.001))
         self._socket.sendall(data)
 
-    async def read(self, limit: float) -> bytes:
-        self._socket.settimeout(max(limit, 0.001))
+    async def receive(self, until: float) -> None:
+        limit = max(until - now(), 0.001)
+        self._socket.settimeout(limit)
         try:
-            return self._socket.recv(65536)
+            data = self._socket.recv(65536)
         except socket.timeout:
             raise socket.timeout(f"nothing within {limit:.1f} s") from None
+        if not data:
+            raise EOFError
+        self.unread += data
 
     def is_open(self) -> bool:
         self._socket.settimeout(0)
@@ -177,14 +172,15 @@ class SocketConnection:
         self._socket.close()
 
 
-class Tasks(Sockets["StreamConnection"]):
+class Tasks(Sockets):
     """For the tasks of one asyncio loop."""
 
     def __init__(self) -> None:
         super().__init__()
         self._free = [Turn() for _ in range(PARALLEL_REQUESTS)]
         self._waiting: deque[asyncio.Future[Turn]] = deque()
-        self._all: weakref.WeakSet[StreamConnection] = weakref.WeakSet()
+        # Not a `WeakSet`: its callbacks can run in any thread, and swallow the exceptions of signal handlers.
+        self._open: set[StreamConnection] = set()
         self._end: AsyncIterator[None] | None = None
 
     async def sleep(self, seconds: float) -> None:
@@ -227,77 +223,70 @@ class Tasks(Sockets["StreamConnection"]):
 
     async def connect(self, address: Any, host: str, tls: ssl.SSLContext | None, limit: float) -> StreamConnection:
         if self._end is None:
-            self._end = self._close_with_loop()
+            self._end = _close_with_loop(self._open)
             await self._end.__anext__()
         loop = asyncio.get_running_loop()
         family, _, protocol, _, place = address
         connecting = loop.create_connection(
-            lambda: StreamConnection(loop), place[0], place[1],
+            lambda: StreamConnection(loop, self._open), place[0], place[1],
             family=family, proto=protocol, ssl=tls, server_hostname=host if tls else None,
         )  # fmt: skip
-        connection = (await within(limit, asyncio.ensure_future(connecting)))[1]
-        self._all.add(connection)
-        return connection
-
-    async def _close_with_loop(self) -> AsyncIterator[None]:
-        """`asyncio.run` ends what is left of asynchronous generators before it closes the loop."""
-        try:
-            while True:
-                yield
-        finally:
-            for connection in self._all:
-                connection.close()
-            await asyncio.sleep(0)
+        return (await within(limit, asyncio.ensure_future(connecting)))[1]
 
 
-class StreamConnection(asyncio.Protocol):
+class StreamConnection(Connection, asyncio.BufferedProtocol):
+    """Has a buffer of its own. For an `asyncio.Protocol`, asyncio allocates 256 KiB whenever something arrives."""
+
     _transport: asyncio.Transport
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-        self._unread = b""
-        self._is_open = True
+    def __init__(self, loop: asyncio.AbstractEventLoop, all_open: set[StreamConnection]) -> None:
+        super().__init__()
+        self._loop, self._all_open = loop, all_open
+        self._buffer = memoryview(bytearray(16384))
+        self._is_paused = False
         self._error: Exception | None = None
         self._reader: asyncio.Future[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
+        self._all_open.add(self)
 
-    def data_received(self, data: bytes) -> None:
-        self._unread += data
-        if len(self._unread) > MAX_UNREAD:
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self.unread += self._buffer[:nbytes]
+        if len(self.unread) > MAX_UNREAD:
+            self._is_paused = True
             self._transport.pause_reading()
         self._wake()
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._is_open, self._error = False, error
+        self._error = error
+        self._all_open.discard(self)
         self._wake()
 
-    async def write(self, data: bytes, limit: float) -> None:
+    def write(self, data: bytes, until: float) -> None:
         self._transport.write(data)
 
-    async def read(self, limit: float) -> bytes:
-        if not self._unread and self._is_open:
+    async def receive(self, until: float) -> None:
+        known, limit = len(self.unread), until - now()
+        if self._is_paused:
+            self._is_paused = False
+            self._transport.resume_reading()
+        if self.is_open():
             self._reader = self._loop.create_future()
             timer = self._loop.call_later(limit, self._wake)
             try:
                 await self._reader
             finally:
                 timer.cancel()
-        if self._unread:
-            data, self._unread = self._unread, b""
-            if len(data) > MAX_UNREAD:
-                self._transport.resume_reading()
-            return data
-        if self._is_open:
-            raise socket.timeout(f"nothing within {limit:.1f} s")
-        if self._error:
-            raise self._error
-        return b""
+        if len(self.unread) == known:
+            raise socket.timeout(f"nothing within {limit:.1f} s") if self.is_open() else self._error or EOFError()
 
     def is_open(self) -> bool:
-        return self._is_open
+        return self in self._all_open
 
     def close(self) -> None:
         self._transport.abort()
@@ -305,6 +294,18 @@ class StreamConnection(asyncio.Protocol):
     def _wake(self) -> None:
         if self._reader and not self._reader.done():
             self._reader.set_result(None)
+
+
+async def _close_with_loop(connections: set[StreamConnection]) -> AsyncIterator[None]:
+    """`asyncio.run` ends what is left of asynchronous generators before it closes the loop. This is no method, because
+    the garbage collector would then have to end it, perhaps while a call waits for a signal handler's exception."""
+    try:
+        while True:
+            yield
+    finally:
+        for connection in connections:
+            connection.close()
+        await asyncio.sleep(0)
 
 
 async def within(seconds: float, work: asyncio.Future[T]) -> T:

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import socket
 import weakref
-from typing import Any, Callable, TypedDict, cast
+from typing import Any, TypedDict, cast
+from urllib.parse import urlencode
 
 from ._background import now
 from ._cluster import Cluster
-from ._errors import Refused
-from ._http import MAX_ANSWER, Answer, NoAnswer, Sockets
-from ._sockets import run
+from ._connection import LOOK_AGAIN, MAX_ANSWER, Connection
+from ._errors import Refused, Stopped, Unavailable
+from ._http import Sockets
+from ._sockets import Tasks, run
 
 # Seconds without any data after which the connection counts as lost. Nodes send a heartbeat every 10 s.
 MAX_SILENCE = 15.0
@@ -33,16 +36,14 @@ class Event(TypedDict, total=False):
 class Stream:
     """The event stream. You can continue to read it after any exception, even one that has interrupted a read."""
 
-    def __init__(
-        self, cluster: Cluster, query: dict[str, str], after: str | None, look: Callable[[], object] = lambda: None
-    ) -> None:
+    def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._query = cluster, query
-        # Is called whenever something arrives, and may end the wait with an exception.
-        self._look = look
+        # Ends the stream for good, also a read that waits.
+        self.is_over = False
         # `_seen` is the position of the last event that the program got, and `_position` that of the last one that
         # arrived.
         self._seen = self._position = after
-        self._answer: Answer | None = None
+        self._connection: Connection | None = None
         self._unread = b""
         self._fields: dict[str, str] = {}
 
@@ -56,13 +57,14 @@ class Stream:
         while True:
             self._look()
             try:
-                if self._answer is None:
+                if self._connection is None:
                     query = self._query if self._position is None else {**self._query, "after": self._position}
-                    self._answer = await self._cluster.events(sockets, query)
-                kind, position, data = await self._read_event(self._answer)
+                    reply = await self._cluster.call(sockets, f"/v1/events?{urlencode(query)}", look=self._look)
+                    self._connection = reply["events"]
+                kind, position, data = await self._read_event(self._connection, sockets)
             except asyncio.CancelledError:
                 raise  # No event is half read, so the stream can continue.
-            except (NoAnswer, OSError, EOFError, ValueError):
+            except (Unavailable, OSError, EOFError, ValueError):
                 self.close()
                 failures += 1
                 await sockets.sleep(random.random() * min(0.05 * 2**failures, LONGEST_PAUSE))
@@ -80,7 +82,7 @@ class Stream:
                 self._seen = self._position
                 return self._seen, cast(Event, data)
 
-    async def _read_event(self, answer: Answer) -> tuple[str, str | None, dict[str, Any]]:
+    async def _read_event(self, connection: Connection, sockets: Sockets) -> tuple[str, str | None, dict[str, Any]]:
         until = now() + MAX_SILENCE
         while True:
             while b"\n" in self._unread:
@@ -91,17 +93,30 @@ class Stream:
                 elif not line.strip() and "data" in self._fields:
                     fields, self._fields = self._fields, {}
                     return fields.get("event", ""), fields.get("id"), json.loads(fields["data"])
-            piece = await answer.read_piece(until)
+            # A task is woken when its connection is closed, but a thread is not.
+            longest = MAX_SILENCE if isinstance(sockets, Tasks) else LOOK_AGAIN
+            try:
+                piece = await connection.read_piece(min(until, now() + longest))
+            except socket.timeout:
+                if now() >= until:
+                    raise
+                self._look()
+                continue
             if not piece:
                 raise EOFError("the node ended the stream")
             self._unread += piece
             if len(self._unread) > MAX_ANSWER:
                 raise ValueError("an event is too long")
 
+    def _look(self) -> None:
+        if self.is_over:
+            raise Stopped("the watch has been closed")
+
     def close(self) -> None:
-        if self._answer is not None:
-            self._answer.connection.close()
-        self._answer, self._unread, self._fields = None, b"", {}
+        """Closes the connection. The next read opens another one."""
+        if self._connection is not None:
+            self._connection.close()
+        self._connection, self._unread, self._fields = None, b"", {}
 
 
 class Events:
@@ -111,21 +126,26 @@ class Events:
     def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._stream = cluster, Stream(cluster, query, after)
         self._seen = after
-        self._is_closed = False
+        self._is_reading = False
 
     def __iter__(self) -> Events:
         return self
 
     def __next__(self) -> Event:
-        if self._is_closed:
-            raise StopIteration
-        self._seen, event = run(self._stream.next(self._cluster.threads, self._seen))
+        try:
+            self._is_reading = True
+            self._seen, event = run(self._stream.next(self._cluster.threads, self._seen))
+        except Stopped:
+            raise StopIteration from None
+        finally:
+            self._is_reading = False
         return event
 
     def close(self) -> None:
-        """Ends the iteration and its connection at once."""
-        self._is_closed = True
-        self._stream.close()
+        """Ends the iteration and its connection, also if another thread waits for the next event."""
+        self._stream.is_over = True
+        if not self._is_reading:  # Otherwise, that thread closes it.
+            self._stream.close()
 
 
 class AsyncEvents:
@@ -134,23 +154,24 @@ class AsyncEvents:
     def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._stream = cluster, Stream(cluster, query, after)
         self._seen = after
-        self._is_closed = self._is_watched = False
+        self._is_watched = False
 
     def __aiter__(self) -> AsyncEvents:
         return self
 
     async def __anext__(self) -> Event:
-        if self._is_closed:
-            raise StopAsyncIteration
         if not self._is_watched:
             self._is_watched = True
             _close_when_gone(weakref.ref(self), self._stream)
-        self._seen, event = await self._stream.next(self._cluster.tasks(), self._seen)
+        try:
+            self._seen, event = await self._stream.next(self._cluster.tasks(), self._seen)
+        except Stopped:
+            raise StopAsyncIteration from None
         return event
 
     async def aclose(self) -> None:
-        """Ends the iteration and its connection at once."""
-        self._is_closed = True
+        """Ends the iteration and its connection, also if another task waits for the next event."""
+        self._stream.is_over = True
         self._stream.close()
 
 

@@ -20,8 +20,9 @@ import java.util.function.LongConsumer;
 import java.util.stream.LongStream;
 
 /**
- * One user of the client, for the judge that drives the clients of all languages: lines of JSON on standard input and
- * output. {@code PLANTED_BUG} makes it behave wrongly, to show that the judge finds that.
+ * A program that uses the client, for the judge that compares the clients of all languages. It reads requests as lines
+ * of JSON from standard input, and writes the answers to standard output. {@code PLANTED_BUG} makes it behave wrongly,
+ * to show that the judge finds that.
  */
 final class JudgeProgram {
     private static final String BUG = System.getenv().getOrDefault("PLANTED_BUG", "");
@@ -336,7 +337,7 @@ final class JudgeProgram {
             int factor = BUG.equals("renews-too-late") ? 6 : 1;
             super.confirm(sent, factor * ttl, factor * renewAfter);
             if (BUG.equals("believes-late-answers")) {
-                // The longer the answer is on its way, the more often the process is frozen meanwhile.
+                // The longer the answer is on its way, the more often the process is paused meanwhile.
                 cluster.background.execute(() -> believe(ttl));
             }
         }

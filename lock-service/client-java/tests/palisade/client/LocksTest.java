@@ -317,6 +317,24 @@ class LocksTest {
     }
 
     @Test
+    void the_leader_is_called_again_if_another_lock_is_lost_as_well() throws Exception {
+        List<Long> terms = new ArrayList<>();
+        client.lock(name).ttl(ofSeconds(3)).lead(leadership -> {
+            terms.add(leadership.token());
+            if (terms.size() == 1) {
+                try (var other = client.lock(name + "/other").ttl(ofSeconds(3)).acquire()) {
+                    cluster.revoke(name);
+                    cluster.revoke(name + "/other");
+                    eventually("both losses are noticed", () -> !other.isHeld() && !leadership.isHeld());
+                    other.check();
+                }
+            }
+            return null;
+        });
+        assertEquals(2, terms.size());
+    }
+
+    @Test
     void a_standby_learns_who_leads() throws Exception {
         BlockingQueue<Optional<Holder>> leaders = new LinkedBlockingQueue<>();
         CountDownLatch leads = new CountDownLatch(1);
@@ -356,6 +374,9 @@ class LocksTest {
             assertEquals(1, cluster.holders(name));
             return client.lock(name).acquire();
         }));
+        assertEquals("already_held", error.code());
+        error = assertThrows(RefusedException.class, () -> client.lock(name).permits(2, 3).call(
+                () -> client.lock(name).permits(2, 3).timeout(ofSeconds(5)).acquire()));
         assertEquals("already_held", error.code());
         assertEquals("done", client.lock(name).call(() -> "done"));
         assertEquals(0, cluster.holders(name));

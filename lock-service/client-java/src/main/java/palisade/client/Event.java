@@ -8,7 +8,7 @@ import java.util.Map;
  * @param type such as {@code granted} or {@code released}; the HTTP API's reference has all
  * @param lock the name of the lock
  * @param position its place in the order of all events, for {@link Watch#after}
- * @param owner the name of who is queued or was granted the lock; otherwise null
+ * @param owner the owner of the lease that was queued or got the lock; null for other events
  * @param token the fencing token; 0 for events of the queue
  * @param reason why a wait or a hold ended, or null
  */

@@ -11,7 +11,7 @@ import java.util.Map;
  * @param token the fencing token
  * @param mode {@code exclusive}, {@code shared} or {@code permits}
  * @param age the time since the grant
- * @param remaining for how long the lock stays taken if it is not renewed
+ * @param remaining how long others must wait for the lock if it is not renewed
  */
 public record Holder(String owner, String value, long token, String mode, Duration age, Duration remaining) {
     static Holder of(Map<String, Object> view) {

@@ -113,8 +113,13 @@ class Lease {
     /** Whether this thread holds one of these locks, so that it would wait for itself. */
     synchronized boolean blocks(List<Map<String, Object>> wanted) {
         return isHeld && !isReleased && loss == null && taker == Thread.currentThread() && wanted.stream().anyMatch(
-                other -> locks.stream().anyMatch(own -> own.get("name").equals(other.get("name"))
-                        && (!own.containsKey("mode") || !other.containsKey("mode"))));
+                other -> locks.stream().anyMatch(own -> own.get("name").equals(other.get("name")) && keepsOut(own, other)));
+    }
+
+    /** Other threads may give their permits back. */
+    private boolean keepsOut(Map<String, Object> own, Map<String, Object> other) {
+        return !own.containsKey("limit") || !other.containsKey("limit")
+                || isOfThread && (int) own.get("permits") + (int) other.get("permits") > (int) other.get("limit");
     }
 
     // Keeping them.
@@ -148,9 +153,14 @@ class Lease {
             lose("it was held for longer than its maximum hold of " + maximumHold + " ms");
         }
         if (loss != null) {
-            throw new LockLostException(names() + ": the lock is not held: " + loss, this);
+            throw new LockLostException(names() + ": the lock is not held: " + loss);
         }
         return Math.min(deadline, holdUntil) - now;
+    }
+
+    /** Whether it was lost, not released. */
+    synchronized boolean wasLost() {
+        return isReported;
     }
 
     private synchronized boolean isLate() {

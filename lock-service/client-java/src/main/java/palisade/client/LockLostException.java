@@ -4,10 +4,7 @@ package palisade.client;
 public final class LockLostException extends PalisadeException {
     private static final long serialVersionUID = 1;
 
-    final transient Lease lease;
-
-    LockLostException(String message, Lease lease) {
+    LockLostException(String message) {
         super(message, false);
-        this.lease = lease;
     }
 }

@@ -98,7 +98,7 @@ public final class LockRequest {
         return this;
     }
 
-    /** How long the lock stays taken if this process dies; 15 s by default. */
+    /** How long others must wait for the lock if this process dies; 15 s by default. */
     public LockRequest ttl(Duration time) {
         ttl = milliseconds(time);
         return this;
@@ -341,7 +341,7 @@ public final class LockRequest {
                 try (leadership) {
                     return leader.lead(leadership);
                 } catch (LockLostException error) {
-                    if (error.lease != leadership.lease) {
+                    if (!leadership.lease.wasLost()) {
                         throw error; // It was another lock.
                     }
                 }

@@ -48,7 +48,9 @@ final class Trust {
         if (content.length > 0 && content[0] == 0x30) { // with which the binary format, DER, begins
             return List.of(certificate(content));
         }
-        String[] parts = new String(content, StandardCharsets.UTF_8).split("-----BEGIN CERTIFICATE-----", -1);
+        // Comments may be in any encoding, and the whole file in UTF-16.
+        String ascii = new String(content, StandardCharsets.ISO_8859_1).replaceAll("[^\\x01-\\x7f]", "");
+        String[] parts = ascii.split("-----BEGIN CERTIFICATE-----", -1);
         if (parts.length == 1) {
             throw new IllegalArgumentException("it does not say BEGIN CERTIFICATE");
         }

@@ -1,0 +1,108 @@
+"""An HTTP/1.1 connection to a node, with the answer that arrives on it."""
+
+from __future__ import annotations
+
+import json
+import socket
+from typing import Any, Callable
+
+from ._background import now
+
+Json = dict[str, Any]
+
+# How often a long wait looks whether it is still worth it.
+LOOK_AGAIN = 0.25
+MAX_ANSWER = 16 * 1024 * 1024
+
+
+class Connection:
+    """Reads one answer after the other. `socket.timeout` means that the time was over."""
+
+    def __init__(self) -> None:
+        # What has arrived and belongs to no piece yet.
+        self.unread = b""
+        # Whether the answer is a stream of events, and whether the connection can serve another request after it.
+        self.is_stream = self.is_reusable = False
+        # What is left of the body, or of its current chunk; None if it ends with the connection.
+        self._left: int | None = 0
+        self._is_chunked = False
+
+    def write(self, data: bytes, until: float) -> None:
+        raise NotImplementedError
+
+    async def receive(self, until: float) -> None:
+        """Waits until there is more in `unread`. Raises `EOFError` if the node has closed the connection."""
+        raise NotImplementedError
+
+    def is_open(self) -> bool:
+        raise NotImplementedError
+
+    def close(self) -> None:
+        raise NotImplementedError
+
+    async def read_head(self, until: float, look: Callable[[], object] | None) -> int:
+        """Returns the status. Calls `look` from time to time, which may raise an exception."""
+        head = (await self._read_to(b"\r\n\r\n", until, look)).decode("latin-1")
+        # Proxies may write names in any case, and leave out the space.
+        head = head.lower().replace(": ", ":")
+        self._is_chunked = "\r\ntransfer-encoding:chunked" in head
+        length = head.partition("\r\ncontent-length:")[2].partition("\r\n")[0]
+        self._left = int(length) if length else 0 if self._is_chunked else None
+        self.is_stream = "\r\ncontent-type:text/event-stream" in head
+        self.is_reusable = self._left is not None and "\r\nconnection:close" not in head
+        return int(head[9:12])  # after "HTTP/1.1 "
+
+    async def read_piece(self, until: float) -> bytes:
+        """The next piece of the body; empty at its end. A caller who was cancelled can go on with the same piece."""
+        while self._is_chunked and not self._left:
+            size = (await self._read_to(b"\r\n", until)).partition(b";")[0]
+            if size:  # or else it is the end of the chunk before
+                self._left = int(size, 16)
+                if self._left == 0:
+                    self._is_chunked = False
+                    while await self._read_to(b"\r\n", until):
+                        pass  # trailers
+        if self._left == 0:
+            return b""
+        if not self.unread:
+            try:
+                await self.receive(until)
+            except EOFError:
+                if self._left is not None:
+                    raise
+                self._left = 0
+        if self._left is None:
+            piece, self.unread = self.unread, b""
+        else:
+            piece, self.unread = self.unread[: self._left], self.unread[self._left :]
+            self._left -= len(piece)
+        return piece
+
+    async def read_json(self, until: float) -> Json:
+        """The whole body; an empty object if it is something else, for example the page of a proxy."""
+        body = b""
+        while self._left != 0 or self._is_chunked:
+            body += await self.read_piece(until)
+            if len(body) > MAX_ANSWER:
+                raise ValueError("the answer is too long")
+        try:
+            value = json.loads(body.decode())
+        except ValueError:
+            return {}
+        return value if isinstance(value, dict) else {}
+
+    async def _read_to(self, end: bytes, until: float, look: Callable[[], object] | None = None) -> bytes:
+        while (size := self.unread.find(end)) < 0:
+            if len(self.unread) > MAX_ANSWER:
+                raise ValueError("the answer is too long")
+            if look is None:
+                await self.receive(until)
+                continue
+            look()
+            try:
+                await self.receive(min(until, now() + LOOK_AGAIN))
+            except socket.timeout:
+                if now() >= until:
+                    raise
+        found, self.unread = self.unread[:size], self.unread[size + len(end) :]
+        return found
