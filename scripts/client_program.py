@@ -1,4 +1,5 @@
-"""A program that uses a client library and does what lines of JSON say: see jepsen/harness/src/clients/README.md."""
+"""Starts a program that uses a client library, and controls it with lines of JSON: see
+jepsen/harness/src/clients/README.md."""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use derive_more::Display;
+
 use crate::trace::Tracer;
 use crate::types::Member;
 
@@ -35,9 +37,10 @@ pub struct Config {
     pub member: Member,
     /// What to do with an empty data directory.
     pub start: Start,
-    /// With [`Start::InitialPeers`]: until when this node may bootstrap a cluster. By default, it may
-    /// only if it never belonged to one, which it notes in a folder beside the data directory. Both
-    /// keep a cluster whose disks are all missing from beginning again without its state.
+    /// With [`Start::InitialPeers`]: until when this node may bootstrap a cluster. By default, it
+    /// may only if it has never belonged to a cluster: a node that belongs to one writes this into
+    /// a folder beside the data directory. Without these rules, nodes that lost all their disks
+    /// would begin a new cluster without the old state.
     pub bootstrap_until: Option<SystemTime>,
     /// How often a leader sends heartbeats. Default 50 ms.
     pub heartbeat_interval: Duration,
@@ -184,22 +187,14 @@ pub struct MutualTls {
 }
 
 /// Data in PEM or DER, at most 1 MiB.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Display, PartialEq, Eq)]
 pub enum Pem {
     /// In a file, which is read again.
+    #[display("{}", _0.display())]
     File(PathBuf),
     /// The data itself.
+    #[display("the {} bytes given", _0.len())]
     Text(Vec<u8>),
-}
-
-impl fmt::Display for Pem {
-    /// Shows the path, never the contents.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(path) => write!(f, "{}", path.display()),
-            Self::Text(text) => write!(f, "the {} bytes given", text.len()),
-        }
-    }
 }
 
 impl fmt::Debug for Pem {
@@ -214,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_not_printed() {
+    fn pem_does_not_print_its_text() {
         let key = Pem::Text(b"secret".to_vec());
         assert_eq!(
             format!("{key} {key:?}"),

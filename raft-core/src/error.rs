@@ -3,7 +3,6 @@
 use std::fmt::Display;
 use std::io;
 
-/// The error for damaged data.
 pub(crate) fn corrupt_data(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }

@@ -15,7 +15,7 @@ use crate::error::corrupt_data;
 use crate::types::{LogId, Proposal, ProposalId};
 
 /// A command's place in the log, and the stamp of its leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct EntryContext {
     /// The entry's log index. It rises from entry to entry, with gaps: membership changes and a new
     /// leader's first entry take indexes too. The commands of one entry share it.
@@ -93,10 +93,8 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
 
     /// Builds the machine that `snapshot` describes. `self` is the machine that will be replaced,
     /// for side channels that outlive a state. Reads of `self` continue until the new machine takes
-    /// its place.
-    ///
-    /// # Errors
-    /// If the bytes are not a snapshot of this machine. The node then stops and reports it.
+    /// its place. Fails if the bytes are not a snapshot of this machine. The node then stops and
+    /// reports it.
     fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self>;
 }
 

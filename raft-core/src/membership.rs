@@ -333,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_is_read_as_it_is_written_and_ordered_as_the_log_is() {
+    fn membership_version_parses_its_own_text() {
         let version = MembershipVersion { term: 3, index: 12 };
         assert_eq!(version.to_string().parse(), Ok(version));
         assert!(version < MembershipVersion { term: 4, index: 1 });

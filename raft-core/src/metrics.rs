@@ -141,7 +141,7 @@ pub(crate) fn count_outcome<T>(result: &Result<T, ProposeError>) {
 }
 
 /// Rejected proposals, in the order of [`Priority`](crate::Priority).
-pub(crate) fn refusals() -> [Counter; 3] {
+pub(crate) fn refusal_counters() -> [Counter; 3] {
     ["normal", "high", "critical"].map(|name| counter!(ADMISSION_REFUSALS, "priority" => name))
 }
 
@@ -149,7 +149,7 @@ pub(crate) fn count_failed_connection(peer: NodeId) {
     counter!(CONNECTION_FAILURES, "peer_id" => peer.to_string()).increment(1);
 }
 
-/// Progress of one snapshot being built, sent or received. Only a [`finished`](Self::finished) one
+/// Progress of one snapshot being built, sent or received. Only a [`finished`](Self::finish) one
 /// counts as the last snapshot.
 #[derive(Debug)]
 pub(crate) struct SnapshotProgress {
@@ -182,7 +182,7 @@ impl SnapshotProgress {
         self.done.set(self.bytes as f64);
     }
 
-    pub fn finished(&self) {
+    pub fn finish(&self) {
         gauge!(SNAPSHOT_LAST_SECONDS, "phase" => self.phase).set(self.began.elapsed());
         gauge!(SNAPSHOT_LAST_BYTES, "phase" => self.phase).set(self.bytes as f64);
     }

@@ -77,21 +77,19 @@ pub struct NodeProgress {
     /// Whether less than [`Config::free_space_floor_bytes`](crate::Config::free_space_floor_bytes) is
     /// free on its disk.
     // Nodes of older builds do not send it.
-    #[serde(deserialize_with = "false_if_absent")]
+    #[serde(deserialize_with = "default_if_absent")]
     pub low_on_space: bool,
     /// The members to which it cannot open connections. If they can open connections to it, it reaches them through
     /// those.
     // Nodes of older builds do not send it.
-    #[serde(deserialize_with = "none_if_absent")]
+    #[serde(deserialize_with = "default_if_absent")]
     pub cannot_connect_to: Vec<NodeId>,
 }
 
-pub(crate) fn false_if_absent<'de, D: Deserializer<'de>>(input: D) -> Result<bool, D::Error> {
-    Ok(bool::deserialize(input).unwrap_or(false))
-}
-
-fn none_if_absent<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<NodeId>, D::Error> {
-    Ok(Vec::deserialize(input).unwrap_or_default())
+pub(crate) fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
+    input: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(input).unwrap_or_default())
 }
 
 /// A member, according to the membership in the log.
@@ -203,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_of_an_older_build_is_understood() {
+    fn node_progress_of_older_builds_is_readable() {
         let report = NodeProgress {
             role: Role::Follower,
             term: 3,

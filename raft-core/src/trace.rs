@@ -46,7 +46,6 @@ pub trait Tracer: fmt::Debug + Send + Sync + 'static {
     fn record(&self, step: TracedStep);
 }
 
-/// The trace of one proposal.
 #[derive(Clone, Default)]
 pub(crate) struct Trace {
     pub context: Option<TraceContext>,

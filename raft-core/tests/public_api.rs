@@ -1,11 +1,11 @@
-//! That no type of openraft or RocksDB is in this crate's public API: either could be replaced
-//! without a user noticing.
+//! Checks that the public API of this crate names no type of openraft or RocksDB, so that either
+//! can be replaced.
 
 /// What is public, with types as the compiler resolves them. `scripts/interfaces` fails if something is missing here.
 const PUBLIC: &str = include_str!("../../tests/interfaces/rust.txt");
 
 #[test]
-fn no_type_of_openraft_or_rocksdb_is_in_the_public_api() {
+fn public_api_names_no_type_of_openraft_or_rocksdb() {
     let is_ours = |line: &&str| line.contains("raft_core::");
     let ours: Vec<&str> = PUBLIC.lines().filter(is_ours).collect();
     assert!(ours.len() > 100, "only {} public items", ours.len());

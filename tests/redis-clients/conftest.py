@@ -1,4 +1,4 @@
-"""Fixtures for these tests, and for those of redis-py, whose own need more of Redis than locks."""
+"""Fixtures for these tests and for the tests of redis-py, whose own fixtures need more of Redis than locks."""
 
 import pytest
 import pytest_asyncio

@@ -60,7 +60,6 @@ impl Acquire {
         self.field("lock")
     }
 
-    /// The lease's secret.
     pub fn lease(&self) -> &str {
         self.field("lease")
     }
@@ -158,7 +157,6 @@ impl Granted {
         self.release_token(http, self.token).await
     }
 
-    /// Sends a release with another token.
     pub async fn release_token(&self, http: &Http, token: u64) -> Reply {
         let body = json!({"lease": self.request.lease(), "token": token});
         http.post(lock_api::path::RELEASE, &body).await

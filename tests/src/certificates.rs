@@ -19,11 +19,11 @@ pub struct NodeCertificate {
 }
 
 impl Authority {
-    pub fn new() -> Self {
+    pub fn create() -> Self {
         let authority = Self {
             folder: TempDir::with_prefix("palisade-ca-").expect("a folder for a CA"),
         };
-        authority.run(&documented("openssl req -x509"));
+        authority.run(&find_documented("openssl req -x509"));
         authority
     }
 
@@ -33,7 +33,7 @@ impl Authority {
 
     /// Makes a certificate for `host`: `DNS:name` or `IP:address`. `name` names its files.
     pub fn issue(&self, name: &str, host: &str) -> NodeCertificate {
-        let commands = documented("openssl x509 -req");
+        let commands = find_documented("openssl x509 -req");
         let (example, commands) = commands.split_once('\n').expect("several lines");
         assert!(example.starts_with("NODE="), "{example}");
         self.run(&format!("NODE={name} HOST={host}\n{commands}"));
@@ -53,12 +53,6 @@ impl Authority {
             .expect("sh runs");
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{commands}\n{said}");
-    }
-}
-
-impl Default for Authority {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
@@ -103,7 +97,7 @@ pub fn put(from: &Path, to: &Path) {
 }
 
 /// The block of shell commands in docs/operating/security.md that holds `command`.
-fn documented(command: &str) -> String {
+fn find_documented(command: &str) -> String {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/security.md");
     let text = std::fs::read_to_string(page).expect("docs/operating/security.md is there");
     let blocks = text.split("```sh\n").skip(1);

@@ -71,7 +71,6 @@ impl EventStream {
         }
     }
 
-    /// Returns the next `count` events, without heartbeats.
     pub async fn take(&mut self, count: usize) -> Vec<SentEvent> {
         let mut events = Vec::with_capacity(count);
         while events.len() < count {

@@ -21,7 +21,8 @@ const CALL_LIMIT: Duration = Duration::from_secs(90);
 #[derive(Clone, Debug)]
 pub struct Http {
     client: Client<HttpConnector, Full<Bytes>>,
-    base: String,
+    /// `http://host:port`.
+    pub base: String,
     headers: Vec<(&'static str, String)>,
 }
 
@@ -62,11 +63,6 @@ impl Http {
     pub fn with_timeout_ms(&self, timeout_ms: u64) -> Self {
         let http = self.clone();
         http.with_header(lock_api::TIMEOUT_HEADER, timeout_ms)
-    }
-
-    /// `http://host:port`.
-    pub fn base(&self) -> &str {
-        &self.base
     }
 
     /// Fails when no complete answer arrived.

@@ -88,7 +88,7 @@ async fn write(number: usize, prefix: String, shared: Arc<Shared>) -> BTreeMap<S
                 shared.acknowledged.fetch_add(1, Ordering::SeqCst);
                 request = next(written.len());
             }
-            // Another node knows the outcome.
+            // Ask another node for the outcome.
             _ => {
                 turn += 1;
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -111,6 +111,6 @@ impl Written {
             .collect();
         let mut lost = self.0.clone();
         lost.retain(|lock, token| held.get(lock) != Some(token));
-        assert!(lost.is_empty(), "{} lost {lost:?}", node.base());
+        assert!(lost.is_empty(), "{} lost {lost:?}", node.base);
     }
 }

@@ -25,7 +25,7 @@ pub fn is_alive(pid: u32) -> bool {
 
 /// The processor time that a process has used, in user and kernel mode.
 pub fn processor_time(pid: u32) -> Duration {
-    /// Of Linux on all processors that Palisade supports.
+    /// Linux has this value on all processors that Palisade supports.
     const TICKS_PER_SECOND: u64 = 100;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
     // The name is in brackets and may hold anything. The first field after it has the number 3.

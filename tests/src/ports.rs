@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 
 use faults::Ports;
 
-/// Held until this process ends.
+/// Ports that stay claimed until this process ends.
 static CLAIMED: Mutex<Vec<Ports>> = Mutex::new(Vec::new());
 
 /// Returns the first of `count` consecutive free ports.

@@ -62,15 +62,15 @@ fn packages_use_only_those_below_them() {
         let dependencies = dependencies.split("\n[").next().unwrap();
         for line in dependencies.lines() {
             let used = line.split(['.', ' ']).next().unwrap();
-            let is_allowed =
-                !ours.iter().any(|it| it == used) || allowed.split(' ').any(|it| it == used);
+            let is_allowed = !ours.iter().any(|name| name == used)
+                || allowed.split(' ').any(|name| name == used);
             assert!(is_allowed, "{package} uses {used}, which is not below it");
         }
     }
 }
 
 #[test]
-fn the_specification_shares_types_with_the_model_and_no_rule() {
+fn specification_shares_only_types_with_the_model() {
     for (module, text) in read("lock-service/specification") {
         for rule in ["LockTable", "invariants", "WAIT_WITHOUT_CLIENT_MS"] {
             assert!(!text.contains(rule), "{module} uses {rule}");
@@ -96,7 +96,7 @@ fn modules_form_no_rings() {
 }
 
 #[test]
-fn a_ring_of_modules_is_found() {
+fn ring_finds_a_ring_of_modules() {
     let module = |(name, text): (&str, &str)| (name.to_owned(), text.to_owned());
     let root = ("", "mod a; mod b; mod c; pub use b::{B, E};");
     let a = ("a", "use crate::{b::{self, D}, c};");
@@ -146,7 +146,7 @@ fn imports(sources: &Sources) -> BTreeSet<(String, String)> {
     let mut imports = BTreeSet::new();
     for (module, text) in sources.iter().filter(|(module, _)| !module.is_empty()) {
         for name in text.split("crate::").skip(1).flat_map(first_names) {
-            if let Some(imported) = owner(name, sources).filter(|it| it != module) {
+            if let Some(imported) = owner(name, sources).filter(|imported| imported != module) {
                 imports.insert((module.clone(), imported));
             }
         }
@@ -191,12 +191,11 @@ fn owner(name: &str, sources: &Sources) -> Option<String> {
     }
     let exports = sources[""].split("use ").skip(1);
     let mut exports = exports.filter_map(|export| export.split(';').next());
-    let export = exports.find(|export| export.split(is_end_of_name).any(|it| it == name))?;
+    let export = exports.find(|export| export.split(is_end_of_name).any(|word| word == name))?;
     let module = first_name(export);
     sources.contains_key(module).then(|| module.to_owned())
 }
 
-/// The imports that form rings.
 fn ring(mut imports: BTreeSet<(String, String)>) -> BTreeSet<(String, String)> {
     loop {
         // A module that imports none of the rest, or that none of the rest imports, is in no ring.

@@ -180,7 +180,7 @@ fn troubled_followers_catch_up_by_snapshots() {
 }
 
 #[test]
-fn a_node_that_uses_its_own_clock_is_found() {
+fn simulation_finds_a_node_that_uses_its_own_clock() {
     for seed in seeds(3) {
         let mut subject = Locks::new(seed);
         subject.late = Some(NodeId(2));
@@ -193,7 +193,7 @@ fn a_node_that_uses_its_own_clock_is_found() {
 }
 
 #[test]
-fn a_seed_determines_the_trace() {
+fn seed_determines_the_trace() {
     let trace = |seed| inject_random_faults(seed, Locks::new(seed)).trace;
     for seed in seeds(2) {
         let (first, second) = (trace(seed), trace(seed));
@@ -207,7 +207,7 @@ fn a_seed_determines_the_trace() {
 }
 
 #[test]
-fn a_leader_without_quorum_pauses_between_attempts() {
+fn leader_without_quorum_pauses_between_attempts() {
     for seed in seeds(3) {
         let trace = propose_to_a_leader_that_is_cut_off(seed, Locks::new(seed)).trace;
         let comes = |line: &&String| line.contains("here it comes");
@@ -221,7 +221,7 @@ fn a_leader_without_quorum_pauses_between_attempts() {
 }
 
 #[test]
-fn a_leader_that_stops_early_leaves_no_spinning_task() {
+fn leader_that_stops_early_leaves_no_spinning_task() {
     for seed in seeds(3) {
         let run = stop_a_leader_that_has_applied_nothing(seed, Locks::new(seed));
         let replay = how_to_replay(seed);

@@ -103,7 +103,7 @@ pub struct AcquireRequest {
     #[serde(default, deserialize_with = "Owner::deserialize_named")]
     pub owner: Option<Owner>,
     /// How long to wait in the queue, in milliseconds; with 0, the default, the request fails immediately if
-    /// a lock is taken.
+    /// a lock is not free.
     #[serde(default, deserialize_with = "or_zero")]
     #[schema(value_type = Option<u64>)]
     pub wait_ms: u64,

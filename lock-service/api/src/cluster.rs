@@ -136,7 +136,8 @@ pub struct MemberView {
     pub snapshot_index: Option<u64>,
     /// Index of the last entry purged from its log.
     pub purged_index: Option<u64>,
-    /// Whether its disk is nearly full. A leader passes on its office then, or refuses new locks.
+    /// Whether its disk is nearly full. A leader then transfers its leadership, or refuses new
+    /// locks.
     #[serde(default)]
     pub low_on_space: bool,
     /// The members to which it cannot open connections, for example because of a firewall. It still reaches those that
@@ -185,7 +186,8 @@ pub struct NodeResponse {
     pub http_certificate_expires: Option<u64>,
     /// When its certificate for peers expires, in Unix time; absent without one.
     pub peer_certificate_expires: Option<u64>,
-    /// A hash of the access tokens in its own file, the same for the same tokens; absent without a file.
+    /// A hash of the access tokens in its own file, the same for the same access tokens; absent
+    /// without a file.
     pub auth_file_hash: Option<String>,
     /// Settings that are usually the same on all nodes.
     pub settings: BTreeMap<String, String>,

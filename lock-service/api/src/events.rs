@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_in_the_events_may_name_its_cluster() {
+    fn event_position_may_name_its_cluster() {
         let position = Position {
             index: 7,
             ordinal: 1,

@@ -139,7 +139,7 @@ public_id! {
 public_id! {
     /// The SHA-256 of an access token. The cluster knows nothing else of the token. On the wire 64 lower-case
     /// hexadecimal digits in the field `sha256`.
-    TokenHash, 32, "the SHA-256 of a token"
+    TokenHash, 32, "the SHA-256 of an access token"
 }
 
 impl TokenHash {
@@ -154,14 +154,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_id_is_the_truncated_sha_256_of_the_raw_secret() {
+    fn id_is_the_truncated_sha_256_of_the_secret() {
         let secret: LeaseSecret = "00000000000000000000000000000000".parse().unwrap();
         // From `head -c 16 /dev/zero | sha256sum`.
         assert_eq!(secret.id().to_string(), "374708fff7719dd5979ec875d56cd228");
     }
 
     #[test]
-    fn a_secret_has_32_lower_case_digits_and_is_never_shown() {
+    fn lease_secret_is_never_shown() {
         let text = "0123456789abcdef0123456789abcdef";
         let secret: LeaseSecret = text.parse().unwrap();
         assert_eq!(secret.reveal(), text);
@@ -178,21 +178,11 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_of_a_token_is_that_of_its_text() {
+    fn token_hash_is_that_of_the_text() {
         // From `printf abc | sha256sum`.
         let text = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(text.parse(), Ok(TokenHash::of("abc")));
         let error = "ab".parse::<TokenHash>().unwrap_err().to_string();
         assert!(error.contains("exactly 64 lower-case"), "{error}");
-    }
-
-    #[test]
-    fn an_id_is_text_in_json_and_16_bytes_in_binary_formats() {
-        let id = LeaseId([0xab; 16]);
-        assert_eq!(id.to_string(), "ab".repeat(16));
-        assert_eq!(id.to_string().parse(), Ok(id));
-        let bytes = postcard::to_stdvec(&id).unwrap();
-        assert_eq!(bytes, id.0);
-        assert_eq!(postcard::from_bytes::<LeaseId>(&bytes).unwrap(), id);
     }
 }

@@ -1,5 +1,5 @@
 //! JSON of the bodies. The implementations are here so that the programs that use them do not compile a JSON encoder
-//! and decoder for every body whenever one of their files changes. They were almost a fifth of the code of `palisade`.
+//! and decoder for every body whenever one of their files changes.
 
 use serde::de::DeserializeOwned;
 
@@ -17,16 +17,10 @@ pub trait RequestBody: Sized {
 
 /// A body that the server sends.
 pub trait ResponseBody {
-    /// Encodes the body.
-    ///
-    /// # Errors
-    /// Never for the bodies of this crate.
+    /// Encodes the body. This cannot fail for the bodies of this crate.
     fn to_json(&self) -> serde_json::Result<String>;
 
     /// Decodes the body.
-    ///
-    /// # Errors
-    /// If the text is no such body.
     fn decode(json: &[u8]) -> serde_json::Result<Self>
     where
         Self: Sized;
@@ -97,7 +91,7 @@ pub(crate) fn decode_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, Inva
     serde_json::from_slice(body).map_err(|error| {
         // Decoded again, because to keep track of paths slows every request down.
         let path = path_of_error::<T>(body);
-        let detail = without_location(&error.to_string());
+        let detail = remove_location(&error.to_string());
         let field = match error.classify() {
             serde_json::error::Category::Data => quoted_field(&detail).or(path),
             _ => path,
@@ -119,8 +113,8 @@ fn path_of_error<T: DeserializeOwned>(body: &[u8]) -> Option<String> {
     (!matches!(path.as_str(), "." | "?")).then_some(path)
 }
 
-/// serde's words for a missing, unknown or duplicate field begin with the fact and quote its name;
-/// the path of such an error is that of the object around it.
+/// Finds the name of a missing, unknown or duplicate field in the message, where serde quotes it.
+/// The path of such an error is that of the object around the field.
 fn quoted_field(detail: &str) -> Option<String> {
     let rest = ["missing field `", "unknown field `", "duplicate field `"]
         .iter()
@@ -129,7 +123,7 @@ fn quoted_field(detail: &str) -> Option<String> {
 }
 
 /// serde_json ends its messages with the place in the text, which says little about one line.
-fn without_location(message: &str) -> String {
+fn remove_location(message: &str) -> String {
     match message.rfind(" at line ") {
         Some(end) => message[..end].to_owned(),
         None => message.to_owned(),
@@ -156,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_numbers_names_and_secrets_are_refused_by_field() {
+    fn decode_request_names_the_invalid_field() {
         for number in "0 -1 100000000000000000000 1e20 1.5 \"15s\" [] true".split(' ') {
             names_the_field::<AcquireRequest>(&format!(
                 r#"{{"lock":"a","ttl_ms":{number}}} ttl_ms"#
@@ -245,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_locks_of_a_request_and_their_modes_must_fit_together() {
+    fn targets_rejects_modes_that_do_not_fit() {
         let cases = r#"
             {"lock":"a"} = [Exclusive]
             {"lock":"a","mode":"exclusive"} = [Exclusive]
@@ -278,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_shows_how_a_nested_object_looks() {
+    fn decode_request_shows_how_a_nested_object_looks() {
         let error = refused::<AcquireRequest>(r#"{"locks":["a"]}"#);
         assert!(error.detail.contains(r#"{"name": "jobs/a"}"#), "{error}");
         let error = refused::<FenceBatchRequest>(r#"{"checks":[7]}"#);

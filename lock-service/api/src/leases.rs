@@ -131,7 +131,7 @@ pub struct LeaseCreatedResponse {
 pub struct RevokeLeaseRequest {
     /// Secret of the lease to end: all that it holds is free at once.
     pub lease: Option<LeaseSecret>,
-    /// Id of the lease to end, for administrators. Its locks are held back until the lease would have
+    /// Id of the lease to end, for administrators. Its locks stay blocked until the lease would have
     /// expired and their lock delays have passed, because the owner may not know that it ended.
     pub lease_id: Option<LeaseId>,
     /// With `lease_id`: `true` frees the locks immediately. Only safe if the old holder has stopped.
@@ -149,7 +149,7 @@ pub struct RevokeLeaseResponse {
     /// Locks that it held.
     #[serde(default)]
     pub released: Vec<LeaseHold>,
-    /// How long these locks are held back at most, in milliseconds; 0 if they are free.
+    /// How long these locks stay blocked at most, in milliseconds; 0 if they are free.
     #[serde(default)]
     pub held_back_ms: u64,
     /// Position of the revocation.

@@ -94,7 +94,7 @@ pub struct Obstacle {
     pub holder_owner: Option<Owner>,
     /// Id of the lease that holds that lock.
     pub holder_lease_id: Option<LeaseId>,
-    /// How long that lock is delayed or held back, in milliseconds.
+    /// How long that lock stays blocked, in milliseconds.
     pub remaining_ms: Option<u64>,
     /// The same as a sentence for people.
     pub detail: String,
@@ -149,7 +149,7 @@ pub struct ForceReleaseRequest {
     pub token: FencingToken,
     /// Id of the lease that holds it. The lease ends, and with it all its locks.
     pub lease_id: LeaseId,
-    /// `true` frees the locks immediately. Otherwise they are held back until the lease would have expired
+    /// `true` frees the locks immediately. Otherwise they stay blocked until the lease would have expired
     /// and their lock delays have passed, because the old holder may not know that it lost them.
     pub now: Option<bool>,
 }

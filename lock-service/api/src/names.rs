@@ -73,9 +73,6 @@ macro_rules! text_type {
             pub const MAX_BYTES: usize = Self::RULES.max_bytes;
 
             /// Checks and copies a text.
-            ///
-            /// # Errors
-            /// [`InvalidText`] says what was expected.
             pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidText> {
                 let text = text.as_ref();
                 Self::RULES.check(text)?;
@@ -237,9 +234,6 @@ impl RequestId {
     };
 
     /// Checks and copies a text.
-    ///
-    /// # Errors
-    /// [`InvalidText`] says what was expected.
     pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidText> {
         let text = text.as_ref();
         Self::RULES.check(text)?;
@@ -297,9 +291,6 @@ impl Metadata {
     pub const MAX_BYTES: usize = 65_536;
 
     /// Checks and wraps the entries.
-    ///
-    /// # Errors
-    /// [`InvalidText`] says what was expected.
     pub fn new(entries: BTreeMap<String, String>) -> Result<Self, InvalidText> {
         let mut keys = entries.keys();
         keys.try_for_each(|key| Self::KEY_RULES.check(key))?;
@@ -364,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_name_has_1_to_512_bytes() {
+    fn lock_name_has_1_to_512_bytes() {
         for (characters, is_valid) in [(0, false), (1, true), (256, true), (257, false)] {
             let name = LockName::new("é".repeat(characters));
             assert_eq!(name.is_ok(), is_valid, "{name:?}");
@@ -372,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_only_look_the_same_stay_two_names() {
+    fn lock_name_is_not_normalized() {
         let [composed, decomposed] =
             ["caf\u{e9}", "cafe\u{301}"].map(|name| LockName::new(name).unwrap());
         assert_ne!(composed, decomposed);
@@ -391,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_id_has_1_to_64_bytes_and_is_ordered_as_text() {
+    fn request_id_has_1_to_64_bytes() {
         let longest = "ü".repeat(32);
         let id = RequestId::new(&longest).unwrap();
         assert_eq!((id.as_str(), id.bytes()), (longest.as_str(), 64));
@@ -409,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_text_says_what_is_expected() {
+    fn request_id_error_says_what_is_expected() {
         for text in ["\"\"", "7"] {
             let error = serde_json::from_str::<RequestId>(text).unwrap_err();
             let expected = "expected a request id of 1 to 64 bytes";
@@ -418,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_text_in_a_log_or_snapshot_is_an_error() {
+    fn lock_name_is_checked_in_binary_formats() {
         for (text, is_valid) in [("a\nb", false), ("ab", true)] {
             let bytes = postcard::to_stdvec(text).unwrap();
             assert_eq!(postcard::from_bytes::<LockName>(&bytes).is_ok(), is_valid);

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_position_is_refused() {
+    fn position_rejects_other_texts() {
         for text in "|1|.|1.|.1|+1.0|1.-1|1.2.3|99999999999999999999.0|1.4294967296".split('|') {
             assert!(text.parse::<Position>().is_err(), "{text}");
         }

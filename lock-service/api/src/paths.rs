@@ -24,7 +24,7 @@ pub mod path {
     pub const FORCE_RELEASE: &str = "/v1/locks/force-release";
     /// `POST`: end the delay of a lock, as administrator.
     pub const END_DELAY: &str = "/v1/locks/end-delay";
-    /// `GET`: what happens to a lock, or to all whose names begin alike, as server-sent events.
+    /// `GET`: events of a lock, or of all locks with a prefix, as server-sent events.
     pub const EVENTS: &str = "/v1/events";
     /// `GET`: is this fencing token still the newest of its lock? `POST`: the same for several.
     pub const FENCE: &str = "/v1/fence";

@@ -135,20 +135,14 @@ impl ErrorCode {
 }
 
 /// Whether a failed request may have had an effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// The request had no effect and never will.
     NotApplied,
-    /// The request may have been applied, or may still be.
+    /// The request may have been applied, or may still be. Responses without an outcome mean this.
+    #[default]
     Unknown,
-}
-
-impl Default for Outcome {
-    /// A response without an outcome is treated as unknown.
-    fn default() -> Self {
-        Self::Unknown
-    }
 }
 
 impl<'de> Deserialize<'de> for Outcome {
@@ -317,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_survives_the_wire_and_has_an_error_status() {
+    fn error_codes_survive_the_wire() {
         for code in ErrorCode::ALL {
             let text = serde_json::to_string(code).unwrap();
             assert_eq!(&serde_json::from_str::<ErrorCode>(&text).unwrap(), code);
@@ -327,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_have_been_proposed_has_an_unknown_outcome() {
+    fn outcome_is_unknown_if_a_proposal_may_exist() {
         let unknown = ErrorCode::ALL
             .iter()
             .map(ErrorCode::as_str)
@@ -337,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_of_a_newer_server_has_an_unknown_outcome() {
+    fn problem_of_a_newer_server_has_an_unknown_outcome() {
         let body = r#"{"type":"urn:x","code":"too_purple","outcome":"perhaps","colour":"purple",
             "reason":"shared","detail":"paint it"}"#;
         let problem: Problem = serde_json::from_str(body).unwrap();
@@ -349,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_has_the_members_of_rfc_9457() {
+    fn problem_has_the_members_of_rfc_9457() {
         let problem = Problem::new(ErrorCode::LockHeld, "held by billing-7; wait or try later");
         let json = serde_json::to_value(&problem).unwrap();
         let expected = serde_json::json!({

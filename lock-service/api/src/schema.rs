@@ -53,7 +53,7 @@ open_enums! {
     LockMode: "How a lock is held.";
     BlockReason: "Why a lock cannot be granted.";
     CancelResult: "The result of a cancel.";
-    FenceVerdict: "Whether a token is current, which can change at any time, or superseded, which is final.";
+    FenceVerdict: "Whether a fencing token is current, which can change at any time, or superseded, which is final.";
     ErrorCode: "The kind of error.";
     EventType: "What happened.";
     EndReason: "Why something ended.";

@@ -67,7 +67,7 @@ macro_rules! open_enum {
 
 pub(crate) use open_enum;
 
-/// Reads a text. `expected` completes the error for anything else.
+/// Parses a JSON string. `expected` completes the error message for other values.
 pub(crate) fn from_text<'de, T, D>(deserializer: D, expected: impl Display) -> Result<T, D::Error>
 where
     T: FromStr<Err: Display>,

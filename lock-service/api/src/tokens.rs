@@ -31,7 +31,7 @@ pub struct AddTokenRequest {
     pub sha256: TokenHash,
     /// What it allows.
     pub role: TokenRole,
-    /// On which locks: those whose names begin with one of these. Omitted: on all.
+    /// It is valid for locks whose names begin with one of these; if omitted, for all locks.
     pub prefixes: Option<Vec<LockName>>,
 }
 
@@ -75,7 +75,7 @@ pub struct TokenView {
     pub name: Principal,
     /// What it allows.
     pub role: TokenRole,
-    /// On which locks: those whose names begin with one of these. Empty: on all.
+    /// It is valid for locks whose names begin with one of these; if there are none, for all locks.
     pub prefixes: Vec<LockName>,
     /// How long an access token that it replaced is still valid, in milliseconds; absent if none is.
     pub old_valid_ms: Option<u64>,

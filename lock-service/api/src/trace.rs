@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_context_is_read_and_written_as_w3c_says() {
+    fn trace_parent_has_the_format_of_w3c() {
         let text = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let parent: TraceParent = text.parse().unwrap();
         assert_eq!(parent.trace_id, 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_rejected() {
+    fn trace_parent_rejects_other_texts() {
         let cases = "
             00
             00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7

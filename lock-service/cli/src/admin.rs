@@ -240,7 +240,6 @@ pub(crate) async fn end_restore_hold(client: &Client, yes: bool, output: Output)
     })
 }
 
-/// Shows the quota and its use, or changes the quota first.
 pub(crate) async fn show_quota(
     client: &Client,
     arguments: QuotaArguments,
@@ -292,7 +291,10 @@ fn describe_ended_lease(answer: &RevokeLeaseResponse) -> String {
     };
     let mut text = format!("lease {} has ended\n", answer.lease_id);
     for hold in &answer.released {
-        text.push_str(&format!("{} (token {}): {when}\n", hold.lock, hold.token));
+        text.push_str(&format!(
+            "{} (fencing token {}): {when}\n",
+            hold.lock, hold.token
+        ));
     }
     if answer.held_back_ms > 0 {
         text.push_str(

@@ -110,7 +110,7 @@ pub(crate) enum Command {
     },
     /// Check whether a fencing token is still the newest of its lock
     #[command(after_help = "\
-Exit status: 0 current (it was, a moment ago), 1 superseded (final), 3 larger than any issued token.")]
+Exit status: 0 current (it was, a moment ago), 1 superseded (final), 3 larger than any issued fencing token.")]
     FenceCheck {
         /// Name of the lock
         name: LockName,
@@ -715,7 +715,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grammar_is_consistent() {
+    fn arguments_are_consistent() {
         Arguments::command().debug_assert();
     }
 }

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_hard_links_a_file_gets_its_name_and_replaces_none() {
+    fn rename_to_new_replaces_nothing_without_hard_links() {
         let folder = tempfile::tempdir().unwrap();
         let to = folder.path().join("to");
         let file = |text: &str| {

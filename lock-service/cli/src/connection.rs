@@ -16,27 +16,27 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Reads the files that the arguments name. What they leave open comes from `palisade login`. Its access token only
-    /// goes to the cluster for which it was stored. `names_endpoints` says whether --endpoints was given.
+    /// Reads the files that the arguments name. If an argument is missing, uses what `palisade login` stored. An access
+    /// token is only sent to the cluster for which it was stored. `names_endpoints` says whether --endpoints was given.
     pub(crate) fn new(
         arguments: &ConnectionArguments,
         names_endpoints: bool,
     ) -> Result<Self, String> {
-        let words = |error: Error| error.to_string();
+        let to_text = |error: Error| error.to_string();
         let endpoints = arguments.endpoints.concat();
         if endpoints.is_empty() {
-            return Err(words(Error::NoEndpoints));
+            return Err(to_text(Error::NoEndpoints));
         }
-        let stored = StoredClusters::load().map_err(words)?;
+        let stored = StoredClusters::load().map_err(to_text)?;
         let named = names_endpoints.then_some(&*endpoints);
         let stored = stored.choose(arguments.cluster.as_deref(), named);
-        let stored = stored.map_err(words)?;
-        let mut connection = Self::given(arguments, endpoints)?;
+        let stored = stored.map_err(to_text)?;
+        let mut connection = Self::from_arguments(arguments, endpoints)?;
         if let Some(stored) = stored {
             if !names_endpoints {
                 let known = stored.endpoints.iter().map(|endpoint| endpoint.parse());
                 let known: Result<Vec<Endpoint>, _> = known.collect();
-                connection.endpoints = known.map_err(|error| words(error.into()))?;
+                connection.endpoints = known.map_err(|error| to_text(error.into()))?;
             }
             let ca = || stored.ca.clone().map(String::into_bytes);
             connection.authorities = connection.authorities.or_else(ca);
@@ -51,7 +51,7 @@ impl Connection {
         endpoints: Vec<Endpoint>,
         ask: impl FnOnce() -> std::io::Result<Option<String>>,
     ) -> Result<Self, String> {
-        let mut connection = Self::given(arguments, endpoints)?;
+        let mut connection = Self::from_arguments(arguments, endpoints)?;
         if connection.token.is_none() {
             let token = ask().map_err(|error| format!("cannot read the token: {error}"));
             connection.token = token?;
@@ -59,7 +59,11 @@ impl Connection {
         Ok(connection)
     }
 
-    fn given(arguments: &ConnectionArguments, endpoints: Vec<Endpoint>) -> Result<Self, String> {
+    /// Uses only the arguments, and `PALISADE_TOKEN` if they name no file with an access token.
+    fn from_arguments(
+        arguments: &ConnectionArguments,
+        endpoints: Vec<Endpoint>,
+    ) -> Result<Self, String> {
         let token = match &arguments.token_file {
             Some(path) => Some(read_token(path).map_err(|error| error.to_string())?),
             None => {

@@ -17,7 +17,6 @@ use crate::text::unix_time;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_FILE: &str = "none";
 
-/// The cluster with the details of its members, by name.
 #[derive(Serialize)]
 pub(crate) struct Details<'a> {
     #[serde(flatten)]
@@ -25,7 +24,6 @@ pub(crate) struct Details<'a> {
     details: Vec<MemberDetails>,
 }
 
-/// The answer of a member, or why there is none.
 #[derive(Serialize)]
 struct MemberDetails {
     name: String,
@@ -86,11 +84,11 @@ impl<'a> Details<'a> {
                 continue;
             };
             let file = node.auth_file_hash.as_deref().unwrap_or(NO_FILE);
-            // People compare the beginnings.
+            // The beginning is enough for a comparison.
             let file = file.get(..8).unwrap_or(file);
             let settings = node.settings.iter();
             let settings = settings.map(|(name, value)| (name.as_str(), value.as_str()));
-            for (name, value) in settings.chain([("tokens in auth_file", file)]) {
+            for (name, value) in settings.chain([("access tokens in auth_file", file)]) {
                 values.entry(name).or_default().push((&member.name, value));
             }
         }
@@ -178,13 +176,13 @@ mod tests {
             silent,
         ];
         let differences = Details { cluster, details }.differences();
-        let expected = "DIFFERENT keep_entries: a 1, b 2, c 1\n\
-                        DIFFERENT tokens in auth_file: a 01234567, b 01234567, c none\n";
+        let expected = "DIFFERENT access tokens in auth_file: a 01234567, b 01234567, c none\n\
+                        DIFFERENT keep_entries: a 1, b 2, c 1\n";
         assert_eq!(differences, expected);
     }
 
     #[test]
-    fn an_expired_certificate_stands_out() {
+    fn time_left_shows_expired_certificates() {
         let shown = [99, 100 + 7_200, 100 + 86_400 * 30].map(|end| time_left(end, 100));
         assert_eq!(shown, ["EXPIRED", "2 hours left", "30 days left"]);
     }

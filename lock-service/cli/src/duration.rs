@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-/// Parses a duration, as `user_input` reads it.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let duration = user_input::duration(text)?;
     Ok(Duration::from_millis(

@@ -24,7 +24,6 @@ pub(crate) const NOT_ACQUIRED: u8 = 75;
 pub(crate) const CANNOT_EXECUTE: u8 = 126;
 pub(crate) const NOT_FOUND: u8 = 127;
 
-/// The exit status of a command, or why it failed.
 pub(crate) type Outcome = Result<ExitCode, Failure>;
 
 /// Why a command failed: its exit status and what to say.
@@ -50,7 +49,6 @@ impl Failure {
         Self::new(USAGE, message)
     }
 
-    /// The error of a call with advice.
     pub(crate) fn with_advice(error: &Error, advice: &str) -> Self {
         let text = error.to_string();
         let text = text.trim_end_matches('.');
@@ -73,7 +71,7 @@ impl From<Error> for Failure {
                 ErrorCode::Unauthenticated => {
                     " Run `palisade login`, or set an access token with --token-file or PALISADE_TOKEN."
                 }
-                ErrorCode::Forbidden => " Use a token whose role and prefixes allow this.",
+                ErrorCode::Forbidden => " Use an access token whose role and prefixes allow this.",
                 ErrorCode::NotFound => " Is the cluster older than this command?",
                 ErrorCode::ChangeInterrupted => " Run `palisade members finish-change`.",
                 ErrorCode::MemberNotFound | ErrorCode::MembershipChanged => {
@@ -142,7 +140,7 @@ pub(crate) fn status_of(error: &Error) -> u8 {
         | Error::NoEndpoints
         | Error::InvalidText(_)
         | Error::TtlTooShort { .. } => USAGE,
-        // Nobody has the lock.
+        // After a restore, the cluster grants no locks for a while, although nobody holds them.
         Error::Refused { problem } if problem.reason == Some(BlockReason::Restored) => UNAVAILABLE,
         Error::Refused { problem } => match problem.code {
             ErrorCode::InvalidRequest
@@ -170,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_of_a_newer_cluster_means_unavailable() {
+    fn status_of_unknown_error_codes_is_unavailable() {
         let problem = Box::new(Problem::new(ErrorCode::Other("new".into()), ""));
         assert_eq!(status_of(&Error::Refused { problem }), UNAVAILABLE);
     }

@@ -183,7 +183,7 @@ pub(crate) async fn check_fencing_token(
         let meaning = match answer.verdict {
             FenceVerdict::Current => "a hint: it was the newest a moment ago",
             FenceVerdict::Superseded => "final: it will never be current again",
-            _ => "larger than any issued token",
+            _ => "larger than any issued fencing token",
         };
         format!("{} ({meaning})\n", answer.verdict)
     });

@@ -8,8 +8,8 @@ use serde::Deserialize;
 
 use crate::exit::say;
 
-/// Writes a new file and renames it, so that nobody reads half of it. It need not survive a crash, so it is not
-/// synced. If that fails, nobody must read the old one: a full disk has space for its removal.
+/// Writes a new file and renames it, so that nobody reads half of it. It need not survive a crash, so it is not synced.
+/// If that fails, the old file is removed, which is possible on a full disk: it names a leader that may have changed.
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let partial = path.with_added_extension("new");
     let written =
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_cannot_be_replaced_is_removed() {
+    fn replace_removes_a_file_that_it_cannot_replace() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("leader");
         replace(&path, "old").unwrap();
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_file_of_this_candidate_is_removed() {
+    fn end_leadership_keeps_the_file_of_another_candidate() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("leader");
         for (text, stays) in [

@@ -30,11 +30,11 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
             // The access token is valid, and limited.
             (Some(ErrorCode::Forbidden), _) => {}
             (Some(ErrorCode::Unauthenticated), Some(_)) => {
-                let message = "the cluster does not accept this token. Nothing was stored";
+                let message = "the cluster does not accept this access token. Nothing was stored";
                 return Err(Failure::usage(message));
             }
             (Some(ErrorCode::Unauthenticated), None) => {
-                let message = "the cluster requires a token. Nothing was stored";
+                let message = "the cluster requires an access token. Nothing was stored";
                 return Err(Failure::usage(message));
             }
             _ => return Err(error.into()),
@@ -77,7 +77,7 @@ pub(crate) fn logout(name: Option<&str>) -> Outcome {
     let removed = removed.map_err(Failure::usage)?;
     let name = removed.ok_or_else(|| Failure::usage("there is no current cluster; name one"))?;
     say(format_args!(
-        "the token for `{name}` is removed from this machine. It stays valid"
+        "the access token for `{name}` is removed from this machine. It stays valid"
     ));
     Ok(ExitCode::SUCCESS)
 }
@@ -88,7 +88,7 @@ fn ask_for_token() -> io::Result<Option<String>> {
     if !input.is_terminal() {
         return read_line();
     }
-    write_to_stderr("Token (leave empty if the cluster needs none): ");
+    write_to_stderr("Access token (leave empty if the cluster needs none): ");
     let shown = tcgetattr(&input)?;
     let mut hidden = shown.clone();
     hidden.local_flags.remove(LocalFlags::ECHO);

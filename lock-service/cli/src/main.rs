@@ -164,7 +164,6 @@ fn names_cluster() -> bool {
     matches.value_source("endpoints") != Some(ValueSource::DefaultValue)
 }
 
-/// Adds a tip for a common mistake.
 fn add_tip(error: &mut clap::Error) {
     if let Some(ContextValue::Strings(names)) = error.get(ContextKind::ValidSubcommand) {
         let shown = names.iter().filter(|name| *name != watchdog::SUBCOMMAND);

@@ -17,7 +17,6 @@ pub(crate) fn print_completions(shell: clap_complete::Shell, output: Output) -> 
     output.print(&String::from_utf8_lossy(&script))
 }
 
-/// Prints one page or writes all of them.
 pub(crate) fn run(arguments: &ManArguments, output: Output) -> Outcome {
     let Some(folder) = &arguments.out else {
         return print(&arguments.command, output);

@@ -19,7 +19,6 @@ use crate::{duration, status};
 /// A change has to reach every member, and a new voter may have to catch up first.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs a command and shows the members afterwards.
 pub(crate) async fn run(
     client: &Client,
     connection: &Connection,
@@ -76,7 +75,7 @@ async fn change(
             });
         }
         MembersCommand::Promote { member, condition } => {
-            let request = one(client, member, condition).await?;
+            let request = member_request(client, member, condition).await?;
             client.promote_member(&request).await?
         }
         MembersCommand::Remove {
@@ -84,7 +83,7 @@ async fn change(
             yes,
             condition,
         } => {
-            let request = one(client, member, condition).await?;
+            let request = member_request(client, member, condition).await?;
             if !yes && is_interactive() {
                 confirm_removal(client, request.node_id).await?;
             }
@@ -182,7 +181,7 @@ async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     confirm(false, "Remove it?")
 }
 
-async fn one(
+async fn member_request(
     client: &Client,
     member: String,
     condition: Condition,

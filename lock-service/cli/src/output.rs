@@ -13,7 +13,6 @@ use crate::exit::{self, Failure, Outcome};
 pub(crate) use crate::text::time;
 use crate::text::{BOLD, NOT_BOLD, plain};
 
-/// How to print.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
     pub(crate) json: bool,
@@ -127,7 +126,6 @@ pub(crate) async fn explain_wait<T: Display>(message: impl Future<Output = T>) -
     std::future::pending().await
 }
 
-/// A value, or a dash for none.
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }

@@ -11,7 +11,6 @@ use crate::output::{Output, time};
 /// The end of the names of durations, which the API has in milliseconds.
 const MILLISECONDS: &str = "_ms";
 
-/// Shows the settings, or changes some of them first.
 pub(crate) async fn run(client: &Client, changes: &[String], output: Output) -> Outcome {
     let settings = if changes.is_empty() {
         client.settings().await?
@@ -63,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_may_have_a_unit_and_an_unknown_name_is_refused() {
+    fn parse_accepts_durations_with_units() {
         let parse = |text: &str| parse(&[text.to_owned()]);
         for text in ["ttl_max_ms=7200000", "ttl_max_ms=2h"] {
             assert_eq!(parse(text).unwrap().ttl_max_ms, Some(7_200_000), "{text}");

@@ -18,7 +18,6 @@ pub(crate) const STOP: [i32; 2] = [libc::SIGINT, libc::SIGTERM];
 /// What asks a program to end.
 pub(crate) const END: [i32; 3] = [libc::SIGHUP, libc::SIGINT, libc::SIGTERM];
 
-/// The signals that are caught.
 #[derive(Debug)]
 pub(crate) struct Signals(Vec<Caught>);
 

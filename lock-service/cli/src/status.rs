@@ -86,7 +86,7 @@ async fn ask_members(
 /// Whether the member that answered can have locks granted, unless the cluster waits after a restore.
 fn can_grant(cluster: &ClusterResponse) -> bool {
     let has_leader = find_leader(cluster).is_some_and(|leader| leader.reachable);
-    let has_space = |it: &MemberView| it.voter && it.reachable && !it.low_on_space;
+    let has_space = |member: &MemberView| member.voter && member.reachable && !member.low_on_space;
     has_quorum(cluster) && has_leader && cluster.members.iter().any(has_space)
 }
 
@@ -173,7 +173,6 @@ fn describe(cluster: &ClusterResponse, output: Output) -> String {
     text + "\n" + &members(cluster, output)
 }
 
-/// The table of the members.
 pub(crate) fn members(cluster: &ClusterResponse, output: Output) -> String {
     let has_quorum = has_quorum(cluster);
     let rows = members_by_name(cluster).into_iter();
@@ -227,13 +226,13 @@ pub(crate) mod tests {
     }
 
     /// What is shown of a cluster of which these members answer.
-    fn shown(answering: [bool; 3]) -> String {
+    fn describe_members(answering: [bool; 3]) -> String {
         let cluster = cluster(answering.map(|reachable| json!({ "reachable": reachable })));
         describe(&cluster, Output::new(false))
     }
 
     #[test]
-    fn an_unreachable_leader_and_a_lost_quorum_are_reported() {
+    fn describe_reports_a_lost_quorum() {
         let (leads, gone) = ("leader   a (00000000000a)\n", "the last known leader");
         let lost = "quorum   lost: 1 of 3 voters answer";
         for (answering, said, not_said) in [
@@ -246,7 +245,7 @@ pub(crate) mod tests {
             ([false, false, true], vec![gone, lost], leads),
             ([true, false, false], vec!["it has no quorum"], " leader "),
         ] {
-            let text = shown(answering);
+            let text = describe_members(answering);
             assert!(said.iter().all(|words| text.contains(words)), "{text}");
             assert!(!text.contains(not_said), "{text}");
         }

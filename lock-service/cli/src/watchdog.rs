@@ -68,7 +68,7 @@ fn decode(message: Message) -> Option<(Pid, BootTime)> {
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     pipe: io::PipeWriter,
-    pid: Pid,
+    pub(crate) pid: Pid,
     alive: bool,
 }
 
@@ -110,10 +110,6 @@ impl Watchdog {
             pid: Pid::from_raw(child.id().cast_signed()),
             alive: true,
         })
-    }
-
-    pub(crate) fn pid(&self) -> Pid {
-        self.pid
     }
 
     /// The pipe, for [`Watchdog::introduce`] in a forked child.

@@ -37,7 +37,6 @@ impl From<io::Error> for Refusal {
     }
 }
 
-/// A file and its guard.
 struct FencedFile {
     path: PathBuf,
 }
@@ -100,7 +99,7 @@ impl FencedFile {
         let path = self.path.with_added_extension("fence");
         match fs::read_to_string(&path) {
             Ok(text) => text.trim().parse().map_err(|error| {
-                io::Error::other(format!("{}: not a token: {error}", path.display()))
+                io::Error::other(format!("{}: not a fencing token: {error}", path.display()))
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
             Err(error) => Err(error),
@@ -150,7 +149,7 @@ fn main() -> Result<(), String> {
         _ => return Err(USAGE.to_owned()),
     };
     done.map_err(|refusal| match refusal {
-        Refusal::Stale { newest } => format!("token {token} is stale: {newest} has passed"),
+        Refusal::Stale { newest } => format!("fencing token {token} is stale: {newest} has passed"),
         Refusal::Busy => "another process is inside the guard; try again".to_owned(),
         Refusal::Io(error) => error.to_string(),
     })
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_token_is_refused_once_a_larger_one_has_written() {
+    fn write_refuses_a_smaller_fencing_token() {
         let (file, _folder) = fenced_file();
         file.write(7, b"seven", WAIT).unwrap();
         let refused = file.write(6, b"six", WAIT);
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_fences_off_older_holders_too() {
+    fn read_fences_off_older_holders() {
         let (file, _folder) = fenced_file();
         file.write(1, b"0", WAIT).unwrap();
         assert_eq!(file.read(2, WAIT).unwrap(), b"0");
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spoiled_fence_is_refused_and_not_taken_for_none() {
+    fn write_fails_if_the_fence_is_damaged() {
         let (file, _folder) = fenced_file();
         file.write(5, b"five", WAIT).unwrap();
         fs::write(file.path.with_added_extension("fence"), "").unwrap();
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_inside_keeps_others_out_and_they_give_up_in_time() {
+    fn pass_gives_up_while_another_is_inside() {
         let (file, _folder) = fenced_file();
         let inside = file.pass(1, WAIT).unwrap();
         let refused = file.write(2, b"two", Duration::from_millis(30));

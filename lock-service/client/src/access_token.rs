@@ -35,10 +35,8 @@ pub fn read_token(path: &Path) -> Result<String, Error> {
     }
 }
 
-/// Reads an access token, as [`read_token`] does. Returns `None` if there is only space.
-///
-/// # Errors
-/// Those of the reader, and if the text cannot be an access token. An input that is too long is not read to its end.
+/// Reads an access token, as [`read_token`] does. Returns `None` if there is only space. An input
+/// that is too long is an error, and is not read to its end.
 pub fn token_in(input: impl Read) -> io::Result<Option<String>> {
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let mut content = Vec::new();
@@ -54,10 +52,8 @@ pub fn token_in(input: impl Read) -> io::Result<Option<String>> {
     Ok(token.map(str::to_owned))
 }
 
-/// Finds the access token in a text. `None` if there is only space.
-///
-/// # Errors
-/// Says which characters are wrong. It quotes only invisible ones.
+/// Finds the access token in a text. `None` if there is only space. An error names the wrong
+/// characters, but quotes only invisible ones.
 pub(crate) fn parse_token(text: &str) -> Result<Option<&str>, String> {
     let token = unquote(text);
     let is_invisible = |c: &char| {

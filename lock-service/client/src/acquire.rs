@@ -247,7 +247,7 @@ impl LockRequest {
             renew_after_ms: granted.renew_after_ms,
             holds: holds.iter().map(|hold| hold.token).collect(),
             is_fresh: at_once,
-            // It ends with its locks.
+            // The lease ends when its locks are released.
             revoke_on_drop: false,
         };
         let keep_alive = KeepAlive::start(&client, lease).await;
@@ -303,7 +303,6 @@ impl LockRequest<SessionLease> {
     }
 }
 
-/// A grant.
 #[derive(Debug)]
 struct Acquired {
     granted: GrantedResponse,
@@ -332,7 +331,7 @@ impl Client {
         let mut call = self.call(request, Effect::OnceFor { wait }, ids, limit);
         let (granted, answer) = loop {
             let limit = if wait.is_zero() {
-                AttemptLimit::without_wait(self.attempt_timeout)
+                AttemptLimit::for_quick_call(self.attempt_timeout)
             } else {
                 poll_limit(ttl, self.attempt_timeout, call.endpoint_is_well())
             };

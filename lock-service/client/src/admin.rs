@@ -73,7 +73,7 @@ impl Client {
         self.write(path::TRANSFER, body).await
     }
 
-    /// Ends the lease that holds a lock. All locks of the lease are held back until its holder must have
+    /// Ends the lease that holds a lock. All locks of the lease stay blocked until its holder must have
     /// stopped. With `now` they are free immediately, which is only safe if the holder has stopped.
     ///
     /// # Errors

@@ -63,10 +63,8 @@ impl Add<Duration> for BootTime {
 pub struct BootTimer(AsyncFd<OwnedFd>);
 
 impl BootTimer {
-    /// Creates a timer. Must be called inside a tokio runtime with IO enabled.
-    ///
-    /// # Errors
-    /// If the process or the machine has no file descriptors left.
+    /// Creates a timer. Must be called inside a tokio runtime with IO enabled. Fails if the process
+    /// or the machine has no file descriptors left.
     pub fn new() -> io::Result<Self> {
         let timer = timerfd_create(
             TimerfdClockId::Boottime,
@@ -115,7 +113,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_timer_never_ends_early_and_can_be_used_again() {
+    async fn sleep_until_never_ends_early() {
         let mut timer = BootTimer::new().unwrap();
         // The past is over at once.
         for ms in [0, 20, 20] {

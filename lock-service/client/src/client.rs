@@ -126,7 +126,7 @@ impl Client {
     ) -> Result<T, Error> {
         let (sender, result) = oneshot::channel();
         self.clean_up(what, async move {
-            // What nobody waits for any more comes back.
+            // If the caller no longer waits, `clean_up` gets the result and logs an error.
             sender.send(request.await).err().transpose()
         });
         match tokio::time::timeout(self.request_timeout, result).await {
@@ -168,7 +168,7 @@ impl Client {
         };
         let mut call = self.call(request, effect, ids, limit);
         loop {
-            let limit = AttemptLimit::without_wait(self.attempt_timeout);
+            let limit = AttemptLimit::for_quick_call(self.attempt_timeout);
             let answer = call.next_answer(limit, accepted).await?;
             if let Some(body) = call.decode(&answer).await? {
                 return Ok((body, answer.sent));

@@ -14,10 +14,7 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Now.
     fn now(&self) -> BootTime;
 
-    /// Creates a timer on this clock.
-    ///
-    /// # Errors
-    /// If the process or the machine has no resources left.
+    /// Creates a timer on this clock. Fails if the process or the machine has no resources left.
     fn timer(&self) -> io::Result<Box<dyn Timer>>;
 }
 

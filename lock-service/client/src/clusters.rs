@@ -65,10 +65,7 @@ impl StoredClusters {
         Some(config.join("palisade/clusters.json"))
     }
 
-    /// Reads the file of this user; empty if there is none.
-    ///
-    /// # Errors
-    /// [`Error::SetUp`] if the file is damaged.
+    /// Reads the file of this user; empty if there is none. Fails if the file is damaged.
     pub fn load() -> Result<Self, Error> {
         Self::path().map_or_else(|| Ok(Self::default()), |path| Self::read(&path))
     }
@@ -106,10 +103,7 @@ impl StoredClusters {
         })
     }
 
-    /// Replaces the file, which only this user can read.
-    ///
-    /// # Errors
-    /// [`Error::SetUp`] if it cannot be written; then the old one stays.
+    /// Replaces the file, which only this user can read. If that fails, the old file stays.
     pub fn save(&self) -> Result<PathBuf, Error> {
         let path = Self::path();
         let path = path.ok_or_else(|| Error::SetUp("HOME is not set".to_owned()))?;

@@ -25,7 +25,6 @@ impl Endpoint {
         &self.0
     }
 
-    /// Whether the endpoint uses TLS.
     pub(crate) fn is_https(&self) -> bool {
         self.0.starts_with("https://")
     }

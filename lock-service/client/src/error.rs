@@ -34,13 +34,12 @@ impl fmt::Display for AttemptFailure {
 pub(crate) const CERTIFICATE_REJECTED: &str = "the node's certificate is not accepted";
 
 impl AttemptFailure {
-    /// Whether the client does not accept the node's certificate.
     pub(crate) fn is_rejected_certificate(&self) -> bool {
         self.reason.starts_with(CERTIFICATE_REJECTED)
     }
 }
 
-fn join(failures: &[AttemptFailure]) -> String {
+fn join_failures(failures: &[AttemptFailure]) -> String {
     let failures: Vec<_> = failures.iter().map(AttemptFailure::to_string).collect();
     failures.join("; ")
 }
@@ -119,14 +118,14 @@ pub enum Error {
         problem: Box<Problem>,
     },
     /// No node could serve the request before the deadline. It had no effect and never will.
-    #[error("no node could serve the request in time ({})", join(.failures))]
+    #[error("no node could serve the request in time ({})", join_failures(.failures))]
     Unavailable {
         /// The last failure of each endpoint that was tried.
         failures: Vec<AttemptFailure>,
     },
     /// The answer was lost, and asking again brought none in time. The request may have had its
     /// effect, or may still have it. Locks taken by it become free after the lease's TTL.
-    #[error("the outcome is unknown: no answer in time ({})", join(.failures))]
+    #[error("the outcome is unknown: no answer in time ({})", join_failures(.failures))]
     Unknown {
         /// The request's lease, for repeating the request or revoking the lease.
         lease: Option<LeaseSecret>,
@@ -168,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unavailable_cluster_is_described_endpoint_by_endpoint() {
+    fn unavailable_names_each_endpoint() {
         let failures = ["a:7101", "[::1]:7203"].map(|endpoint| AttemptFailure {
             endpoint: endpoint.parse().unwrap(),
             reason: "gone".to_owned(),

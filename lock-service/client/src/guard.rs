@@ -13,9 +13,9 @@ use crate::keep_alive::{KeepAlive, View};
 use crate::local_deadline::FIXED_MARGIN_MS;
 use crate::{BootTime, Client, Error, HoldState, Loss, Timer};
 
-/// Locks that were taken by one request. A task of its own renews them at a third of their TTL.
+/// The locks that one request acquired. A task in the background renews them after a third of their TTL.
 ///
-/// [`LockGuard::lost`] returns before the cluster can grant the lock to another client. A frozen process
+/// [`LockGuard::lost`] returns before the cluster can grant the lock to another client. A paused process
 /// cannot be told in time, so every use of the guard also reads the clock: [`LockGuard::token`] fails once
 /// the deadline has passed, whether or not any task has run.
 ///
@@ -117,9 +117,6 @@ impl LockGuard {
     }
 
     /// The fencing token of one of several locks; `None` if this guard does not hold it.
-    ///
-    /// # Errors
-    /// Those of [`LockGuard::token`].
     pub fn token_of(&self, lock: &LockName) -> Result<Option<FencingToken>, Loss> {
         self.check()?;
         let hold = self.holds.iter().find(|hold| hold.lock == *lock);
@@ -143,9 +140,6 @@ impl LockGuard {
 
     /// Returns the local deadline if the lock is held. Reads the clock, so it is right even if no task has
     /// run for a while.
-    ///
-    /// # Errors
-    /// The [`Loss`], from the local deadline on.
     pub fn check(&self) -> Result<BootTime, Loss> {
         self.view.check()
     }
@@ -179,7 +173,7 @@ impl LockGuard {
 
     /// Reports every confirmed renewal, and the loss.
     pub fn watch(&self) -> HoldWatch {
-        let view = self.view.unseen();
+        let view = self.view.mark_unseen();
         HoldWatch { view }
     }
 

@@ -36,7 +36,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
 /// How long idle connections are kept for the next call.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The connections to all endpoints.
 pub(crate) struct Http {
     client: Client<Connector, Full<Bytes>>,
     authorization: RwLock<Option<HeaderValue>>,
@@ -48,7 +47,6 @@ pub(crate) struct Http {
 /// Connects within [`CONNECT_TIMEOUT`]. Otherwise connections to a node that accepts them and then hangs would pile up.
 type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
 
-/// Where the access token comes from.
 #[derive(Clone)]
 pub(crate) enum BearerToken {
     Text(String),
@@ -95,7 +93,9 @@ impl Http {
             .ok()?;
         let token = token
             .and_then(|token| authorization(&token))
-            .inspect_err(|error| tracing::warn!(%error, "the token file cannot be read again"))
+            .inspect_err(
+                |error| tracing::warn!(%error, "the access token file cannot be read again"),
+            )
             .ok()
             .flatten()
             .filter(|token| Some(token) != rejected)?;

@@ -26,7 +26,6 @@ pub enum HoldState {
     Lost(Loss),
 }
 
-/// What is known of a lease that lives.
 #[derive(Debug, Clone)]
 struct LiveLease {
     /// It lives at least until then.
@@ -69,11 +68,8 @@ pub(crate) struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Starts to renew the lease.
-    ///
-    /// # Errors
-    /// [`Error::TtlTooShort`] and [`Error::LostBeforeUse`]; [`Error::Unknown`] if the answer is not
-    /// fresh and no renewal was confirmed in time.
+    /// Starts to renew the lease. Fails with [`Error::Unknown`] if the answer is not fresh and no
+    /// renewal is confirmed in time.
     pub(crate) async fn start(client: &Client, lease: NewLease) -> Result<Self, Error> {
         let NewLease {
             secret,
@@ -180,7 +176,7 @@ pub(crate) struct View {
 
 impl View {
     /// The same view, whose current state is a change.
-    pub(crate) fn unseen(&self) -> Self {
+    pub(crate) fn mark_unseen(&self) -> Self {
         let mut view = self.clone();
         view.state.mark_changed();
         view
@@ -204,7 +200,6 @@ impl View {
         }
     }
 
-    /// The deadline in a state of the lease, or the loss.
     fn deadline_in(&self, state: &LeaseState) -> Result<BootTime, Loss> {
         let live = state.as_ref().map_err(Loss::clone)?;
         let all_held = self.tokens.iter().all(|token| live.holds.contains(token));
@@ -257,7 +252,6 @@ fn task_ended() -> Loss {
     }
 }
 
-/// The state of the renewing task.
 struct Renewer {
     client: Client,
     lease: LeaseSecret,

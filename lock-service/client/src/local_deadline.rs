@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn local_deadline_counts_from_the_sending_and_leaves_room_to_stop() {
+    fn local_deadline_leaves_time_to_stop() {
         let sent = BootTime::since_boot(ms(1_000_000));
         let deadline = local_deadline(sent, ms(15_000), ms(2_100));
         assert_eq!(deadline, sent + ms(15_000 - 250 - 150 - 2_100));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_with_a_slow_clock_stops_before_the_ttl_ends() {
+    fn local_deadline_is_early_enough_for_a_slow_clock() {
         for ttl_ms in [2_000, 5_000, 15_000, 60_000, 3_600_000] {
             for stop_ms in [0, 100, 500, 2_000, 30_000] {
                 if !fits(ms(ttl_ms), ms(stop_ms)) {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_ttl_fits_and_one_millisecond_less_does_not() {
+    fn fits_accepts_the_smallest_ttl() {
         for stop_ms in [0, 1, 100, 500, 2_000, 2_100, 60_000] {
             let smallest = smallest_ttl(ms(stop_ms));
             assert!(fits(smallest, ms(stop_ms)));

@@ -9,7 +9,6 @@ use crate::BootTime;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// The nodes, by their numbers.
 #[derive(Debug)]
 pub(crate) struct Nodes {
     /// When one of them last served a request.
@@ -86,7 +85,6 @@ impl Nodes {
         Some(node)
     }
 
-    /// The failed nodes, and why they failed.
     pub(crate) fn failures(&self) -> impl Iterator<Item = (usize, &str)> {
         let nodes = self.failures.iter().enumerate();
         nodes.filter_map(|(node, failure)| Some((node, failure.as_ref()?.reason.as_str())))
@@ -106,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn each_round_asks_all_nodes_and_failed_ones_last() {
+    fn choose_takes_failed_nodes_last() {
         let mut nodes = Nodes::new(3, 1, at(0));
         fail(&mut nodes, 1, 0);
         let mut asked = Vec::new();
@@ -127,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn one_caller_checks_a_failed_node_after_growing_pauses() {
+    fn take_due_check_has_growing_pauses() {
         let mut nodes = Nodes::new(2, 0, at(0));
         assert_eq!(nodes.take_due_check(at(0)), None);
         fail(&mut nodes, 1, 0);

@@ -61,7 +61,6 @@ pub(crate) struct Ids {
     pub(crate) request_id: Option<RequestId>,
 }
 
-/// An answer to the request.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) reply: Reply,
@@ -82,7 +81,7 @@ pub(crate) struct AttemptLimit {
 
 impl AttemptLimit {
     /// For a request that does not wait: the server should answer shortly before we hang up.
-    pub(crate) fn without_wait(here: Duration) -> Self {
+    pub(crate) fn for_quick_call(here: Duration) -> Self {
         Self {
             here,
             server: here - here / 10,
@@ -421,7 +420,7 @@ impl<'a> Call<'a> {
         let rejected = self
             .failures
             .iter()
-            .filter(|it| it.is_rejected_certificate());
+            .filter(|failure| failure.is_rejected_certificate());
         if !self.contacted && rejected.count() == count {
             return Err(self.give_up());
         }
@@ -453,7 +452,6 @@ impl<'a> Call<'a> {
         self.deadline().saturating_since(self.now())
     }
 
-    /// When to stop trying.
     fn deadline(&self) -> BootTime {
         let mut began = self.began.unwrap_or_else(|| self.now());
         if self.effect != Effect::Repeatable {

@@ -142,9 +142,6 @@ impl SessionRequest {
 
 impl Session {
     /// Returns the local deadline if the session is live.
-    ///
-    /// # Errors
-    /// The [`Loss`], from the local deadline on.
     pub fn check(&self) -> Result<BootTime, Loss> {
         self.view.check()
     }

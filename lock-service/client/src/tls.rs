@@ -13,11 +13,8 @@ use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::Error;
 
-/// How this crate verifies nodes, for connections of your own: by the authorities in this PEM text, or by the
-/// machine's if there is none.
-///
-/// # Errors
-/// [`Error::SetUp`] if the text or the machine's authorities cannot be used.
+/// How this crate verifies nodes, for connections of your own: by the authorities in this PEM text, or by the machine's
+/// if there is none. Fails if these authorities cannot be used.
 pub fn tls_config(authorities_pem: Option<&[u8]>) -> Result<ClientConfig, Error> {
     config(
         authorities_pem

@@ -72,7 +72,6 @@ impl WireRequest {
         })
     }
 
-    /// A POST with a JSON body.
     pub(crate) fn post(path: &str, body: &impl Serialize) -> Result<Self, Error> {
         let body = serde_json::to_vec(body).map_err(|error| Error::SetUp(error.to_string()))?;
         Ok(Self {
@@ -172,7 +171,6 @@ impl Reply {
         Ok(Self { status, body })
     }
 
-    /// The problem that the body describes, if it does.
     pub(crate) fn problem(&self) -> Option<Problem> {
         Problem::decode(&self.body).ok()
     }
@@ -190,7 +188,6 @@ impl Reply {
     }
 }
 
-/// Whether one node lives.
 #[derive(Default)]
 struct Liveness {
     /// Held by the request that asks the node.
@@ -239,10 +236,8 @@ impl Transport {
         })
     }
 
-    /// Waits until a call may begin, in one of these places.
-    ///
-    /// # Errors
-    /// Why the endpoints have failed, if it takes longer than `limit` and none has served a request for that long.
+    /// Waits until a call may begin, in one of these places. If that takes longer than `limit`, and
+    /// no endpoint has served a request for that long, returns why the endpoints have failed.
     pub(crate) async fn wait_for_turn<'a>(
         &self,
         places: &'a Semaphore,
@@ -309,7 +304,6 @@ impl Transport {
             .record_failure(endpoint, reason.to_owned(), now);
     }
 
-    /// The endpoints that have failed, with the reasons.
     pub(crate) fn failures(&self) -> Vec<AttemptFailure> {
         let nodes = self.nodes.lock();
         let failures = nodes.failures().map(|(number, reason)| AttemptFailure {
@@ -372,7 +366,7 @@ impl Transport {
                     reply => Reply::read(reply).await.map(Err),
                 }
             };
-            let reason = match in_time(limit, opening).await {
+            let reason = match with_time_limit(limit, opening).await {
                 Ok(Ok(pieces)) => {
                     self.record_recovery(number);
                     return Ok((number, pieces));
@@ -409,7 +403,7 @@ impl Transport {
             server_timeout: Some(server_limit),
             ..request.clone()
         };
-        let exchange = in_time(limit, async {
+        let exchange = with_time_limit(limit, async {
             let reply = self.exchange.send(&self.endpoints[endpoint], &request);
             Reply::read(reply.await?).await
         });
@@ -433,7 +427,7 @@ impl Transport {
     }
 }
 
-async fn in_time<T>(
+async fn with_time_limit<T>(
     limit: Duration,
     exchange: impl Future<Output = Result<T, NoReply>>,
 ) -> Result<T, NoReply> {

@@ -228,7 +228,6 @@ impl Connection {
     }
 }
 
-/// The position of the last event.
 async fn current_position(client: &Client, query: &EventsQuery) -> Result<EventPosition, Error> {
     let position = match &query.lock {
         Some(lock) => client.lock_view(lock).await?.position,

@@ -29,9 +29,6 @@ pub struct RawReply {
 
 impl RawConnection {
     /// Connects, with `TCP_NODELAY`.
-    ///
-    /// # Errors
-    /// From the system.
     pub async fn open(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -49,29 +46,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RawConnection<S> {
     }
 
     /// Sends bytes as they are.
-    ///
-    /// # Errors
-    /// From the system.
     pub async fn send(&mut self, request: &[u8]) -> io::Result<()> {
         self.stream.write_all(request).await?;
-        // TLS may still hold some of it.
+        // TLS may still hold some of the bytes.
         self.stream.flush().await
     }
 
-    /// Sends a request and reads the answer.
-    ///
-    /// # Errors
-    /// From the system, or when the answer is not HTTP/1.1 with a content length.
+    /// Sends a request and reads the answer. Fails if the answer is not HTTP/1.1 with a content
+    /// length.
     pub async fn call(&mut self, request: &[u8]) -> io::Result<RawReply> {
         self.send(request).await?;
         self.receive().await
     }
 
-    /// Reads one answer, past `100 Continue`.
-    ///
-    /// # Errors
-    /// From the system, `UnexpectedEof` when the server closed, `InvalidData` when it is not
-    /// HTTP/1.1 with a content length.
+    /// Reads one answer, past `100 Continue`. Fails with `UnexpectedEof` if the server has closed
+    /// the connection, and with `InvalidData` if the answer is not HTTP/1.1 with a content length.
     pub async fn receive(&mut self) -> io::Result<RawReply> {
         let head = loop {
             match parse_head(&self.buffer)? {
@@ -125,7 +114,6 @@ pub fn post_json(path: &str, body: &[u8]) -> Vec<u8> {
     post(path, "content-type: application/json\r\n", body)
 }
 
-/// The head of an answer.
 struct Head {
     /// Its own length, in bytes, with the empty line.
     length: usize,

@@ -98,6 +98,7 @@ impl Chart {
     }
 
     fn draw_panel(&self, svg: &mut String, panel: &Panel, offset: f64) {
+        // Choose the scale of the y axis, and compute where a value is on each axis.
         let points = panel.series.iter().flat_map(|series| &series.points);
         let step = step(points.map(|point| point.high).fold(0.0, f64::max));
         let top = step * STEPS;
@@ -107,6 +108,7 @@ impl Chart {
 
         let _ = writeln!(svg, r#"  <g transform="translate({offset} 0)">"#);
         svg.push_str(&text(20.0, 29.0, r#"class="strong""#, &panel.y_label));
+        // The legend: a short line and the name of each series.
         let mut x = 20.0;
         for (number, series) in panel.series.iter().enumerate() {
             let colour = number % COLOURS;
@@ -117,6 +119,7 @@ impl Chart {
             svg.push_str(&text(x + 24.0, 52.0, "", &series.name));
             x += 48.0 + 7.0 * series.name.chars().count() as f64;
         }
+        // The y axis: a horizontal line and a number for each step.
         for line in 0..=STEPS as u8 {
             let value = step * f64::from(line);
             let y = at_y(value);
@@ -127,11 +130,13 @@ impl Chart {
             let label = number(value);
             svg.push_str(&text(LEFT - 8.0, y + 4.5, r#"text-anchor="end""#, &label));
         }
+        // The x axis.
         for (number, value) in self.x.iter().enumerate() {
             svg.push_str(&text(at_x(number), BOTTOM + 20.0, MIDDLE, value));
         }
         let middle = (LEFT + RIGHT) / 2.0;
         svg.push_str(&text(middle, BOTTOM + 40.0, MIDDLE, &self.x_label));
+        // The series: a line through the points, a dot for each point, and a vertical bar for its range.
         for (number, series) in panel.series.iter().enumerate() {
             let (mut line, mut ranges, mut dots) = (String::new(), String::new(), String::new());
             for (x, point) in series.points.iter().enumerate() {
@@ -227,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_axis_reaches_its_highest_value_in_round_steps() {
+    fn step_is_a_round_number() {
         for (highest, expected) in [(0.0, 1.0), (4.0, 1.0), (4_100.0, 1_500.0), (0.9, 0.25)] {
             let found = step(highest);
             assert!((found - expected).abs() < 1e-9, "{highest}: {found}");

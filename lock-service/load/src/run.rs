@@ -96,7 +96,6 @@ impl Measured {
     }
 }
 
-/// What all clients share.
 struct Shared {
     plan: Plan,
     clients: usize,
@@ -115,16 +114,15 @@ struct Record {
 
 /// Puts load on a service until the plan is done or `interrupt` returns. Then the clients clean up.
 ///
-/// Call it on a runtime of one thread, whose work [`Measured::busy`] reports.
-///
-/// # Errors
-/// The first error of a client that could not prepare. The others have cleaned up.
+/// Call it on a runtime of one thread, whose work [`Measured::busy`] reports. If a client cannot
+/// prepare, returns its error after the others have cleaned up.
 pub async fn run<C: Client>(
     mut clients: Vec<C>,
     plan: Plan,
     interrupt: impl Future<Output = ()>,
     mut report: impl FnMut(Progress),
 ) -> io::Result<Measured> {
+    // Make a record of latencies for each step of an operation, and one for the whole cycle.
     let names = clients.first().map_or(&[][..], Client::steps);
     let mut steps: Vec<_> = names
         .iter()
@@ -134,6 +132,7 @@ pub async fn run<C: Client>(
         steps.push(("cycle", Latencies::default()));
     }
     let mut interrupt = std::pin::pin!(interrupt);
+    // Prepare the clients, a few at a time. If one of them fails, no load begins.
     let preparing = stream::iter(clients.iter_mut().map(Ok));
     let prepared = tokio::select! {
         prepared = preparing.try_for_each_concurrent(PREPARING, Client::prepare) => prepared,
@@ -156,6 +155,7 @@ pub async fn run<C: Client>(
             ..Record::default()
         }),
     });
+    // Start all clients. Each of them does operations until `over` is set.
     let give_up = CancellationToken::new();
     let began = Instant::now();
     let mut tasks = JoinSet::new();
@@ -169,6 +169,7 @@ pub async fn run<C: Client>(
         ));
     }
 
+    // Wait until the measurement is over. It begins after the warm-up, and reports its progress meanwhile.
     let mut start = None;
     let mut begin = std::pin::pin!(sleep_until(began + plan.warm_up));
     let mut end = std::pin::pin!(sleep_until(began + plan.warm_up + plan.duration));
@@ -190,6 +191,7 @@ pub async fn run<C: Client>(
             }
         }
     }
+    // Take the results before the clients have stopped, so that their last operations do not count.
     shared.over.store(true, Ordering::Relaxed);
     let mut measured = {
         let mut record = shared.record.lock();
@@ -201,6 +203,7 @@ pub async fn run<C: Client>(
         measured.busy = (thread_time() - thread).as_secs_f64() / measured.elapsed.as_secs_f64();
     }
 
+    // Wait until the clients have finished and cleaned up. Those that take too long are interrupted.
     let mut failed = 0;
     let mut join = async |tasks: &mut JoinSet<bool>| {
         while let Some(cleaned_up) = tasks.join_next().await {
@@ -344,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_open_loop_counts_all_operations_behind_a_stall() {
+    async fn open_loop_counts_operations_behind_a_stall() {
         let open = measure(Some(100.0), pending()).await;
         // A tenth of the operations were due during the stall, on average half of it before its end.
         let (_, latencies) = &open.steps[0];
@@ -355,14 +358,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_interrupted_run_reports_what_it_measured() {
+    async fn interrupted_run_reports_what_it_measured() {
         let measured = measure(Some(100.0), sleep(Duration::from_millis(600))).await;
         assert_eq!(measured.elapsed, Duration::from_millis(500));
         assert!((48..=52).contains(&measured.operations()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_step_that_never_ends_is_given_up() {
+    async fn run_gives_up_a_step_that_never_ends() {
         struct Stuck;
         impl Client for Stuck {
             fn steps(&self) -> &'static [&'static str] {

@@ -1,6 +1,6 @@
-//! Access tokens: who may use the cluster. The state contains them so that they are the same on all nodes, in
-//! snapshots and in backups. The model does not check them, since commands do not carry any: nodes do, with what
-//! [`LockTable::access_tokens`](crate::LockTable::access_tokens) says.
+//! Access tokens: who may use the cluster. The state contains them so that they are the same on all nodes, in snapshots
+//! and in backups. The model does not check access tokens, because commands do not carry any. The nodes compare those
+//! of requests with [`LockTable::access_tokens`](crate::LockTable::access_tokens).
 
 use std::sync::Arc;
 
@@ -46,7 +46,8 @@ pub enum TokenChange {
         /// Its hash, which no other has.
         hash: TokenHash,
         role: Role,
-        /// On which locks: those whose names begin with one of these. Empty: on all.
+        /// It is valid for locks whose names begin with one of these; if there are none, for all
+        /// locks.
         prefixes: Vec<LockName>,
     },
     /// Replaces an access token by a new one, which allows the same.
@@ -63,7 +64,7 @@ pub enum TokenChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum TokenRefusal {
     #[error(
-        "the first access token of a cluster must have the role `admin` on all locks, because requests without a token \
+        "the first access token of a cluster must have the role `admin` on all locks, because requests without an access token \
          are rejected from then on"
     )]
     FirstMustBeAdministrator,
@@ -82,7 +83,7 @@ pub enum TokenRefusal {
     #[error("the access token has {given} prefixes; at most {max} are allowed")]
     TooManyPrefixes { given: u64, max: u64 },
     #[error(
-        "{max} old tokens of `{name}` are still valid; rotate it without an overlap, which ends them"
+        "{max} old access tokens of `{name}` are still valid; rotate it without an overlap, which ends them"
     )]
     TooManyOld { name: Principal, max: u64 },
     #[error("the overlap is {given_ms} ms; at most {max_ms} ms are allowed")]
@@ -92,7 +93,7 @@ pub enum TokenRefusal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessToken {
     pub role: Role,
-    /// On which locks: those whose names begin with one of these. Empty: on all.
+    /// It is valid for locks whose names begin with one of these; if there are none, for all locks.
     pub prefixes: Vec<LockName>,
     pub hash: TokenHash,
     /// Hashes of the access tokens that it replaced and that are still valid, and until when. Oldest first.
@@ -120,7 +121,7 @@ pub struct AccessTokens {
 }
 
 impl AccessTokens {
-    /// Whether there are none, so that the cluster requires none.
+    /// Whether there are no access tokens, so that the cluster requires none.
     pub fn is_empty(&self) -> bool {
         self.by_name.is_empty()
     }

@@ -29,7 +29,7 @@ pub struct Entry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "u32", try_from = "u32")]
 pub enum ModelVersion {
-    /// What the build 846ffa0 wrote. It ends with the first command that is newer.
+    /// The rules of the build 846ffa0. A cluster leaves this version with its first newer command.
     V1 = 1,
     /// Adds quotas, minimum holds, and locks that are changed by comparing.
     V3 = 3,
@@ -74,7 +74,6 @@ impl TryFrom<u32> for ModelVersion {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BodyHash(pub [u8; 16]);
 
-/// One of the locks that an acquire names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockRequest {
     pub lock: LockName,
@@ -100,8 +99,8 @@ pub struct Acquire {
     pub ttl_ms: Option<u64>,
     /// The owner of a new lease; an existing lease keeps its own.
     pub owner: Owner,
-    /// How long to wait in the queue, in milliseconds of the cluster clock; 0 fails immediately if
-    /// a lock is taken. At most the setting `wait_max_ms`: a longer wait is shortened.
+    /// How long to wait in the queue, in milliseconds of the cluster clock; with 0, the request fails
+    /// immediately if a lock is not free. At most the setting `wait_max_ms`: a longer wait is shortened.
     pub wait_ms: u64,
     /// What the holder publishes with each of the locks, such as its address.
     pub value: Option<Value>,
@@ -131,7 +130,7 @@ pub enum AttemptState {
     Lost,
 }
 
-/// A lock as its reader saw it, and what to do with it if it still is so.
+/// A lock as its reader saw it, and how to change it if nothing about it has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComparedLock {
     pub lock: LockName,
@@ -160,7 +159,8 @@ pub enum LockChange {
         value: Value,
     },
     Release,
-    /// Changes the TTL of its lease, whose deadline is one TTL from now, also if it was later.
+    /// Changes the TTL of its lease. The lease then expires one TTL from now, even if its deadline
+    /// was later.
     SetTtl {
         /// The new TTL in milliseconds; `None` if the lease never expires.
         ttl_ms: Option<u64>,
@@ -169,8 +169,8 @@ pub enum LockChange {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Creates the cluster. Every other command is refused before. A repeat returns the id of the
-    /// existing cluster and changes nothing.
+    /// Creates the cluster. Until then, every other command is refused. A repeat returns the id of the existing cluster
+    /// and changes nothing.
     Bootstrap {
         cluster_id: ClusterId,
         /// Every fencing token will be larger than this.

@@ -16,7 +16,6 @@ pub(crate) struct Decided {
     pub(crate) verdict: Verdict,
 }
 
-/// How a request was decided.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
     /// It was granted, and released or lost its locks.

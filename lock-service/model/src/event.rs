@@ -1,6 +1,7 @@
 //! Events: what an entry changed. They contain all that a node needs to answer a waiting client, also
 //! if another node proposed the entry.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::{LeaseId, LockName, Mode, Owner, Position, RequestId, Timestamp, Token};
@@ -120,28 +121,21 @@ pub enum ReleasedBy {
     Revoke,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Display, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum LeaseEnd {
+    #[display("it expired")]
     Expired,
+    #[display("it was revoked")]
     Revoked,
     /// An acquire had created it, and it neither held nor waited any more.
+    #[display("it was created by an acquire, and no longer holds or waits for a lock")]
     Unused,
+    #[display("its request was cancelled before it arrived")]
     CancelledBefore,
+    #[display("an administrator released a lock that it held")]
     Forced,
+    #[display("an administrator revoked it")]
     RevokedById,
+    #[display("the cluster was restored from a backup")]
     Restored,
-}
-
-impl std::fmt::Display for LeaseEnd {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Expired => "it expired",
-            Self::Revoked => "it was revoked",
-            Self::Unused => "it was created by an acquire, and no longer holds or waits for a lock",
-            Self::CancelledBefore => "its request was cancelled before it arrived",
-            Self::Forced => "an administrator released a lock that it held",
-            Self::RevokedById => "an administrator revoked it",
-            Self::Restored => "the cluster was restored from a backup",
-        })
-    }
 }

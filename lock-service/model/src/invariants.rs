@@ -26,10 +26,7 @@ fn is_possible(lock: Option<&Lock>, mode: Mode) -> bool {
 }
 
 impl LockTable {
-    /// Checks the whole state.
-    ///
-    /// # Errors
-    /// What is wrong, after a bug or with damaged bytes.
+    /// Checks the whole state. A contradiction comes from a bug or from damaged bytes.
     pub fn check(&self) -> Result<(), String> {
         let mut indexed = self.clone();
         let delayed = self.locks.iter().filter(|(_, lock)| lock.delay.is_some());
@@ -61,10 +58,8 @@ impl LockTable {
         })
     }
 
-    /// Derives the indexes of a state that has none. Of its locks, it has those that are delayed.
-    ///
-    /// # Errors
-    /// The first contradiction.
+    /// Derives the indexes of a state that has none. It already has the locks that are delayed, and
+    /// no others. Returns the first contradiction as an error.
     pub(crate) fn index(&mut self) -> Result<(), String> {
         self.check_settings()?;
         self.check_positions()?;
@@ -84,7 +79,7 @@ impl LockTable {
         }
         for (id, tombstone) in &self.tombstones.clone() {
             self.index_tombstone(*id, tombstone);
-            self.check_tokens(tombstone.last_grant.iter().flat_map(|it| it.tokens()))?;
+            self.check_tokens(tombstone.last_grant.iter().flat_map(|grant| grant.tokens()))?;
         }
         let mut lock_of = BTreeMap::new();
         for (id, lease) in &self.leases.clone() {
@@ -142,8 +137,8 @@ impl LockTable {
         lease: &Lease,
         lock_of: &mut BTreeMap<Token, LockName>,
     ) -> Result<(), String> {
-        let ended = lease.decided.iter().flat_map(|it| it.tokens());
-        let last = lease.last_grant.iter().flat_map(|it| it.tokens());
+        let ended = lease.decided.iter().flat_map(|request| request.tokens());
+        let last = lease.last_grant.iter().flat_map(|grant| grant.tokens());
         let held = lease.holds.iter().map(|hold| hold.token);
         self.check_tokens(ended.chain(last).chain(held))?;
         let names = lease.holds.iter().map(|hold| &hold.lock);
@@ -242,7 +237,7 @@ impl LockTable {
             })?;
             self.index_token(name, token);
         }
-        let mut administrators = tokens.iter().filter(|(_, it)| it.is_administrators());
+        let mut administrators = tokens.iter().filter(|(_, token)| token.is_administrators());
         ensure(tokens.is_empty() || administrators.next().is_some(), || {
             "none of the access tokens is an administrator's".to_owned()
         })

@@ -85,7 +85,8 @@ pub enum Response {
         repeated: bool,
     },
     RestoreHoldEnded {
-        /// How long this would have taken, in milliseconds of the cluster clock; 0 if they were granted before.
+        /// How much longer nothing would have been granted, in milliseconds of the cluster clock; 0
+        /// if locks were granted already.
         remaining_ms: u64,
     },
     AttemptsNoted,

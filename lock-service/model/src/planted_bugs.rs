@@ -164,7 +164,7 @@ fn forget_ended(table: &mut LockTable) {
     for id in live {
         if let Some(lease) = table.lease_mut(id) {
             lease.decided = Default::default();
-            // Without any, the reader would reject the lease.
+            // Without a last grant, the reader would reject the lease.
             if let Some(grant) = &mut lease.last_grant {
                 grant.request = RequestId::NONE;
                 (grant.token, grant.more) = Default::default();

@@ -62,7 +62,7 @@ mod tests {
 
     /// A node with an older build grants the lock, so all nodes must.
     #[test]
-    fn before_version_4_locks_are_not_limited() {
+    fn locks_max_applies_from_version_4_on() {
         let mut table = LockTable::new();
         let apply = |table: &mut LockTable, line| {
             let (index, now) = (table.last_position().index + 1, Timestamp(0));

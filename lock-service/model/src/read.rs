@@ -22,12 +22,11 @@ pub struct LockView {
     pub limit: Option<u32>,
     /// Its first holders, by lease id.
     pub holders: Vec<HolderView>,
-    /// Of all its holders.
     pub holder_count: u64,
     /// The first requests that wait for it, in the order in which they will be granted. Those whose clients are away
     /// come last.
     pub queue: Vec<WaiterView>,
-    /// Of all requests that wait for it.
+    /// The number of all requests that wait for it.
     pub queue_length: u64,
     /// Until when it cannot be granted, and why.
     pub delay: Option<Delay>,
@@ -231,7 +230,6 @@ impl LockTable {
         next.filter(|at| *at < Timestamp::NEVER)
     }
 
-    /// What each principal can have at once.
     pub fn quota(&self) -> Quota {
         self.quota
     }
@@ -294,10 +292,8 @@ impl LockTable {
         self.events.iter()
     }
 
-    /// The events after the position `after`, oldest first, without a gap.
-    ///
-    /// # Errors
-    /// If some of them are no longer kept: returns the oldest position that can be given.
+    /// The events after the position `after`, oldest first, without a gap. If some of them are no
+    /// longer kept, returns the oldest position that can be given.
     pub fn events_after(&self, after: Position) -> Result<impl Iterator<Item = &Event>, Position> {
         if after < self.forgotten_events {
             return Err(self.forgotten_events);
@@ -416,7 +412,7 @@ impl LockTable {
     pub fn is_client_away(&self, id: LeaseId, request: RequestId) -> bool {
         let lease = self.leases.get(&id);
         let waiting = lease.and_then(|lease| lease.waiting(&request));
-        let wait = waiting.and_then(|it| self.waits.get(&it.queued_position));
+        let wait = waiting.and_then(|request| self.waits.get(&request.queued_position));
         wait.is_some_and(|wait| wait.attempts.is_client_away())
     }
 
@@ -430,7 +426,7 @@ impl LockTable {
     /// All live leases, by id, for searches.
     pub fn lease_summaries(&self) -> impl Iterator<Item = LeaseSummary<'_>> {
         let leases = self.leases.iter();
-        let live = leases.filter(|(_, it)| !self.is_past(it.deadline));
+        let live = leases.filter(|(_, lease)| !self.is_past(lease.deadline));
         live.map(|(id, lease)| lease.summary(*id))
     }
 
@@ -446,7 +442,6 @@ impl LockTable {
             .map(|(id, lease)| self.view_lease(*id, lease))
     }
 
-    /// Whether `token` is valid for `lock`.
     pub fn fence(&self, lock: &LockName, token: Token) -> Fence {
         if token > self.token_counter {
             return Fence::Unknown;
@@ -489,7 +484,7 @@ impl LockTable {
                 is_client_away: wait.attempts.is_client_away(),
             })
         };
-        // What is overdue is only counted if there is too much to look at.
+        // If not all were looked at, overdue ones that have not been ended yet count, too.
         let count = |shown: usize, all: usize| (if shown < most { shown } else { all }) as u64;
         let holders: Vec<_> = lock.holders().filter_map(holder).take(most).collect();
         let waiters = lock.queue.iter().chain(lock.away.iter());

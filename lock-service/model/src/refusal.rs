@@ -1,6 +1,7 @@
 //! Refusals: why a command had no effect. A refusal is an ordinary answer, the same on every node, and
 //! not an error of the node. It changes nothing but what is remembered about the request.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -8,72 +9,54 @@ use crate::{
 };
 
 /// A part of a command whose size is bounded by a setting.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Display, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Field {
+    #[display("lock name")]
     LockName,
+    #[display("owner")]
     Owner,
+    #[display("metadata")]
     Metadata,
+    #[display("value")]
     Value,
 }
 
-impl std::fmt::Display for Field {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::LockName => "lock name",
-            Self::Owner => "owner",
-            Self::Metadata => "metadata",
-            Self::Value => "value",
-        })
-    }
-}
-
 /// A number of things that a setting (or, for fencing tokens, 2^53) bounds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Display, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Limit {
+    #[display("live leases (leases_max)")]
     Leases,
+    #[display("live and recently ended leases (tombstones_max)")]
     Tombstones,
+    #[display("locks (locks_max)")]
     Locks,
+    #[display("requests waiting for one lock (queue_max)")]
     Queue,
+    #[display("locks per lease (locks_per_lease_max)")]
     LocksPerLease,
+    #[display("fencing tokens")]
     Tokens,
+    #[display("live leases for one access token (quota leases_max)")]
     LeasesOfPrincipal,
+    #[display("live and recently ended leases for one access token (quota tombstones_max)")]
     TombstonesOfPrincipal,
+    #[display("places in queues for one access token (quota queue_places_max)")]
     QueuePlacesOfPrincipal,
+    #[display("locks for one access token (quota locks_max)")]
     LocksOfPrincipal,
-}
-
-impl std::fmt::Display for Limit {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Leases => "live leases (leases_max)",
-            Self::Tombstones => "live and recently ended leases (tombstones_max)",
-            Self::Locks => "locks (locks_max)",
-            Self::Queue => "requests waiting for one lock (queue_max)",
-            Self::LocksPerLease => "locks per lease (locks_per_lease_max)",
-            Self::Tokens => "fencing tokens",
-            Self::LeasesOfPrincipal => "live leases for one access token (quota leases_max)",
-            Self::TombstonesOfPrincipal => {
-                "live and recently ended leases for one access token (quota tombstones_max)"
-            }
-            Self::QueuePlacesOfPrincipal => {
-                "places in queues for one access token (quota queue_places_max)"
-            }
-            Self::LocksOfPrincipal => "locks for one access token (quota locks_max)",
-        })
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockHeldReason {
-    /// A lease holds it.
+    /// A lease holds the lock.
     Held { lease: LeaseId, owner: Owner },
-    /// It is free, but others are waiting for it.
+    /// The lock is free, but others are waiting for it.
     Queued,
-    /// It is free, but its last holder expired and had asked for a lock delay.
+    /// The lock is free, but its last holder expired and had asked for a lock delay.
     Delayed { remaining_ms: u64 },
-    /// It is free, but an administrator ended the lease of its last holder, which may not know yet.
+    /// The lock is free, but an administrator ended the lease of its last holder, which may not know yet.
     HeldBack { remaining_ms: u64 },
-    /// It is free, but the minimum hold of its last holder is not over.
+    /// The lock is free, but the minimum hold of its last holder is not over.
     MinimumHold { remaining_ms: u64 },
 }
 
@@ -88,7 +71,7 @@ pub enum Refusal {
     #[error("{0}")]
     InvalidSettings(SettingsError),
     #[error(
-        "the token floor {given} is larger than the largest token, {}",
+        "the fencing token floor {given} is larger than the largest fencing token, {}",
         Token::MAX
     )]
     TokenFloorTooHigh { given: Token },
@@ -104,7 +87,7 @@ pub enum Refusal {
         /// The maximum, which is the setting `locks_per_lease_max`.
         max: u64,
     },
-    #[error("the release names {given} tokens; it must name 1 to {max}")]
+    #[error("the release names {given} fencing tokens; it must name 1 to {max}")]
     TokenCount {
         given: u64,
         /// The maximum, which is the setting `locks_per_lease_max`.
@@ -127,7 +110,7 @@ pub enum Refusal {
     /// A limit is reached. Nothing is remembered: the same request can succeed later.
     #[error("the limit of {max} {limit} is reached")]
     LimitReached { limit: Limit, max: u64 },
-    /// A lock is taken, and the request does not wait. Remembered: a repeat gets the same answer.
+    /// A lock is not free, and the request does not wait. Remembered: a repeat gets the same answer.
     #[error("the lock {lock} is not free")]
     LockHeld {
         lock: LockName,
@@ -135,7 +118,7 @@ pub enum Refusal {
         queue_length: u64,
     },
     /// The lease already holds the lock by another request. Remembered.
-    #[error("this lease already holds the lock {lock}, with token {token}")]
+    #[error("this lease already holds the lock {lock}, with fencing token {token}")]
     AlreadyHeld { lock: LockName, token: Token },
     /// The lease already waits for the lock with another request. Remembered.
     #[error("this lease already waits for the lock {lock}, with request {request}")]
@@ -146,7 +129,7 @@ pub enum Refusal {
     },
     /// The request was granted once, and the grant has ended. Remembered.
     #[error(
-        "the request was granted with token {token}, and the lock has been released or lost since"
+        "the request was granted with fencing token {token}, and the lock has been released or lost since"
     )]
     GrantEnded { token: Token },
     /// The request waited until its deadline. Remembered.
@@ -159,7 +142,7 @@ pub enum Refusal {
     LeaseEnded { how: LeaseEnd },
     #[error("the lease does not exist, or ended long ago")]
     LeaseNotFound,
-    #[error("the lease holds no lock with token {token}; nothing was changed")]
+    #[error("the lease holds no lock with fencing token {token}; nothing was changed")]
     TokenStale {
         /// The first such fencing token of the command.
         token: Token,

@@ -95,10 +95,8 @@ pub struct SettingsError {
 }
 
 impl Settings {
-    /// Checks every setting, some of which limit each other.
-    ///
-    /// # Errors
-    /// Names the first invalid setting and its bounds.
+    /// Checks every setting, some of which limit each other. The error names the first invalid one
+    /// and its bounds.
     pub fn validate(&self) -> Result<(), SettingsError> {
         let rules: [(&str, u64, u64, u64); 18] = [
             ("ttl_max_ms", self.ttl_max_ms, 1, 30 * DAY_MS),
@@ -163,23 +161,23 @@ impl Settings {
         let longest = |of: fn(&Self) -> u64| of(self).max(of(other));
         Self {
             ttl_min_ms: self.ttl_min_ms.min(other.ttl_min_ms),
-            ttl_max_ms: longest(|it| it.ttl_max_ms),
+            ttl_max_ms: longest(|settings| settings.ttl_max_ms),
             ttl_default_ms: self.ttl_default_ms,
-            wait_max_ms: longest(|it| it.wait_max_ms),
-            expiry_cap: longest(|it| it.expiry_cap),
-            events_max: longest(|it| it.events_max),
-            tombstone_ttl_ms: longest(|it| it.tombstone_ttl_ms),
-            tombstones_max: longest(|it| it.tombstones_max),
-            decided_max: longest(|it| it.decided_max),
-            leases_max: longest(|it| it.leases_max),
-            locks_max: longest(|it| it.locks_max),
-            queue_max: longest(|it| it.queue_max),
-            locks_per_lease_max: longest(|it| it.locks_per_lease_max),
-            name_max_bytes: longest(|it| it.name_max_bytes),
-            owner_max_bytes: longest(|it| it.owner_max_bytes),
-            metadata_max_bytes: longest(|it| it.metadata_max_bytes),
-            value_max_bytes: longest(|it| it.value_max_bytes),
-            lock_delay_max_ms: longest(|it| it.lock_delay_max_ms),
+            wait_max_ms: longest(|settings| settings.wait_max_ms),
+            expiry_cap: longest(|settings| settings.expiry_cap),
+            events_max: longest(|settings| settings.events_max),
+            tombstone_ttl_ms: longest(|settings| settings.tombstone_ttl_ms),
+            tombstones_max: longest(|settings| settings.tombstones_max),
+            decided_max: longest(|settings| settings.decided_max),
+            leases_max: longest(|settings| settings.leases_max),
+            locks_max: longest(|settings| settings.locks_max),
+            queue_max: longest(|settings| settings.queue_max),
+            locks_per_lease_max: longest(|settings| settings.locks_per_lease_max),
+            name_max_bytes: longest(|settings| settings.name_max_bytes),
+            owner_max_bytes: longest(|settings| settings.owner_max_bytes),
+            metadata_max_bytes: longest(|settings| settings.metadata_max_bytes),
+            value_max_bytes: longest(|settings| settings.value_max_bytes),
+            lock_delay_max_ms: longest(|settings| settings.lock_delay_max_ms),
         }
     }
 }
@@ -189,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_setting_has_its_bounds() {
+    fn validate_checks_each_setting() {
         const HOUR: u64 = 3_600_000;
         const MONTH: u64 = 2_592_000_000;
         type Bound = (&'static str, fn(&mut Settings) -> &mut u64, u64);
@@ -198,7 +196,7 @@ mod tests {
             ("wait_max_ms", |it| &mut it.wait_max_ms, MONTH),
             ("tombstone_ttl_ms", |it| &mut it.tombstone_ttl_ms, HOUR),
             ("lock_delay_max_ms", |it| &mut it.lock_delay_max_ms, MONTH),
-            // Those of other settings.
+            // These are bounded by other settings.
             ("ttl_min_ms", |it| &mut it.ttl_min_ms, HOUR),
             ("ttl_default_ms", |it| &mut it.ttl_default_ms, HOUR),
             ("leases_max", |it| &mut it.leases_max, 1_000_000),

@@ -111,9 +111,6 @@ impl LockTable {
     }
 
     /// Reads a state that [`Frozen::write`] wrote, and nothing after it. `from` should be buffered.
-    ///
-    /// # Errors
-    /// If `from` fails, or the bytes are not a valid state.
     pub fn read(from: &mut dyn Read) -> Result<Self, ReadError> {
         let mut magic = [0; MAGIC.len()];
         from.read_exact(&mut magic)?;
@@ -126,19 +123,17 @@ impl LockTable {
         }
         let record = Vec::new();
         let mut table = Reader { from, record }.table(found)?;
-        table.index().map_err(damaged)?;
+        table.index().map_err(damage_error)?;
         Ok(table)
     }
 }
 
 impl Frozen {
     /// Writes the state. `to` should be buffered; the caller flushes it.
-    ///
-    /// # Errors
-    /// If `to` fails.
     pub fn write(&self, to: &mut dyn Write) -> io::Result<()> {
         let table = &self.0;
         to.write_all(&MAGIC)?;
+        // Until the model version is raised, some nodes may be older. So use a format that they can read, too.
         let format: u32 = match table.cluster.map(|cluster| cluster.model_version) {
             None | Some(ModelVersion::V1 | ModelVersion::V3) => 3,
             Some(ModelVersion::V4 | ModelVersion::V5) => 4,
@@ -154,6 +149,7 @@ impl Frozen {
             let locks = table.locks.iter();
             locks.filter_map(|(name, lock)| Some((name, (lock.limit, lock.delay?))))
         };
+        // The header has the number of records of each kind, which follow in this order.
         writer.record(&Header {
             cluster: table
                 .cluster
@@ -188,11 +184,12 @@ impl Frozen {
             .events
             .iter()
             .try_for_each(|event| writer.record(event))?;
+        // What later formats have added.
         writer.additions(table)?;
         if format >= 4 {
             let delays = &table.delay_principals;
             writer.record(&(table.quota.locks_max, delays.len() as u64))?;
-            delays.iter().try_for_each(|it| writer.record(&it))?;
+            delays.iter().try_for_each(|delay| writer.record(&delay))?;
         }
         if format >= 5 {
             let tokens = &table.access_tokens;
@@ -245,7 +242,7 @@ impl Writer<'_> {
             waits: waits().count() as u64,
         })?;
         principals.iter().try_for_each(|it| self.record(&it))?;
-        waits().try_for_each(|it| self.record(&it))
+        waits().try_for_each(|wait| self.record(&wait))
     }
 
     fn attempts(&mut self, table: &LockTable) -> io::Result<()> {
@@ -255,12 +252,12 @@ impl Writer<'_> {
             waits.filter(|(_, attempts)| **attempts != unknown)
         };
         let leases = || {
-            let leases = table.leases.iter().map(|(id, it)| (id, &it.attempts));
+            let leases = table.leases.iter().map(|(id, lease)| (id, &lease.attempts));
             leases.filter(|(_, attempts)| **attempts != unknown)
         };
         self.record(&(waits().count() as u64, leases().count() as u64))?;
-        waits().try_for_each(|it| self.record(&it))?;
-        leases().try_for_each(|it| self.record(&it))
+        waits().try_for_each(|wait| self.record(&wait))?;
+        leases().try_for_each(|lease| self.record(&lease))
     }
 }
 
@@ -273,7 +270,7 @@ impl Reader<'_> {
     fn record<T: DeserializeOwned>(&mut self, what: &str) -> Result<T, ReadError> {
         let bytes = read_u32(self.from)?;
         if bytes > RECORD_MAX_BYTES {
-            return Err(damaged(format!("{what} of {bytes} bytes")));
+            return Err(damage_error(format!("{what} of {bytes} bytes")));
         }
         self.record.clear();
         // Allocates for the bytes that are there, not for the length that the record claims.
@@ -284,13 +281,13 @@ impl Reader<'_> {
         }
         match postcard::take_from_bytes(&self.record) {
             Ok((value, [])) => Ok(value),
-            Ok(_) => Err(damaged(format!("{what} with extra bytes"))),
-            Err(error) => Err(damaged(format!("{what}: {error}"))),
+            Ok(_) => Err(damage_error(format!("{what} with extra bytes"))),
+            Err(error) => Err(damage_error(format!("{what}: {error}"))),
         }
     }
 
     /// Reads a number of keys with their values, in the order of the keys. `add` returns whether the key fits.
-    fn each<K: Clone + Ord + DeserializeOwned, V: DeserializeOwned>(
+    fn read_pairs<K: Clone + Ord + DeserializeOwned, V: DeserializeOwned>(
         &mut self,
         what: &str,
         count: u64,
@@ -300,11 +297,11 @@ impl Reader<'_> {
         for _ in 0..count {
             let (key, value): (K, V) = self.record(what)?;
             if last.as_ref() >= Some(&key) {
-                return Err(damaged(format!("{what} out of order")));
+                return Err(damage_error(format!("{what} out of order")));
             }
             last = Some(key.clone());
             if !add(key, value) {
-                return Err(damaged(format!("{what} for what does not exist")));
+                return Err(damage_error(format!("{what} for what does not exist")));
             }
         }
         Ok(())
@@ -331,13 +328,13 @@ impl Reader<'_> {
             forgotten_events: header.events_forgotten,
             ..LockTable::default()
         };
-        self.each("lease", header.leases, |id, lease: Lease| {
+        self.read_pairs("lease", header.leases, |id, lease: Lease| {
             table.leases.insert(id, Arc::new(lease)).is_none()
         })?;
-        self.each("wait", header.waits, |place, wait: Wait| {
+        self.read_pairs("wait", header.waits, |place, wait: Wait| {
             table.waits.insert(place, Arc::new(wait)).is_none()
         })?;
-        self.each("lock delay", header.delays, |name, (limit, delay)| {
+        self.read_pairs("lock delay", header.delays, |name, (limit, delay)| {
             let lock = Lock {
                 limit,
                 delay: Some(delay),
@@ -345,10 +342,10 @@ impl Reader<'_> {
             };
             table.locks.insert(name, lock).is_none()
         })?;
-        self.each("tombstone", header.tombstones, |id, it: Tombstone| {
+        self.read_pairs("tombstone", header.tombstones, |id, it: Tombstone| {
             table.tombstones.insert(id, Arc::new(it)).is_none()
         })?;
-        self.each("event", header.events, |position, kind: EventKind| {
+        self.read_pairs("event", header.events, |position, kind: EventKind| {
             table.events.push_back(Event { position, kind });
             true
         })?;
@@ -358,13 +355,13 @@ impl Reader<'_> {
         if format >= 4 {
             let (locks_max, delays): (u64, u64) = self.record("quota of locks")?;
             table.quota.locks_max = locks_max;
-            self.each("principal of a lock delay", delays, |lock, principal| {
+            self.read_pairs("principal of a lock delay", delays, |lock, principal| {
                 table.delay_principals.insert(lock, principal).is_none()
             })?;
         }
         if format >= 5 {
             let tokens = self.record("number of access tokens")?;
-            self.each("access token", tokens, |name, token: AccessToken| {
+            self.read_pairs("access token", tokens, |name, token: AccessToken| {
                 let tokens = &mut table.access_tokens.by_name;
                 tokens.insert(name, Arc::new(token)).is_none()
             })?;
@@ -373,7 +370,7 @@ impl Reader<'_> {
             self.attempts(&mut table)?;
         }
         if self.record::<u32>("end mark")? != END {
-            return Err(damaged("the end mark is wrong".to_owned()));
+            return Err(damage_error("the end mark is wrong".to_owned()));
         }
         Ok(table)
     }
@@ -382,7 +379,7 @@ impl Reader<'_> {
         let additions: Additions = self.record("additions")?;
         table.quota = additions.quota;
         let principals = additions.principals;
-        self.each("principal", principals, |id: LeaseId, principal| {
+        self.read_pairs("principal", principals, |id: LeaseId, principal| {
             let live = table.leases.get_mut(&id).map(Arc::make_mut);
             let ended = table.tombstones.get_mut(&id).map(Arc::make_mut);
             let live = live.map(|lease| &mut lease.principal);
@@ -390,7 +387,7 @@ impl Reader<'_> {
             of.map(|of| *of = Some(principal)).is_some()
         })?;
         let waits = additions.waits;
-        self.each(
+        self.read_pairs(
             "additions of a wait",
             waits,
             |place: Position, additions| {
@@ -402,11 +399,11 @@ impl Reader<'_> {
 
     fn attempts(&mut self, table: &mut LockTable) -> Result<(), ReadError> {
         let (waits, leases): (u64, u64) = self.record("number of attempts")?;
-        self.each("attempts of a wait", waits, |place: Position, attempts| {
+        self.read_pairs("attempts of a wait", waits, |place: Position, attempts| {
             let wait = table.waits.get_mut(&place).map(Arc::make_mut);
             wait.map(|wait| wait.attempts = attempts).is_some()
         })?;
-        self.each("attempts of a lease", leases, |id: LeaseId, attempts| {
+        self.read_pairs("attempts of a lease", leases, |id: LeaseId, attempts| {
             let lease = table.leases.get_mut(&id).map(Arc::make_mut);
             lease.map(|lease| lease.attempts = attempts).is_some()
         })
@@ -419,7 +416,7 @@ fn read_u32(from: &mut dyn Read) -> Result<u32, ReadError> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-fn damaged(what: String) -> ReadError {
+fn damage_error(what: String) -> ReadError {
     ReadError::Damaged { what }
 }
 
@@ -434,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_read_back_and_what_follows_it_is_left_alone() {
+    fn read_stops_at_the_end_of_the_state() {
         let bytes = [encoded(&LockTable::new()), b"more".to_vec()].concat();
         let mut from = bytes.as_slice();
         let table = LockTable::read(&mut from).unwrap();
@@ -452,7 +449,7 @@ mod tests {
     }
 
     /// Magic, format and these records.
-    fn written(records: impl FnOnce(&mut Writer<'_>) -> io::Result<()>) -> Vec<u8> {
+    fn write_records(records: impl FnOnce(&mut Writer<'_>) -> io::Result<()>) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &3_u32.to_le_bytes()].concat();
         let (to, record) = (&mut bytes, Vec::new());
         records(&mut Writer { to, record }).unwrap();
@@ -460,10 +457,10 @@ mod tests {
     }
 
     #[test]
-    fn what_this_build_does_not_know_is_refused_by_name() {
+    fn read_names_an_unknown_format_or_version() {
         let mut of_another_format = encoded(&LockTable::new());
         of_another_format[MAGIC.len()] = 9;
-        let of_another_version = written(|writer| writer.record(&header(9, 0)));
+        let of_another_version = write_records(|writer| writer.record(&header(9, 0)));
         for (bytes, expected) in [
             (b"SQLite format 3\0".to_vec(), "this is not a lock table"),
             (of_another_format, "has format 9"),
@@ -475,11 +472,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_order_or_there_twice_is_refused() {
+    fn read_rejects_records_in_a_wrong_order() {
         let (owner, origin) = (crate::Owner::default(), crate::Origin::Explicit);
         let lease = Lease::new(5_000, owner, Timestamp(5_000), origin);
         let read = |ids: [u8; 2]| {
-            let bytes = written(|writer| {
+            let bytes = write_records(|writer| {
                 writer.record(&header(3, 2))?;
                 for id in ids {
                     writer.record(&(LeaseId([id; 16]), &lease))?;
@@ -497,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_claims_to_be_huge_allocates_nothing() {
+    fn read_allocates_nothing_for_a_huge_length() {
         let mut bytes = encoded(&LockTable::new());
         let length = MAGIC.len() + 4;
         bytes[length..length + 4].copy_from_slice(&u32::MAX.to_le_bytes());

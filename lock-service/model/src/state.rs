@@ -122,7 +122,6 @@ pub(crate) struct Hold {
     pub(crate) lock_delay_ms: u64,
 }
 
-/// What a lease knows of its waiting requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaitingRequest {
     pub(crate) request: RequestId,
@@ -325,7 +324,6 @@ impl Lease {
         self.waits.iter().find(|it| it.request == *request)
     }
 
-    /// Whether this is the request that was granted last.
     pub(crate) fn has_last_granted(&self, request: &RequestId) -> bool {
         let last = self.last_grant.as_ref();
         last.is_some_and(|grant| grant.request == *request)
@@ -394,7 +392,6 @@ impl Lock {
         self.limit == mode.limit()
     }
 
-    /// Whether it can have another holder in this mode.
     pub(crate) fn has_room_for(&self, mode: Mode) -> bool {
         match (&self.held, mode) {
             (Held::Free, _) | (Held::Shared { .. }, Mode::Shared) => true,
@@ -436,7 +433,6 @@ impl Lock {
         is_kept.then_some(LockHeldReason::Queued)
     }
 
-    /// The queue in which the request waits.
     fn queue_of(&mut self, wait: &Wait) -> &mut Queue {
         if wait.attempts.is_client_away() {
             &mut self.away
@@ -850,7 +846,6 @@ impl LockTable {
         }
     }
 
-    /// The end of the lock's minimum hold, if it has one.
     pub(crate) fn minimum_hold_until(&self, name: &LockName) -> Option<Timestamp> {
         let delay = self.locks.get(name)?.delay?;
         (delay.reason == DelayReason::MinimumHold).then_some(delay.until)

@@ -48,13 +48,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_saturates() {
+    fn plus_ms_and_ms_until_saturate() {
         assert_eq!(Timestamp(5).plus_ms(u64::MAX), Timestamp(u64::MAX));
         assert_eq!(Timestamp(5).ms_until(Timestamp(3)), 0);
     }
 
     #[test]
-    fn what_never_ends_is_never_nearer() {
+    fn plus_ms_and_ms_until_keep_never() {
         assert_eq!(Timestamp(5).plus_ms(NEVER_MS), Timestamp::NEVER);
         assert_eq!(Timestamp(5).ms_until(Timestamp::NEVER), NEVER_MS);
         assert_eq!(Timestamp::NEVER.plus_ms(1), Timestamp::NEVER);

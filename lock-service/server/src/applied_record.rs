@@ -1,5 +1,5 @@
-//! Records the commands that this node applies for the test harness: a line of JSON for each, with its
-//! outcome. Unlike the log, the record is never purged. If it cannot be written, the node stops.
+//! Writes a record for the test harness: each command that this node applies, with its outcome, as a line of JSON.
+//! Unlike the log, the record is never purged. If it cannot be written, the node stops.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -13,18 +13,14 @@ use serde::Serialize;
 
 #[derive(Serialize)]
 struct Line<'a> {
-    index: u64,
-    ordinal: u32,
-    term: u64,
-    stamp: u64,
+    #[serde(flatten)]
+    entry: &'a EntryContext,
     command: &'a Command,
     outcome: &'a EntryOutcome,
 }
 
 #[derive(Clone, Debug)]
-pub struct AppliedRecord {
-    file: Arc<Mutex<File>>,
-}
+pub struct AppliedRecord(Arc<Mutex<File>>);
 
 impl AppliedRecord {
     pub fn open(path: &Path) -> io::Result<Self> {
@@ -42,9 +38,7 @@ impl AppliedRecord {
         if last != [b'\n'] {
             file.write_all(b"\n")?;
         }
-        Ok(Self {
-            file: Arc::new(Mutex::new(file)),
-        })
+        Ok(Self(Arc::new(Mutex::new(file))))
     }
 
     pub fn add(
@@ -54,16 +48,13 @@ impl AppliedRecord {
         outcome: &EntryOutcome,
     ) -> io::Result<()> {
         let line = Line {
-            index: entry.index,
-            ordinal: entry.ordinal,
-            term: entry.term,
-            stamp: entry.stamp,
+            entry,
             command,
             outcome,
         };
         let mut line = serde_json::to_vec(&line)?;
         line.push(b'\n');
-        self.file.lock().write_all(&line)
+        self.0.lock().write_all(&line)
     }
 }
 

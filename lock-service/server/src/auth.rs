@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use derive_more::From;
 use lock_api::{Principal, TokenHash};
 pub use lock_model::Role;
 use lock_model::{AccessToken, AccessTokens, LockTable, TokenChange};
@@ -41,17 +42,16 @@ struct Record {
     prefixes: Option<Vec<String>>,
 }
 
-/// What an entry of the file allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, From)]
 #[serde(try_from = "String")]
 pub enum FileRole {
+    #[from]
     OnLocks(Role),
     /// Only to read backups.
     Backup,
 }
 
 impl FileRole {
-    /// The name of the role, for people and in files.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::OnLocks(role) => role.as_str(),
@@ -65,12 +65,6 @@ impl FileRole {
     }
 }
 
-impl From<Role> for FileRole {
-    fn from(role: Role) -> Self {
-        Self::OnLocks(role)
-    }
-}
-
 impl TryFrom<String> for FileRole {
     type Error = &'static str;
 
@@ -80,14 +74,12 @@ impl TryFrom<String> for FileRole {
     }
 }
 
-/// A role on all lock names with this prefix.
 #[derive(Clone, Debug)]
 struct Grant {
     role: Role,
     prefix: String,
 }
 
-/// The sender of a request.
 #[derive(Clone, Debug)]
 pub enum Caller {
     /// This node requires no authentication: everything is allowed.
@@ -95,7 +87,6 @@ pub enum Caller {
     TokenOwner(Arc<TokenOwner>),
 }
 
-/// The owner of an access token.
 #[derive(Debug)]
 pub struct TokenOwner {
     pub name: Principal,
@@ -139,7 +130,6 @@ impl Caller {
         }
     }
 
-    /// Whether the caller has `role` on at least one lock name.
     pub fn may_somewhere(&self, role: Role) -> bool {
         match self {
             Self::Anyone => true,
@@ -175,7 +165,6 @@ pub struct Auth {
     tokens: watch::Sender<Tokens>,
 }
 
-/// The owner of each valid access token.
 type Owners = HashMap<TokenHash, Arc<TokenOwner>>;
 
 #[derive(Debug)]
@@ -195,7 +184,6 @@ struct Tokens {
     cluster: Owners,
     /// The access tokens from which `cluster` was made.
     cluster_source: AccessTokens,
-    /// Whether this node has received a lock table.
     has_lock_table: bool,
     /// The first administrator, who is valid while the lock table has no access tokens. Later, this access token may
     /// have been replaced.
@@ -257,7 +245,8 @@ impl Auth {
         file.map(|file| TokenHash(file.fingerprint).to_string())
     }
 
-    /// What gives the cluster its first access token, if the settings name one and the lock table has none.
+    /// The change that adds the first access token of the cluster. `None` unless the settings name
+    /// one and the lock table has none.
     pub fn first_token(&self) -> Option<TokenChange> {
         let tokens = self.tokens.borrow();
         let admin = tokens.initial_admin.as_ref();
@@ -328,7 +317,7 @@ impl Auth {
             return false;
         };
         let tokens = self.tokens.borrow();
-        let file = tokens.file.iter().flat_map(|it| it.owners.values());
+        let file = tokens.file.iter().flat_map(|file| file.owners.values());
         let file = file.filter(|owner| owner.name == name).cloned();
         let cluster = tokens.cluster_source.get(&name).into_iter();
         let cluster = cluster.flat_map(|token| owners(&name, token).map(|(_, owner)| owner));
@@ -444,7 +433,7 @@ fn read_entry(record: Record) -> Result<TokenOwner, String> {
     let hash: Result<TokenHash, _> = record.sha256.to_ascii_lowercase().parse();
     let hash = hash.map_err(|_| {
         format!(
-            "[[token]] `{name}`: `sha256` must be the 64 hexadecimal digits of the token's SHA-256; \
+            "[[token]] `{name}`: `sha256` must be the 64 hexadecimal digits of the access token's SHA-256; \
              `palisaded token` creates both"
         )
     })?;
@@ -516,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_in_several_entries_has_all_their_grants() {
+    fn check_file_joins_the_entries_of_an_access_token() {
         let (token, entry) = make_token("a", Role::Read, &[]);
         let hash = TokenHash::of(&token);
         let more = format!(
@@ -567,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_the_same_entries_have_the_same_fingerprint() {
+    fn fingerprint_ignores_the_order_of_entries() {
         let (one, other) = (
             make_token("a", Role::Lock, &["x".to_owned(), "y".to_owned()]).1,
             make_token("b", Role::Lock, &[]).1,
@@ -586,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_file_is_refused_and_its_words_hold_no_value_of_it() {
+    fn check_file_shows_no_values_in_errors() {
         let hash = format!("sha256 = \"{}\"", "00".repeat(32));
         let cases = r#"
             # nothing | no [[token]]

@@ -23,7 +23,7 @@ pub struct Certificate {
     chain: PathBuf,
     key: PathBuf,
     /// The address that this node advertises to clients.
-    address: String,
+    pub address: String,
     current: RwLock<Loaded>,
 }
 
@@ -69,14 +69,8 @@ impl Certificate {
         Ok(())
     }
 
-    /// Performs handshakes with the current certificate.
     pub fn acceptor(&self) -> TlsAcceptor {
         self.current.read().acceptor.clone()
-    }
-
-    /// The address that this node advertises to clients.
-    pub fn address(&self) -> &str {
-        &self.address
     }
 
     /// When the current certificate ends, in Unix time.
@@ -104,7 +98,6 @@ pub fn check_host(own: &CertificateDer<'_>, address: &str) -> Result<(), String>
         .map_err(|error| error.to_string())
 }
 
-/// A certificate that a node can use.
 struct Loaded {
     acceptor: TlsAcceptor,
     /// When it is valid, in Unix time.
@@ -122,7 +115,7 @@ fn load_certificate(chain: &Path, key: &Path, address: &str) -> Result<Loaded, S
         (&certificate, &read_certificate_file(&certificate, chain)?),
         (&private, &read_certificate_file(&private, key)?),
     )?;
-    // There is at least the key's own.
+    // The chain has at least the certificate that belongs to the key.
     let own = &certificates[0];
     let validity = certificate_validity(own).unwrap_or(Duration::ZERO..Duration::MAX);
     let wrong_host = check_host(own, address).err().map(|why| {

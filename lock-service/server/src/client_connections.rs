@@ -143,7 +143,6 @@ impl ClientListener {
     }
 }
 
-/// The open connections of one listener.
 #[derive(Default)]
 struct Connections {
     tasks: JoinSet<()>,
@@ -223,7 +222,7 @@ async fn open(
         return Ok(Box::new(with_timeout(stream)));
     };
     let handshake = async {
-        if answer_without_tls(&mut stream, certificate.address()).await? {
+        if answer_without_tls(&mut stream, &certificate.address).await? {
             return Err(io::Error::other("the client does not use TLS"));
         }
         certificate.acceptor().accept(with_timeout(stream)).await
@@ -254,7 +253,6 @@ enum State {
     New(Instant),
     /// It is between two requests.
     Idle(Instant),
-    /// It has a request in progress.
     Busy(Instant),
     /// No request may begin.
     Closed,
@@ -290,14 +288,15 @@ impl Activity {
         self.user.load(Ordering::Relaxed)
     }
 
-    /// The user has authenticated. At the limit, the connections of each user are counted.
-    pub fn belongs_to(&self, user: &str) {
+    /// Records who has authenticated. At the limit, the connections of each user are counted.
+    pub fn set_user(&self, user: &str) {
         let mut hash = DefaultHasher::new();
         user.hash(&mut hash);
         self.user.store(hash.finish().max(1), Ordering::Relaxed);
     }
 
-    /// Data was sent. After a request, it is the rest of a response that a client reads slowly.
+    /// Records that data was sent. After a request, this is the rest of a response that a client
+    /// reads slowly.
     pub fn sent(&self) {
         if let State::Idle(since) = &mut *self.state.lock() {
             *since = Instant::now();
@@ -339,7 +338,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connections_without_a_request_are_closed_first() {
+    async fn close_idle_closes_new_and_forgotten_connections() {
         let mut connections = Connections::default();
         let mut open = |age: Duration, state: fn(Instant) -> State| {
             let opened = Instant::now().checked_sub(age).unwrap();
@@ -362,7 +361,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_kernel_probes_silent_clients_and_lets_others_pause() {
+    async fn set_options_has_the_kernel_probe_silent_clients() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());

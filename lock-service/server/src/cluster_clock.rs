@@ -48,7 +48,6 @@ impl AppliedClock {
     }
 }
 
-/// The leader's clock.
 #[derive(Debug)]
 pub struct ClusterClock {
     applied: AppliedClock,
@@ -127,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_floor_leaves_room_below_two_to_the_53() {
+    fn token_floor_leaves_room_below_two_to_the_53() {
         let floor = token_floor().0;
         assert!(floor > 1_700_000_000 << 20);
         assert!(floor < 1 << 52);

@@ -45,7 +45,7 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_LISTEN_REDIS", value_name = "ADDR:PORT", value_parser = values::listen_address)]
     pub listen_redis: Option<SocketAddr>,
 
-    /// With --listen-redis: reject locks that never expire. If their holder crashes, they stay taken until an
+    /// With --listen-redis: reject locks that never expire. If their holder crashes, they stay held until an
     /// administrator releases them
     #[arg(
         long,
@@ -297,7 +297,6 @@ impl ServeArgs {
         })
     }
 
-    /// Only the settings in this file.
     pub fn with_config_file(path: &Path) -> Self {
         Self {
             config: Some(path.to_owned()),
@@ -307,16 +306,18 @@ impl ServeArgs {
 
     /// Merges the flags with the file and the defaults, and validates the result.
     pub fn resolve(self) -> Result<ServeConfig, String> {
+        // Add the settings of the file, and then the defaults.
         let file = match &self.config {
             None => Self::default(),
             Some(path) => Self::from_file(path)?,
         };
-        let settings = self.or(file);
+        let settings = self.or_from(file);
         let on_loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let listen_http = settings.listen_http;
         let listen_http = listen_http.unwrap_or_else(|| on_loopback(DEFAULT_HTTP_PORT));
         let listen_peer = settings.listen_peer;
         let listen_peer = listen_peer.unwrap_or_else(|| on_loopback(DEFAULT_PEER_PORT));
+        // Check the settings that depend on each other.
         let security = peer_security(&settings)?;
         let http_certificate = match (&settings.http_cert, &settings.http_key) {
             (None, None) => None,
@@ -328,6 +329,7 @@ impl ServeArgs {
         let member = settings.member(listen_http, listen_peer, initial_peers.as_deref())?;
         let start = settings.start(initial_peers)?;
         let data_dir = settings.data_dir.unwrap_or_else(|| DEFAULT_DATA_DIR.into());
+        // Pass the settings of the Raft node on to `raft-core`.
         let mut node = Config::new(data_dir, member, start);
         node.security = security;
         node.bootstrap_until = settings.bootstrap_until;
@@ -376,7 +378,7 @@ impl ServeArgs {
     }
 
     /// Takes from the file what no flag sets.
-    fn or(mut self, file: Self) -> Self {
+    fn or_from(mut self, file: Self) -> Self {
         macro_rules! merge {
             ($($setting:ident)*) => { $(self.$setting = self.$setting.or(file.$setting);)* };
         }
@@ -428,7 +430,6 @@ impl ServeArgs {
         Ok(())
     }
 
-    /// The name and the addresses of this node.
     fn member(
         &self,
         listen_http: SocketAddr,
@@ -456,7 +457,6 @@ impl ServeArgs {
         }
     }
 
-    /// How the node finds its cluster.
     fn start(&self, initial_peers: Option<Vec<String>>) -> Result<Start, String> {
         match (initial_peers, parse_peers("--join", &self.join)?) {
             (None, None) if self.alone => Ok(Start::Alone),
@@ -572,7 +572,6 @@ mod tests {
     use super::*;
     use crate::shared_inputs::rows;
 
-    /// The settings in a TOML file with these lines.
     fn from_file(lines: &str) -> Result<ServeConfig, String> {
         from_file_and(lines, ServeArgs::default())
     }
@@ -593,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_beats_the_file_and_the_file_beats_the_default() {
+    fn resolve_prefers_flags_to_the_file_to_defaults() {
         let flags = ServeArgs {
             name: Some("from-flag".to_owned()),
             ..ServeArgs::default()
@@ -607,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_are_safe_are_accepted() {
+    fn resolve_accepts_safe_settings() {
         for lines in [
             "listen_http = '0.0.0.0:7101'\ninsecure = true\nadvertise_http = 'a.example:7101'",
             "listen_peer = '10.0.0.1:7201'\npeer_cert = 'a.crt'\npeer_key = 'a.key'\npeer_ca = 'ca.crt'",
@@ -646,7 +645,7 @@ mod tests {
         peer_cert = '"a"' & peer_key = 'b ' & peer_ca = 'c' | peer_cert = 'a' & peer_key = 'b' & peer_ca = 'c'"#;
 
     #[test]
-    fn settings_mean_the_same_however_people_write_them() {
+    fn from_file_accepts_what_people_type() {
         for case in TYPED.trim().lines() {
             let (typed, plain) = case.split_once(" | ").unwrap();
             let read = |lines: &str| {
@@ -695,7 +694,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_numbers_are_read_as_in_the_shared_table() {
+    fn from_file_reads_numbers_like_the_shared_table() {
         let table = include_str!("../../../tests/inputs/whole-numbers.json");
         for row in rows(table, "setting") {
             let lines = format!("snapshot_after_bytes = {}", row.text());
@@ -704,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_in_the_name_of_an_existing_directory_belong_to_it() {
+    fn data_dir_keeps_the_quotes_of_an_existing_directory() {
         let mut name = tempfile::Builder::new();
         let folder = name.prefix("'").suffix("'").tempdir_in(".").unwrap();
         let name = folder.path().file_name().unwrap().to_str().unwrap();
@@ -714,7 +713,7 @@ mod tests {
     }
 
     #[test]
-    fn the_packaged_file_has_an_example_of_three_nodes() {
+    fn packaged_file_has_an_example_of_three_nodes() {
         let packaged = include_str!("../../../docs/deploy/systemd/palisaded.toml");
         let alone = from_file(packaged).unwrap();
         let data_dir = PathBuf::from("/var/lib/palisade");
@@ -731,7 +730,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_or_open_to_strangers_is_refused_by_name() {
+    fn resolve_names_settings_that_are_wrong_or_unsafe() {
         let cases = "
             data_dri = '/typo'                              | data_dri
             name = ''                                       | --name

@@ -280,7 +280,6 @@ fn start_node(
     command.spawn()
 }
 
-/// Returns once every node can serve requests.
 async fn wait_until_ready(nodes: &[SocketAddr]) {
     let http: Client<_, Body> = Client::builder(TokioExecutor::new()).build_http();
     for node in nodes {

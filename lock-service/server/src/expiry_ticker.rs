@@ -14,8 +14,8 @@ use crate::machine::LockMachine;
 use crate::metrics::TICKS;
 use crate::node_context::DeadlineTimer;
 
-/// While a deadline is pending, the leader commits at least this often. A failover extends leases by this
-/// time and the time without a leader at most.
+/// While a deadline is pending, the leader commits at least this often. A failover extends leases by at
+/// most this time plus the time without a leader.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(400);
 /// Every entry ends what is due, so a tick is only proposed if there was no entry for this long.
 const QUIET_INTERVAL: Duration = Duration::from_millis(10);
@@ -47,7 +47,7 @@ impl Ticker {
                 _ if more_due => Command::Tick,
                 Action::Propose(command) => command,
                 Action::Wait(pause) => {
-                    // After either, the next action is decided again.
+                    // Whichever comes first: decide again what to do next.
                     let _ = tokio::time::timeout(pause, self.deadline_timer.fired()).await;
                     continue;
                 }
@@ -68,7 +68,7 @@ impl Ticker {
 
     fn next_action(&self) -> Action {
         let leads = self.node.is_leader();
-        // Until the pause is known, every deadline fires the timer.
+        // Until the pause is computed below, every new deadline fires the timer, so that none is missed.
         self.deadline_timer.set(Timestamp(u64::MAX));
         let (version, next_deadline) = self.node.read(|machine| {
             let table = &machine.table;

@@ -42,7 +42,7 @@ impl FileOwner {
         if !metadata.is_dir() && !metadata.is_file() {
             return Ok(());
         }
-        // The owner could replace a file by a link to one of root's.
+        // The owner could replace a file by a link to a file of root.
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         let file = OpenOptions::new().read(true).custom_flags(flags).open(path);
         let file = file?;
@@ -74,7 +74,7 @@ impl Drop for FileOwner {
 
 /// The directory, or its nearest parent that exists.
 pub fn existing_part(directory: &Path) -> Option<&Path> {
-    directory.ancestors().find(|it| it.exists())
+    directory.ancestors().find(|folder| folder.exists())
 }
 
 /// How to make a data directory usable for this process, whose user may not read its files.
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_root_creates_get_the_owner_of_the_directory() {
+    fn drop_gives_new_files_to_the_owner_of_the_directory() {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data");
         if !geteuid().is_root() {

@@ -72,7 +72,7 @@ async fn serve(
                 None
             })
         };
-        Ok::<_, Infallible>(response.map(|body| in_pieces(body, (in_progress, reserved))))
+        Ok::<_, Infallible>(response.map(|body| split_body(body, (in_progress, reserved))))
     };
     let stream = InspectWriter::new(stream, |_| activity.sent());
     let http = http1::Builder::new()
@@ -119,7 +119,7 @@ impl Unsent {
 }
 
 /// Gives hyper a body in small pieces, as it sends them. `kept` is dropped when it has the last one.
-fn in_pieces<T: Send + 'static>(body: Body, kept: T) -> Body {
+fn split_body<T: Send + 'static>(body: Body, kept: T) -> Body {
     let state = (body.into_data_stream(), Bytes::new(), kept);
     Body::from_stream(stream::try_unfold(
         state,
@@ -157,7 +157,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let never_alone = async |Extension(connection): Extension<Arc<Activity>>| {
-            connection.belongs_to("somebody else");
+            connection.set_user("somebody else");
             pending::<()>().await;
         };
         let slow = async || {

@@ -87,9 +87,9 @@ impl LastHour {
         let samples = self.0.lock();
         json!({
             "interval_ms": INTERVAL.as_millis() as u64,
-            "requests": samples.iter().map(|it| it.requests).collect::<Vec<_>>(),
-            "write_p99_seconds": samples.iter().map(|it| it.write_p99_seconds).collect::<Vec<_>>(),
-            "leaders": samples.iter().map(|it| &it.leader).collect::<Vec<_>>(),
+            "requests": samples.iter().map(|sample| sample.requests).collect::<Vec<_>>(),
+            "write_p99_seconds": samples.iter().map(|sample| sample.write_p99_seconds).collect::<Vec<_>>(),
+            "leaders": samples.iter().map(|sample| &sample.leader).collect::<Vec<_>>(),
         })
     }
 

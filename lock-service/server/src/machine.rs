@@ -110,7 +110,7 @@ impl StateMachine for LockMachine {
             | Command::Revoke { .. } => Priority::High,
             Command::CompareAndChange { locks, .. } => {
                 let grants =
-                    |it: &ComparedLock| matches!(it.change, Some(LockChange::Grant { .. }));
+                    |lock: &ComparedLock| matches!(lock.change, Some(LockChange::Grant { .. }));
                 if locks.iter().any(grants) {
                     Priority::Normal
                 } else {

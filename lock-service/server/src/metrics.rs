@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use ::metrics::{
     Counter, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
 };
-use axum::extract::{MatchedPath, Request};
-use axum::middleware::Next;
+use axum::extract::MatchedPath;
 use axum::response::Response;
 use lock_api::{ErrorCode, QuotaResponse, QuotaUsage};
 use lock_model::{EventKind, LockTable};
@@ -246,20 +245,17 @@ pub fn measure_redis(command: &str, began: Instant, failed: bool) {
         .record(began.elapsed());
 }
 
-/// The error code of a response, for [`measure_request`].
+/// The error code of a response.
 #[derive(Clone)]
 pub struct AnsweredCode(pub Arc<ErrorCode>);
 
-pub async fn measure_request(request: Request, next: Next) -> Response {
-    let began = Instant::now();
-    let path = request.extensions().get::<MatchedPath>();
-    let route = path.map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
-    let response = next.run(request).await;
+/// Counts a request to `route` with its response and duration.
+pub fn measure_response(route: Option<&MatchedPath>, duration: Duration, response: &Response) {
+    let route = route.map_or(NO_ROUTE, MatchedPath::as_str).to_owned();
     let status = response.status().as_str().to_owned();
-    histogram!(HTTP_REQUEST_SECONDS, "route" => route.clone()).record(began.elapsed());
+    histogram!(HTTP_REQUEST_SECONDS, "route" => route.clone()).record(duration);
     counter!(HTTP_REQUESTS, "route" => route, "status" => status).increment(1);
     if let Some(AnsweredCode(code)) = response.extensions().get() {
         counter!(REFUSALS, "code" => code.as_str().to_owned()).increment(1);
     }
-    response
 }

@@ -16,7 +16,6 @@ pub struct NodeContext {
     pub waiters: Waiters,
     pub clock: AppliedClock,
     pub deadline_timer: DeadlineTimer,
-    /// Who may use this node.
     pub auth: Arc<Auth>,
     /// Notified when the table has new events.
     pub new_events: Arc<Notify>,

@@ -43,7 +43,7 @@ impl NodeDetails {
             http_certificate_expires: self
                 .http_certificate
                 .as_ref()
-                .map(|it| it.expires_at().as_secs()),
+                .map(|certificate| certificate.expires_at().as_secs()),
             peer_certificate_expires: self.peer_tls.as_ref().and_then(certificate_end),
             auth_file_hash: auth.file_fingerprint(),
             settings: self.settings.clone(),

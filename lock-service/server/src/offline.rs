@@ -167,6 +167,7 @@ fn purpose(seen: &Inspection) -> String {
 }
 
 fn describe(seen: Inspection) -> Description {
+    // First the text for people: who the node is, and which members it knows.
     let (mut members, mut lines) = (Vec::new(), vec![("node", seen.node.to_string())]);
     let or_none = |value: Option<String>| value.unwrap_or_else(|| "none".to_owned());
     let cluster = seen.cluster.map(|cluster| cluster.to_string());
@@ -196,6 +197,7 @@ fn describe(seen: Inspection) -> Description {
             lines.push(("member", line));
         }
     }
+    // Then what it has stored: the log, the synced mark and the snapshot.
     let json = |at: Option<LogPosition>| at.map(|at| json!({"term": at.term, "index": at.index}));
     let text = |at: Option<LogPosition>| {
         or_none(at.map(|at| format!("index {} (term {})", at.index, at.term)))
@@ -223,6 +225,7 @@ fn describe(seen: Inspection) -> Description {
         ("synced mark", or_none(mark)),
         ("snapshot", or_none(snapshot)),
     ]);
+    // Explain what is unusual, and say for what a sound directory can be used.
     if seen.torn_tail {
         let note = "the write-ahead log ends with an incomplete record after the synced mark, which is normal after a \
                     crash";
@@ -231,6 +234,7 @@ fn describe(seen: Inspection) -> Description {
     if seen.problems.is_empty() {
         lines.push(("good for", purpose(&seen)));
     }
+    // The same as JSON, for programs.
     let json = json!({
         "node_id": seen.node.to_string(),
         "cluster_id": cluster,

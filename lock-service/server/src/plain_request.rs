@@ -8,10 +8,10 @@ use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 
-/// Of a request, only this much is looked at for the host.
+/// How much of a request is searched for the header `host`.
 const SEEN_BYTES: usize = 1_024;
-/// Unread data would make the kernel reset the connection, and the client could miss the answer. So this much is
-/// discarded.
+/// How much more of a request is read and discarded. Unread data would make the kernel reset the
+/// connection, and the client could miss the answer.
 const DISCARDED_BYTES: u64 = 8 << 10;
 
 /// Answers a request that was sent without TLS, in HTTP or the Redis protocol. Returns `false`, and reads nothing, if

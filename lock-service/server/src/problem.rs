@@ -3,6 +3,7 @@
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use derive_more::From;
 use lock_api::{
     BlockReason, END_EARLIER, ErrorCode, InvalidRequest, LockName, Obstacle, Outcome,
     PROBLEM_CONTENT_TYPE, Position, Problem,
@@ -14,14 +15,9 @@ use crate::bodies::lease_end;
 use crate::json::{Json, set_position};
 use crate::metrics::AnsweredCode;
 
-#[derive(Debug)]
+#[derive(Debug, From)]
+#[from(Problem)]
 pub struct Failure(pub Box<Problem>);
-
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Self {
-        Self(Box::new(problem))
-    }
-}
 
 impl Failure {
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
@@ -39,12 +35,10 @@ impl Failure {
     }
 }
 
-/// A bad request.
 pub fn invalid(detail: impl Into<String>) -> Failure {
     Failure::new(ErrorCode::InvalidRequest, detail)
 }
 
-/// A bad request, because of this field or header.
 pub fn invalid_field(field: &str, why: impl std::fmt::Display) -> Failure {
     InvalidRequest {
         field: Some(field.to_owned()),
@@ -269,7 +263,7 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
             token: Some(*token),
             ..plain(
                 ErrorCode::TokenStale,
-                ": the lock may have been lost, or the token belongs to another lease",
+                ": the lock may have been lost, or the fencing token belongs to another lease",
             )
         },
     }
@@ -318,7 +312,7 @@ pub fn obstacle(lock: &LockName, reason: &LockHeldReason) -> Obstacle {
         }
         LockHeldReason::MinimumHold { remaining_ms } => {
             let why = format!(
-                "stays taken for another {remaining_ms} ms, which is the minimum hold of its last holder"
+                "stays blocked for another {remaining_ms} ms, because the minimum hold of its last holder is not over"
             );
             (BlockReason::MinimumHold, Some(*remaining_ms), why)
         }

@@ -1,8 +1,8 @@
 //! `palisaded restore`: creates the data directory of a new cluster's first node from a backup.
 //!
 //! It works offline. The restored state has `Command::Restore` applied: every lease has ended, fencing tokens
-//! are raised, and grants are held back. Access tokens end too, unless they are named, because the backup may have some
-//! that were removed later.
+//! are raised, and no lock is granted for a while. Access tokens end too, unless they are named, because the backup may
+//! have some that were removed later.
 
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
@@ -21,7 +21,7 @@ use crate::node_context::NodeContext;
 use crate::restored_tokens::RestoredTokens;
 use crate::setting_values as values;
 
-/// Half of all tokens: the default floor reaches it in the year 2106.
+/// Half of all fencing tokens: the default floor reaches it in the year 2106.
 const HIGHEST_TOKEN_FLOOR: Token = Token(Token::MAX.0 / 2);
 
 /// Flags of `palisaded restore`.
@@ -45,8 +45,8 @@ pub struct RestoreArgs {
     #[arg(long, env = "PALISADE_CONFIG", value_name = "FILE", value_parser = values::path())]
     pub config: Option<PathBuf>,
 
-    /// Issue only fencing tokens above this one. It can only raise the default, 2^20 for each second since
-    /// 1970, which is above all tokens that the old cluster has issued
+    /// Issue only fencing tokens above this one. It can only raise the default, 2^20 for each second since 1970, which
+    /// is above all fencing tokens that the old cluster has issued
     #[arg(long, value_name = "TOKEN", value_parser = values::whole::<u64>)]
     pub token_floor: Option<u64>,
 
@@ -59,7 +59,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub keep_tokens: Vec<String>,
 
-    /// New file for the token of an administrator, unless --keep-tokens names one
+    /// New file for the access token of an administrator, unless --keep-tokens names one
     #[arg(long, value_name = "FILE", default_value = "restored-admin.token")]
     pub admin_token: PathBuf,
 }
@@ -82,6 +82,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
     }
     let (mut hold, mut without_expiry, mut tokens) = (Duration::ZERO, 0, None);
     let machine = LockMachine::new(NodeContext::default());
+    // Changes the lock table of the backup, before it becomes the first snapshot of the new cluster.
     let prepare = |state: &mut LockMachine,
                    entry: EntryContext,
                    cluster: raft_core::ClusterId,
@@ -89,6 +90,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         check_clock(backup)?;
         let leases = state.table.leases(None);
         without_expiry = leases.filter(|lease| lease.ttl_ms == NEVER_MS).count();
+        // End all leases, and grant no locks for a while, because their old holders may still work.
         let command = Command::Restore {
             cluster_id: ClusterId(cluster.0.to_be_bytes()),
             token_floor: floor,
@@ -104,6 +106,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
             }
             other => return Err(format!("unexpected response of the lock table: {other:?}")),
         }
+        // Replace the access tokens, because the backup may contain some that were removed later.
         tokens = RestoredTokens::choose(&state.table, &args.keep_tokens)?;
         let changes = tokens.iter().flat_map(|tokens| tokens.changes());
         for (ordinal, change) in (1..).zip(changes) {
@@ -118,6 +121,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
             None => Ok(()),
         }
     };
+    // Write the data directory. If that fails, remove the file with the new access token, which is of no use then.
     let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref());
     let data_dir = data_dir.map_err(StartError::Configuration)?;
     let _owner = FileOwner::of(&data_dir);
@@ -127,6 +131,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
             tokens.remove(&args.admin_token);
         }
     })?;
+    // Tell the operator what to do next, and what to be careful about.
     tracing::info!(
         cluster = %restored.cluster,
         backup_of = %restored.backup.cluster,

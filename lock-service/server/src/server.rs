@@ -43,7 +43,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// than that answer with 502 now and then; they keep them for a minute (nginx, AWS) to ten (Google Cloud).
 const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(620);
 
-/// Why a server stopped by itself.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {

@@ -91,7 +91,7 @@ pub(crate) fn switch(text: &str) -> Result<bool, &'static str> {
 
 /// Parses an address to listen on. `localhost` is the only name with the same meaning on every machine.
 pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
-    let address = without_scheme(unquote(text));
+    let address = remove_scheme(unquote(text));
     if let Ok(address) = address.parse() {
         return Ok(address);
     }
@@ -112,7 +112,7 @@ pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
 
 /// Parses HOST:PORT, at which others reach a node.
 pub(crate) fn host_port(text: &str) -> Result<String, String> {
-    let address = without_scheme(unquote(text));
+    let address = remove_scheme(unquote(text));
     let invalid = |example: &str| Err(format!("`{text}` is not HOST:PORT, for example {example}"));
     let is_forbidden = |c: char| c.is_whitespace() || "/,;@\"'".contains(c);
     match address.rsplit_once(':') {
@@ -142,7 +142,7 @@ pub(crate) fn host_ports(entries: &[String]) -> Result<Option<Vec<String>>, Stri
 }
 
 /// The address without `http://` and a final slash. Whether a node speaks HTTPS depends on its certificate.
-fn without_scheme(address: &str) -> &str {
+fn remove_scheme(address: &str) -> &str {
     let has_scheme = |scheme: &&str| {
         let start = address.get(..scheme.len());
         start.is_some_and(|start| start.eq_ignore_ascii_case(scheme))

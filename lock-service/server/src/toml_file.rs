@@ -20,12 +20,12 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start));
         let line = before.unwrap_or_default().matches('\n').count() + 1;
-        format!("line {line}: {}", without_values(error.message()))
+        format!("line {line}: {}", remove_values(error.message()))
     })
 }
 
 /// The parser quotes what it found before it says what it expected.
-fn without_values(message: &str) -> &str {
+fn remove_values(message: &str) -> &str {
     let is_harmless = match message.strip_prefix("unknown field `") {
         Some(field) => field
             .find('`')
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_line_and_quotes_no_value() {
+    fn parse_quotes_no_value_in_errors() {
         let secret = "5ebe2294ecd0e0f08eab7690d2a6ee69".repeat(2);
         let cases = "
             name = 'SECRET'; kind = 'SECRET' | line 2: expected `small`

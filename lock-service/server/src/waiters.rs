@@ -11,7 +11,6 @@ use lock_model::{Event, EventKind, Grant, Granted, LeaseId, Position, RequestId,
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// What became of a waiting request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitOutcome {
     /// It was granted all its locks, in one entry; `position` is that of the first grant.
@@ -41,7 +40,6 @@ pub struct Waiter {
 }
 
 impl Waiters {
-    /// The leases of all waiting requests.
     pub fn leases(&self) -> BTreeSet<LeaseId> {
         self.0.lock().keys().map(|(lease, _)| *lease).collect()
     }
@@ -128,7 +126,6 @@ impl Waiters {
         self.0.lock().contains_key(&(lease, request))
     }
 
-    /// Makes a request that waits here propose again.
     pub fn propose_again(&self, lease: LeaseId, request: RequestId) {
         self.0.lock().remove(&(lease, request));
     }
@@ -179,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_decision_reaches_all_repeats_of_its_request_and_no_other() {
+    async fn notify_reaches_all_repeats_of_a_request() {
         let waiters = Waiters::default();
         let lease = LeaseId([1; 16]);
         let request = RequestId::new("r").unwrap();
@@ -195,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_for_several_locks_gets_all_grants_in_one_decision() {
+    async fn notify_joins_all_grants_of_a_request() {
         let waiters = Waiters::default();
         let request = RequestId::new("r").unwrap();
         let mut waiter = waiters.register(LeaseId([1; 16]), request);
@@ -223,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_that_is_dropped_is_unregistered() {
+    fn drop_unregisters_a_waiter() {
         let waiters = Waiters::default();
         let waiter = waiters.register(LeaseId([1; 16]), RequestId::new("r").unwrap());
         drop(waiter);

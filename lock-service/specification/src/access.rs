@@ -17,7 +17,7 @@ impl Specification {
         changed.map(|repeated| Response::TokensChanged { repeated })
     }
 
-    /// Whether the access tokens were already as the change wants them.
+    /// Returns whether the access tokens were already as the change wants them.
     fn change_token(&mut self, change: &TokenChange) -> Result<bool, TokenRefusal> {
         let (name, token) = match change.clone() {
             TokenChange::Add {
@@ -90,8 +90,8 @@ impl Specification {
                 return Ok(false);
             }
         };
-        let has = |it: &AccessToken| it.hashes().any(|hash| hash == token.hash);
-        if let Some((name, _)) = self.access_tokens.iter().find(|(_, it)| has(it)) {
+        let has = |other: &AccessToken| other.hashes().any(|hash| hash == token.hash);
+        if let Some((name, _)) = self.access_tokens.iter().find(|(_, other)| has(other)) {
             return Err(TokenRefusal::HashTaken { name: name.clone() });
         }
         self.access_tokens.insert(name, token);

@@ -5,7 +5,6 @@ use lock_model::{AttemptState, Position};
 /// If more attempts than this can tell of a grant before the next one begins, they are forgotten.
 const CAN_TELL_MAX: usize = 8;
 
-/// The attempts of a request.
 #[derive(Clone, Debug, Default)]
 pub struct Attempts {
     /// By the positions of their responses, the first one first; and what became of them.
@@ -26,7 +25,7 @@ impl Attempts {
 
     /// Adds the attempt of a client that comes again.
     pub(crate) fn add_repeat(&mut self, position: Position) {
-        // Of those before version 7 or a renewal, nothing is known.
+        // Nothing is known about attempts before version 7 or before a renewal.
         self.has_other_way |= self.all.is_empty();
         self.add(position);
     }
@@ -34,7 +33,7 @@ impl Attempts {
     pub(crate) fn report(&mut self, attempt: Position, report: AttemptState) {
         let last = self.all.last().map(|(position, _)| *position);
         let mut all = self.all.iter_mut();
-        // Of a lost one, only its being the last matters.
+        // The loss of an attempt matters only if it was the last.
         if report == AttemptState::Lost && last != Some(attempt) {
             return;
         }

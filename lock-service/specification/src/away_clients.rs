@@ -22,7 +22,8 @@ impl Specification {
         attempts
     }
 
-    /// A request that waits or was granted comes again.
+    /// Adds an attempt to a request that waits or was granted, because its client has sent it
+    /// again.
     pub(crate) fn try_again(&mut self, acquire: &Acquire, position: Position) {
         if self.model_version < 7 {
             return;
@@ -48,7 +49,8 @@ impl Specification {
         (last.request == request).then_some(&mut lease.attempts)
     }
 
-    /// A node says what became of attempts. A grant of which no client can know is taken back.
+    /// Applies the report of a node about attempts. If a grant cannot be known to its client,
+    /// releases the locks.
     pub(crate) fn report_attempts(
         &mut self,
         attempts: &[Attempt],

@@ -14,25 +14,27 @@ impl Specification {
         locks: &[ComparedLock],
         position: Position,
     ) -> Answer {
-        let names: Vec<_> = locks.iter().map(|it| &it.lock).collect();
+        // Check everything first, because a refused request must change nothing.
+        let names: Vec<_> = locks.iter().map(|compared| &compared.lock).collect();
         self.check_names(&names)?;
-        let is_as_seen = |it: &ComparedLock| {
-            let holders = self.holders(&it.lock).into_iter();
+        let is_as_seen = |compared: &ComparedLock| {
+            let holders = self.holders(&compared.lock).into_iter();
             let mut holders = holders.map(|hold| SeenHolder {
                 token: hold.token,
                 deadline: self.leases[&hold.acquire.lease].deadline,
             });
-            match it.holder {
+            match compared.holder {
                 None => holders.next().is_none(),
                 Some(seen) => holders.any(|holder| holder == seen),
             }
         };
-        locks.iter().try_for_each(|it| {
-            let lock = it.lock.clone();
-            ensure(is_as_seen(it), Refusal::LockDiffers { lock })
+        locks.iter().try_for_each(|compared| {
+            let lock = compared.lock.clone();
+            ensure(is_as_seen(compared), Refusal::LockDiffers { lock })
         })?;
         locks.iter().try_for_each(|it| self.check_change(it))?;
         self.check_new_leases(owner, locks)?;
+        // Then make the changes.
         for it in locks {
             let holder = self.holders(&it.lock).first().map(|it| it.acquire.lease);
             match (&it.change, holder) {

@@ -6,7 +6,7 @@ use crate::quotas::check_size;
 use crate::state::*;
 use crate::{Answer, Attempts, ensure};
 
-/// How long a lease that only waits lives after its client was last heard of.
+/// How long a lease that only waits lives after the last request of its client.
 const WAITS_WITHOUT_CLIENT_MS: u64 = 30_000;
 
 impl Specification {
@@ -69,7 +69,7 @@ impl Specification {
         ensure((min_ms..=max_ms).contains(&given_ms), refusal)
     }
 
-    /// Until when a lease lives that only waits, if its client is not heard of again.
+    /// When a lease that only waits ends if its client sends nothing more.
     pub(crate) fn waits_until(&self, wait_deadline: Timestamp) -> Timestamp {
         match self.model_version {
             0..5 => wait_deadline,
@@ -141,8 +141,9 @@ impl Specification {
         }
     }
 
-    /// Ends a lease with all that it holds and waits for. If an administrator ends it, and not `now`, its locks stay
-    /// closed until its deadline and their delays have passed. Returns when all of them are free.
+    /// Ends a lease with all that it holds and waits for. If an administrator ends it, and not
+    /// `now`, its locks stay blocked until its deadline and their delays have passed. Returns when
+    /// all of them are free.
     pub(crate) fn end_lease(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Timestamp {
         let mut all_free_at = self.clock;
         let Some(lease) = self.leases.remove(&id) else {
@@ -199,15 +200,15 @@ impl Specification {
             self.end_wait(place, WaitEnd::LeaseEnded { how });
         }
         let mut refused = lease.decided.into_iter().rev();
-        let last_refused = refused.find(|it| it.tokens.is_empty());
+        let last_refused = refused.find(|decided| decided.tokens.is_empty());
         let decided = lease.last_grant.into_iter().chain(last_refused).collect();
-        // So that its holder learns from its next renewal who ended it.
+        // Long enough for the holder to learn from its next renewal who ended the lease.
         let least_ms = if is_forced && self.model_version > 1 {
             lease.ttl_ms.min(self.settings.ttl_max_ms)
         } else {
             0
         };
-        self.bury(id, how, decided, lease.principal, least_ms);
+        self.leave_tombstone(id, how, decided, lease.principal, least_ms);
         all_free_at
     }
 

@@ -1,8 +1,9 @@
-//! The rules of locks, as plainly as possible. They judge what must keep them: the lock model, the simulated
-//! cluster, and the nodes that the harness breaks.
+//! The rules of locks, written as plainly as possible. Tests compare the lock model, the simulated
+//! cluster and real nodes with them.
 //!
-//! Written from `docs/internals/rules.md`, section by section, and not from the model. Both share the types of
-//! commands and responses, and no rule. There are no indexes: to find something, it looks at everything.
+//! This crate follows `docs/internals/rules.md` section by section. It shares the types of commands
+//! and responses with the lock model, but none of the rules. It has no indexes: to find something,
+//! it looks at everything.
 //!
 //! It judges logs of all model versions.
 
@@ -204,7 +205,6 @@ impl Specification {
     }
 }
 
-/// A response, or why the command has no effect.
 type Answer = Result<Response, Refusal>;
 
 fn ensure(holds: bool, refusal: Refusal) -> Result<(), Refusal> {

@@ -57,12 +57,12 @@ impl Specification {
     pub(crate) fn conflict(&self, id: LeaseId, request: &LockRequest) -> Option<Refusal> {
         let lock = request.lock.clone();
         let holders = self.holders(&lock);
-        if let Some(hold) = holders.iter().find(|it| it.acquire.lease == id) {
+        if let Some(hold) = holders.iter().find(|hold| hold.acquire.lease == id) {
             let token = hold.token;
             return Some(Refusal::AlreadyHeld { lock, token });
         }
         let queue = self.waiters(&lock);
-        if let Some(wait) = queue.iter().find(|it| it.acquire.lease == id) {
+        if let Some(wait) = queue.iter().find(|wait| wait.acquire.lease == id) {
             return Some(Refusal::AlreadyWaiting {
                 lock,
                 request: wait.acquire.request,
@@ -97,7 +97,9 @@ impl Specification {
                 }
             }
             _ if queue_length > 0 => LockHeldReason::Queued,
-            // For those who are away. Only a change by comparing meets this: others are told of the mismatch.
+            // Requests of clients that are away still decide the kind of the lock. Only
+            // `CompareAndChange` gets here, because other requests have been refused for the
+            // mismatch.
             _ if self.limit(lock).is_some_and(is_other_kind) => LockHeldReason::Queued,
             _ => return None,
         };
@@ -152,7 +154,7 @@ impl Specification {
         }
         let renewed = self.clock.plus_ms(lease.ttl_ms);
         (lease.deadline, lease.origin) = match lease.origin {
-            // It lived for its wait, which can be longer than its TTL.
+            // The lease lived as long as the request waited, which can be longer than its TTL.
             Origin::Waiting => (renewed, Origin::Granted),
             other => (lease.deadline.max(renewed), other),
         };
@@ -199,14 +201,14 @@ impl Specification {
         };
         let Some(lease) = self.leases.get(&id) else {
             let remembered = self.tombstones.get(&id).into_iter();
-            let mut remembered = remembered.flat_map(|it| &it.decided);
+            let mut remembered = remembered.flat_map(|request| &request.decided);
             let had_all = |it: &Decided| tokens.iter().all(|token| it.tokens.contains(token));
             ensure(remembered.any(had_all), self.missing_lease(id))?;
             return released(&[]);
         };
         let held: Vec<Token> = lease.holds.values().map(|hold| hold.token).collect();
         let past = || lease.decided.iter().chain(&lease.last_grant);
-        let had = |token: &Token| past().any(|it| it.tokens.contains(token));
+        let had = |token: &Token| past().any(|decided| decided.tokens.contains(token));
         tokens.iter().try_for_each(|&token| {
             let is_known = held.contains(&token) || had(&token);
             ensure(is_known, Refusal::TokenStale { token })

@@ -27,7 +27,6 @@ impl Specification {
         waiters
     }
 
-    /// The requests of a lease that wait.
     pub(crate) fn waits_of(&self, id: LeaseId) -> Vec<&Wait> {
         let waits = self.waits.values();
         waits.filter(|wait| wait.acquire.lease == id).collect()
@@ -61,7 +60,7 @@ impl Specification {
     /// Grants locks to all who can have them now, in the order of the locks' names.
     pub(crate) fn grant_waiters(&mut self) {
         loop {
-            let grantable = self.waits.values().filter(|it| self.is_grantable(it));
+            let grantable = self.waits.values().filter(|wait| self.is_grantable(wait));
             let next = grantable.min_by_key(|wait| &wait.acquire.locks[0].lock);
             let Some(place) = next.map(|wait| wait.place) else {
                 return;
@@ -81,23 +80,26 @@ impl Specification {
         minimum_hold_ms: u64,
         position: Position,
     ) -> Answer {
-        if let Some(response) = self.repeated(acquire)? {
+        // A repeated request gets the answer of the first one.
+        if let Some(response) = self.find_earlier_answer(acquire)? {
             if let Response::Queued(queued) = &response {
                 self.keep_waiting(acquire.lease, queued.deadline);
             }
             self.try_again(acquire, position);
             return Ok(response);
         }
+        // Check the request, and whether its lease already has one of the locks.
         let mut acquire = acquire.clone();
         acquire.locks.sort_by(|a, b| a.lock.cmp(&b.lock));
         self.check_fields(&acquire, minimum_hold_ms)?;
         let ttl_ms = self.check_lease(&acquire)?;
         let mut locks = acquire.locks.iter();
-        if let Some(refusal) = locks.find_map(|it| self.conflict(acquire.lease, it)) {
+        if let Some(refusal) = locks.find_map(|lock| self.conflict(acquire.lease, lock)) {
             return Err(self.refuse(&acquire, refusal));
         }
+        // Find out whether all locks can be granted now. If not, a request that does not wait is refused.
         let restore_hold = self.check_restore_hold();
-        let obstacle = acquire.locks.iter().find_map(|it| self.obstacle(it));
+        let obstacle = acquire.locks.iter().find_map(|lock| self.obstacle(lock));
         let must_wait = restore_hold.is_err() || obstacle.is_some();
         if acquire.wait_ms == 0 {
             restore_hold?;
@@ -107,6 +109,7 @@ impl Specification {
         }
         self.check_room(&acquire, must_wait)?;
 
+        // Find the lease, or create it.
         let wait_ms = acquire.wait_ms.min(self.settings.wait_max_ms);
         let deadline = self.clock.plus_ms(wait_ms);
         let lives_until = self.waits_until(deadline);
@@ -117,6 +120,7 @@ impl Specification {
             self.set_attempts(acquire.lease, self.first_attempt(position));
             return Ok(Response::Granted(granted));
         }
+        // Otherwise the request joins the queues of all its locks. After a restore, they are blocked for a while.
         for LockRequest { lock, mode } in &acquire.locks {
             if let Some(until) = self.restore_hold_until {
                 let delay = Delay {
@@ -156,7 +160,7 @@ impl Specification {
         }
     }
 
-    /// The lease of a request that is repeated lives on, because its client is there.
+    /// Extends a lease that holds no lock yet, because its client is still waiting.
     fn keep_waiting(&mut self, id: LeaseId, wait_deadline: Timestamp) {
         let until = self.waits_until(wait_deadline);
         if let Some(lease) = self.leases.get_mut(&id)
@@ -169,7 +173,7 @@ impl Specification {
 
     fn check_fields(&self, acquire: &Acquire, minimum_hold_ms: u64) -> Result<(), Refusal> {
         let settings = &self.settings;
-        let names: Vec<_> = acquire.locks.iter().map(|it| &it.lock).collect();
+        let names: Vec<_> = acquire.locks.iter().map(|lock| &lock.lock).collect();
         self.check_names(&names)?;
         for LockRequest { lock, mode } in &acquire.locks {
             check_size(Field::LockName, lock.bytes(), settings.name_max_bytes)?;
@@ -194,9 +198,9 @@ impl Specification {
         let given_ms = minimum_hold_ms;
         let too_long = Refusal::MinimumHoldTooLong { given_ms, max_ms };
         ensure(given_ms <= max_ms, too_long)?;
-        acquire.locks.iter().try_for_each(|it| {
-            let is_possible = minimum_hold_ms == 0 || it.mode == Mode::Exclusive;
-            let lock = it.lock.clone();
+        acquire.locks.iter().try_for_each(|request| {
+            let is_possible = minimum_hold_ms == 0 || request.mode == Mode::Exclusive;
+            let lock = request.lock.clone();
             ensure(is_possible, Refusal::MinimumHoldNotExclusive { lock })
         })
     }
@@ -226,7 +230,7 @@ impl Specification {
             Some(lease) => lease.principal.as_ref(),
             None => self.principal.as_ref(),
         };
-        let names: Vec<_> = acquire.locks.iter().map(|it| &it.lock).collect();
+        let names: Vec<_> = acquire.locks.iter().map(|lock| &lock.lock).collect();
         self.check_room_for_locks(&names, principal)?;
         if !must_wait {
             return self.check_tokens(new);
@@ -319,7 +323,7 @@ impl Specification {
         }
         self.check_room_for_tombstones(1)?;
         let (decided, principal) = (Decided::cancelled_before(request), self.principal.clone());
-        self.bury(id, LeaseEnd::CancelledBefore, vec![decided], principal, 0);
+        self.leave_tombstone(id, LeaseEnd::CancelledBefore, vec![decided], principal, 0);
         Ok(Response::Cancelled(Cancelled::Unknown))
     }
 }

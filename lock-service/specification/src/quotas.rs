@@ -20,7 +20,7 @@ pub(crate) fn check_size(field: Field, bytes: usize, max_bytes: u64) -> Result<(
 
 impl Specification {
     pub fn usage(&self, principal: &Principal) -> Usage {
-        let is_theirs = |it: &Option<Principal>| it.as_ref() == Some(principal);
+        let is_theirs = |other: &Option<Principal>| other.as_ref() == Some(principal);
         let mut usage = Usage::default();
         for (id, lease) in &self.leases {
             if is_theirs(&lease.principal) {
@@ -30,7 +30,7 @@ impl Specification {
             }
         }
         let delays = self.delays.values();
-        usage.locks += delays.filter(|it| is_theirs(&it.principal)).count() as u64;
+        usage.locks += delays.filter(|delay| is_theirs(&delay.principal)).count() as u64;
         let tombstones = self.tombstones.values();
         usage.tombstones = tombstones.filter(|it| is_theirs(&it.principal)).count() as u64;
         usage

@@ -44,7 +44,7 @@ impl Lease {
     pub(crate) fn decide_ended(&mut self, hold: &Hold, max: u64) {
         let token = hold.token;
         let mut known = self.decided.iter_mut();
-        if let Some(known) = known.find(|it| it.request == hold.acquire.request) {
+        if let Some(known) = known.find(|decided| decided.request == hold.acquire.request) {
             known.tokens.push(token);
             return;
         }
@@ -55,8 +55,11 @@ impl Lease {
 
 impl Specification {
     /// The response to a request that came before; `None` if it is new.
-    pub(crate) fn repeated(&self, acquire: &Acquire) -> Result<Option<Response>, Refusal> {
-        let is_it = |it: &&Decided| it.request == acquire.request;
+    pub(crate) fn find_earlier_answer(
+        &self,
+        acquire: &Acquire,
+    ) -> Result<Option<Response>, Refusal> {
+        let is_it = |decided: &&Decided| decided.request == acquire.request;
         let Some(lease) = self.leases.get(&acquire.lease) else {
             let Some(tombstone) = self.tombstones.get(&acquire.lease) else {
                 return Ok(None);
@@ -101,7 +104,7 @@ impl Specification {
             self.decide(acquire.lease, decided)
         } else {
             let principal = self.principal.clone();
-            self.bury(acquire.lease, LeaseEnd::Unused, vec![decided], principal, 0);
+            self.leave_tombstone(acquire.lease, LeaseEnd::Unused, vec![decided], principal, 0);
         }
         refusal
     }
@@ -114,7 +117,7 @@ impl Specification {
     }
 
     /// Remembers an ended lease, for `least_ms` or longer.
-    pub(crate) fn bury(
+    pub(crate) fn leave_tombstone(
         &mut self,
         id: LeaseId,
         how: LeaseEnd,
@@ -132,7 +135,6 @@ impl Specification {
         self.tombstones.insert(id, tombstone);
     }
 
-    /// The refusal for a lease that has ended, or never was.
     pub(crate) fn missing_lease(&self, id: LeaseId) -> Refusal {
         match self.tombstones.get(&id) {
             Some(Tombstone { how, .. }) => Refusal::LeaseEnded { how: *how },

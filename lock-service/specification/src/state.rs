@@ -39,7 +39,7 @@ pub struct Lease {
     pub owner: Owner,
     pub metadata: Metadata,
     pub principal: Option<Principal>,
-    /// From then on it is dead.
+    /// From this moment on, the lease is dead for every command.
     pub deadline: Timestamp,
     pub origin: Origin,
     pub holds: BTreeMap<LockName, Hold>,

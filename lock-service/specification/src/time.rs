@@ -21,14 +21,14 @@ impl Specification {
     /// All that is overdue, by deadline.
     pub(crate) fn overdue(&self) -> BTreeSet<(Timestamp, Due)> {
         let waits = self.waits.iter();
-        let waits = waits.map(|(place, it)| (it.deadline, Due::Wait(*place)));
+        let waits = waits.map(|(place, wait)| (wait.deadline, Due::Wait(*place)));
         let leases = self.leases.iter();
-        let leases = leases.map(|(id, it)| (it.deadline, Due::Lease(*id)));
+        let leases = leases.map(|(id, lease)| (lease.deadline, Due::Lease(*id)));
         let delays = self.delays.iter();
-        let delays = delays.map(|(lock, it)| (it.until, Due::Delay(lock.clone())));
+        let delays = delays.map(|(lock, delay)| (delay.until, Due::Delay(lock.clone())));
         let tombstones = self.tombstones.iter();
         let tombstones = tombstones.map(|(id, it)| (it.deadline, Due::Tombstone(*id)));
-        let hold = self.restore_hold_until.map(|it| (it, Due::RestoreHold));
+        let hold = self.restore_hold_until.map(|end| (end, Due::RestoreHold));
         let tokens = self.access_tokens.values().flat_map(|token| &token.old);
         let tokens = tokens.map(|(hash, until)| (*until, Due::OldToken(*hash)));
         let all = waits.chain(leases).chain(delays).chain(tombstones);
@@ -49,7 +49,7 @@ impl Specification {
                 Due::Delay(lock) => locks.contains(lock),
                 Due::RestoreHold | Due::OldToken(_) => false,
             };
-            // The end of another may have ended it.
+            // A wait, for example, may have ended together with its lease.
             if is_touched && self.overdue().contains(&due) {
                 self.end(due.1);
             }
@@ -65,8 +65,9 @@ impl Specification {
         }
     }
 
-    /// The leases that a command names, those that hold its locks, and those of overdue requests at the front of their
-    /// queues or of those who are passed over; and the locks that it names.
+    /// Returns the leases and the locks that a command uses. The locks are those that it names. The
+    /// leases are those that it names, those that hold its locks, and those of overdue requests at
+    /// the front of the queues, also among clients that are away.
     fn touched_by(&self, command: &Command) -> (Vec<LeaseId>, Vec<LockName>) {
         let (mut leases, locks) = match command {
             Command::OpenLease { lease, .. }
@@ -84,15 +85,15 @@ impl Specification {
             Command::ForceRelease { lock, lease, .. } => (vec![*lease], vec![lock.clone()]),
             Command::EndDelay { lock } => (Vec::new(), vec![lock.clone()]),
             Command::Acquire(acquire) | Command::AcquireFor { acquire, .. } => {
-                let locks = acquire.locks.iter().map(|it| it.lock.clone());
+                let locks = acquire.locks.iter().map(|request| request.lock.clone());
                 (vec![acquire.lease], locks.collect())
             }
             Command::CompareAndChange { locks, .. } => {
-                let new = locks.iter().filter_map(|it| match it.change {
+                let new = locks.iter().filter_map(|compared| match compared.change {
                     Some(LockChange::Grant { lease, .. }) => Some(lease),
                     _ => None,
                 });
-                let locks = locks.iter().map(|it| it.lock.clone());
+                let locks = locks.iter().map(|compared| compared.lock.clone());
                 (new.collect(), locks.collect())
             }
             _ => (Vec::new(), Vec::new()),

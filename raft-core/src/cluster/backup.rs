@@ -64,9 +64,6 @@ pub(crate) fn write(
 }
 
 /// Checks the length and checksum of a backup, and that `machine` can restore its state. Blocking.
-///
-/// # Errors
-/// [`StartError::Storage`], with what is wrong with the file.
 pub fn verify_backup<M: StateMachine>(path: &Path, machine: &M) -> Result<BackupInfo, StartError> {
     read_backup(path, machine).map(|(info, _)| info)
 }

@@ -57,7 +57,7 @@ impl BootstrapState {
     ) -> Self {
         let identity = directory.identity();
         let joined = identity.joined.as_ref();
-        let joined = joined.map(|joined| without_members(joined.cluster));
+        let joined = joined.map(|joined| joined_bootstrap(joined.cluster));
         Self {
             dialer: Dialer::new(identity.node, None, channel),
             me: InitialMember::new(identity.node, config.member.clone()),
@@ -88,7 +88,7 @@ impl BootstrapState {
     }
 
     /// Returns the cluster that this node belongs to. If it belongs to none, it bootstraps or joins
-    /// one as [`Config::start`] says, which takes as long as its peers are missing.
+    /// one as [`Config::start`] says, which may take until its peers have started.
     pub async fn run(self: &Arc<Self>, acceptor: &Acceptor) -> Result<ClusterId, StartError> {
         let identity = self.identity();
         refuse_removed(&identity)?;
@@ -119,8 +119,10 @@ impl BootstrapState {
         found.map_or(Ok(()), |why| Err(StartError::Configuration(why)))
     }
 
-    /// Says that a peer which the settings name is in another cluster, and what to do. Both clusters would grant the
-    /// same locks. `None` if this node did not begin its cluster alone. For the only member of a cluster.
+    /// Looks for a peer that the settings name and that is in another cluster. Both clusters would
+    /// grant the same locks. Returns a message that says so, and what to do. Only the only member
+    /// of a cluster may call this. `None` if the node has joined its cluster or began it with
+    /// others.
     pub async fn find_second_cluster(&self) -> Option<String> {
         let began = self.identity().bootstrap?;
         let (Start::InitialPeers(named) | Start::Join(named)) = &self.config.start else {
@@ -159,7 +161,7 @@ impl BootstrapState {
     async fn find_cluster(self: &Arc<Self>) -> Result<(), StartError> {
         let own_address = &self.me.peer_address;
         match &self.config.start {
-            Start::Existing => Err(no_data()),
+            Start::Existing => Err(empty_directory_error()),
             Start::Alone => {
                 self.agree(with_random_cluster_id(vec![self.me.clone()]))
                     .await
@@ -251,8 +253,9 @@ impl BootstrapState {
         peers: &[String],
         members: &[InitialMember],
     ) -> Result<(), StartError> {
-        let listed_as = |peer: &String| members.iter().find(|member| member.peer_address == *peer);
-        let ordered = peers.iter().map(|peer| listed_as(peer).cloned());
+        let find_member =
+            |peer: &String| members.iter().find(|member| member.peer_address == *peer);
+        let ordered = peers.iter().map(|peer| find_member(peer).cloned());
         match ordered.collect() {
             Some(ordered) => self.agree(with_random_cluster_id(ordered)).await,
             None => Err(StartError::Configuration(
@@ -286,7 +289,7 @@ impl BootstrapState {
                     state.me.clone().into_member()
                 ));
             }
-            let stored = directory.change(|it| it.bootstrap = Some(bootstrap.clone()));
+            let stored = directory.change(|identity| identity.bootstrap = Some(bootstrap.clone()));
             stored.map_err(|error| with_context("cannot store the agreement", error))?;
             tracing::info!(cluster = %bootstrap.cluster, "agreed to bootstrap the cluster");
             state.agreed.send_replace(Some(bootstrap));
@@ -314,7 +317,7 @@ impl BootstrapState {
                         };
                         self.change_identity(|identity| identity.joined = Some(joined))
                             .await?;
-                        self.agreed.send_replace(Some(without_members(cluster)));
+                        self.agreed.send_replace(Some(joined_bootstrap(cluster)));
                         return Ok(());
                     }
                     Ok((_, None)) => silent.push(format!("{peer}: it is in no cluster yet")),
@@ -342,7 +345,9 @@ impl BootstrapState {
         }
         self.gather_agreements(&agreed).await;
         let members = agreed.members.into_iter();
-        let members: BTreeMap<_, _> = members.map(|of| (of.node, of.into_member())).collect();
+        let members: BTreeMap<_, _> = members
+            .map(|member| (member.node, member.into_member()))
+            .collect();
         let begun = raft.initialize(members).await;
         begun.map_err(|error| stopped(&error))?;
         tracing::info!(cluster = %agreed.cluster, "the cluster has begun");
@@ -355,7 +360,7 @@ impl BootstrapState {
             let members = bootstrap.members.iter();
             let others = members.filter(|member| member.node != self.me.node);
             let answers =
-                join_all(others.map(|it| self.ask_peer(&it.peer_address, &question))).await;
+                join_all(others.map(|member| self.ask_peer(&member.peer_address, &question))).await;
             let missing = answers.into_iter().filter_map(|answer| match answer {
                 Ok(Reply::Agreed) => None,
                 Ok(_) => Some("unexpected reply type".to_owned()),
@@ -483,10 +488,8 @@ pub async fn bootstrap_alone(
 }
 
 /// Checks whether a node could start with these settings, as far as this machine knows. Changes nothing. Returns what
-/// the node would wait for although its peers are up, if anything. Blocking.
-///
-/// # Errors
-/// Those of [`Node::start`](crate::Node::start).
+/// the node would wait for although its peers are up, if anything. Blocking. Fails like
+/// [`Node::start`](crate::Node::start).
 pub fn check_start(config: &Config) -> Result<Option<String>, StartError> {
     Admission::new(config).map_err(StartError::Configuration)?;
     let valid = config.to_openraft("check");
@@ -499,7 +502,7 @@ pub fn check_start(config: &Config) -> Result<Option<String>, StartError> {
     }
     let own_address = &config.member.peer_address;
     match &config.start {
-        Start::Existing => Err(no_data()),
+        Start::Existing => Err(empty_directory_error()),
         Start::Alone => Ok(None),
         Start::InitialPeers(peers) => {
             check_initial_peers(peers, own_address)?;
@@ -517,7 +520,7 @@ fn now() -> SystemTime {
     SystemTime::now()
 }
 
-fn no_data() -> StartError {
+fn empty_directory_error() -> StartError {
     StartError::Configuration(
         "the data directory is empty. If this node had data, mount its disk or restore a backup. For a new \
          node, give --initial-peers, the same list on every node, to begin a cluster, or --join to join a \
@@ -537,7 +540,7 @@ fn refuse_removed(identity: &Identity) -> Result<(), StartError> {
 }
 
 /// What a node that joined answers about the bootstrap: its members are unknown.
-fn without_members(cluster: ClusterId) -> Bootstrap {
+fn joined_bootstrap(cluster: ClusterId) -> Bootstrap {
     Bootstrap {
         cluster,
         members: Vec::new(),

@@ -25,7 +25,6 @@ const SUFFIX: &str = ".cluster";
 const CLUSTER_ID: &str = "cluster_id";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// This node's permission to begin a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct BootstrapPermission {
     config: Config,
@@ -36,7 +35,7 @@ pub(crate) struct BootstrapPermission {
 impl BootstrapPermission {
     /// Reads what the node remembers. Blocking.
     pub fn read(config: &Config) -> Self {
-        let file = memory_beside(&config.data_directory).map(|folder| folder.join(CLUSTER_ID));
+        let file = note_folder(&config.data_directory).map(|folder| folder.join(CLUSTER_ID));
         // If the file exists but is not readable, there was a cluster all the same.
         let earlier_cluster = file.and_then(|file| match fs::read_to_string(file) {
             Ok(cluster) => Some(cluster.trim().to_owned()),
@@ -79,7 +78,7 @@ impl BootstrapPermission {
         if !could_begin || self.earlier_cluster.as_ref() == Some(&cluster) {
             return;
         }
-        let Some(folder) = memory_beside(&self.config.data_directory) else {
+        let Some(folder) = note_folder(&self.config.data_directory) else {
             return;
         };
         if let Err(error) = write(&folder, &cluster) {
@@ -101,7 +100,7 @@ fn write(folder: &Path, cluster: &str) -> io::Result<()> {
 }
 
 /// The folder beside a data directory. The root of a file system has none.
-fn memory_beside(data_directory: &Path) -> Option<PathBuf> {
+fn note_folder(data_directory: &Path) -> Option<PathBuf> {
     let absolute = std::path::absolute(data_directory).ok()?;
     let mut name = absolute.file_name()?.to_owned();
     name.push(SUFFIX);

@@ -11,8 +11,8 @@ use crate::error::StartError;
 use crate::network::Dialer;
 use crate::types::{Member, NodeId, StoredMembership};
 
-/// How long to look for the original of a copied machine. If a router forwards this node's address to it,
-/// nobody answers.
+/// How long to look for the machine that this one was copied from. It may be that nobody answers,
+/// for example if a router forwards this node's address to the node itself.
 const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the other members may take to say where they know this node.
@@ -23,10 +23,7 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 /// while this node was stopped.
 ///
 /// It also asks at this node's own address if that address belongs to another machine, because a copied machine has the
-/// same settings.
-///
-/// # Errors
-/// If a node with the same id answers. An address where nobody answers is ignored: this node may
+/// same settings. Fails if a node with the same id answers. An address where nobody answers is ignored: this node may
 /// have moved.
 pub(crate) async fn refuse_duplicate(
     dialer: &Dialer,

@@ -27,10 +27,10 @@ impl MembershipCoordinator {
         }
         set(FREE_SPACE_FLOOR_BYTES, floor_bytes);
         let admission = &self.router.admission;
-        let mut looks = interval(CHECK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            looks.tick().await;
+            checks.tick().await;
             let Some(free_bytes) = free_bytes(directory.clone()).await else {
                 continue;
             };
@@ -69,7 +69,7 @@ impl MembershipCoordinator {
                     tracing::warn!(%leader, "handed the leadership over, because this disk is nearly full");
                     return;
                 }
-                Err(error) => tracing::debug!(%voter, %error, "it cannot lead now"),
+                Err(error) => tracing::debug!(%voter, %error, "this voter cannot lead now"),
             }
         }
     }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_counts_as_found_again_only_well_above_the_floor() {
+    fn is_low_until_well_above_the_floor() {
         assert!(!is_low(false, 100, 100));
         assert!(is_low(false, 99, 100));
         assert!(is_low(true, 124, 100));

@@ -47,7 +47,7 @@ impl MembershipCoordinator {
         let mut group = self.leader_view();
         self.remove_unresponsive(&mut group, deadline).await;
         let successor = group.successor(to)?;
-        self.commit_before(deadline).await?;
+        self.commit_last_command(deadline).await?;
         // The leader or the membership may have changed meanwhile.
         let term = self.leading_term()?;
         self.leader_view().successor(Some(successor))?;
@@ -57,7 +57,7 @@ impl MembershipCoordinator {
             .transfer_leader(successor)
             .await
             .map_err(|fatal| MembershipError::Raft(fatal.to_string()))?;
-        self.leader_after(term, deadline).await
+        self.wait_for_leader_after(term, deadline).await
     }
 
     /// Asks the members that the leader has heard lately, and forgets those that do not answer. The
@@ -73,8 +73,7 @@ impl MembershipCoordinator {
         group.heard = answers.chain([me]).collect();
     }
 
-    /// Commits the machine's last command.
-    async fn commit_before(&self, deadline: Instant) -> Result<(), MembershipError> {
+    async fn commit_last_command(&self, deadline: Instant) -> Result<(), MembershipError> {
         let command = self.machine.before_handover();
         let Some(command) = command.map_err(|error| MembershipError::Raft(error.to_string()))?
         else {
@@ -95,7 +94,11 @@ impl MembershipCoordinator {
         }
     }
 
-    async fn leader_after(&self, term: u64, deadline: Instant) -> Result<NodeId, MembershipError> {
+    async fn wait_for_leader_after(
+        &self,
+        term: u64,
+        deadline: Instant,
+    ) -> Result<NodeId, MembershipError> {
         let mut metrics = self.router.metrics.clone();
         let elected =
             metrics.wait_until(|now| now.current_term > term && now.current_leader.is_some());

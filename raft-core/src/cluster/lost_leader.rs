@@ -25,7 +25,8 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(10);
 const ELECTION_STAGGER: Duration = Duration::from_millis(60);
 
 impl MembershipCoordinator {
-    /// Looks for the leader whenever it falls silent. Runs until it is dropped.
+    /// Whenever the leader falls silent, checks whether its process or machine is gone. Never
+    /// returns.
     pub async fn watch_for_silence(self: Arc<Self>) {
         loop {
             let heard_at = *self.leader_heard_at.lock();
@@ -90,7 +91,6 @@ impl MembershipCoordinator {
     }
 }
 
-/// What is at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Found {
     /// The machine answers that no process listens there.

@@ -274,7 +274,6 @@ impl MembershipCoordinator {
         }
     }
 
-    /// Checks that the leader can reach a new member at its address.
     async fn check_reachable(
         &self,
         group: &LeaderView,
@@ -322,7 +321,6 @@ pub(super) async fn ask_for_memberships(
     answers.await.into_iter().flatten().collect()
 }
 
-/// Translates openraft's error for a change that it has received.
 fn translate_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MembershipError {
     let write = match error {
         RaftError::APIError(write) => write,

@@ -371,19 +371,19 @@ mod tests {
     }
 
     #[test]
-    fn a_name_or_an_address_belongs_to_one_member() {
+    fn plan_refuses_duplicate_and_invalid_members() {
         let (group, node) = (group("1 2 3"), NodeId(4));
         let add = |member| MembershipChange::AddLearner { node, member };
         let fresh = ChangeMembers::AddNodes([(node, member(node))].into());
         assert_eq!(group.plan(&add(member(node))), Ok(Some(fresh)));
         type Take = fn(&mut Member);
         let taken: [(MemberField, Take); 3] = [
-            (MemberField::Name, |it| it.name = "n2".into()),
-            (MemberField::PeerAddress, |it| {
-                it.peer_address = "host2:7201".into();
+            (MemberField::Name, |member| member.name = "n2".into()),
+            (MemberField::PeerAddress, |member| {
+                member.peer_address = "host2:7201".into();
             }),
-            (MemberField::ServiceAddress, |it| {
-                it.service_address = "host2:7101".into();
+            (MemberField::ServiceAddress, |member| {
+                member.service_address = "host2:7101".into();
             }),
         ];
         for (expected, take) in taken {

@@ -170,7 +170,7 @@ impl SelfMembership {
             node: self.coordinator.identity.node,
             member: self.member.clone(),
         };
-        match self.ask_anybody(change).await {
+        match self.ask_initial_contacts(change).await {
             Ok(membership) => {
                 self.last_member_at = membership.version;
                 self.record_progress(move |joined| joined.added = membership.version)
@@ -236,13 +236,16 @@ impl SelfMembership {
     }
 
     /// Asks the members that were given at the start. This node knows no others yet.
-    async fn ask_anybody(&self, change: MembershipChange) -> Result<Membership, MembershipError> {
+    async fn ask_initial_contacts(
+        &self,
+        change: MembershipChange,
+    ) -> Result<Membership, MembershipError> {
         let what = MembershipRequest::Change {
             change,
             expected: None,
         };
         let mut outcome = MembershipError::NoLeader;
-        for address in self.join_through() {
+        for address in self.initial_contacts() {
             let deadline = Instant::now() + ASK_TIMEOUT;
             let asked = self
                 .coordinator
@@ -256,7 +259,7 @@ impl SelfMembership {
         Err(outcome)
     }
 
-    fn join_through(&self) -> Vec<String> {
+    fn initial_contacts(&self) -> Vec<String> {
         let joined = self.bootstrap.identity().joined;
         joined.map_or(Vec::new(), |joined| joined.via)
     }
@@ -269,22 +272,25 @@ impl SelfMembership {
             // As the leader, it must commit its own removal and transfer leadership first.
             return None;
         }
-        let proves = |theirs: &Membership| {
+        let removal_in = |theirs: &Membership| {
             let version = theirs.version.filter(|_| !theirs.contains(me))?;
             (Some(version) > self.last_member_at).then_some(version)
         };
-        if let Some(version) = proves(&self.coordinator.committed_membership()) {
+        if let Some(version) = removal_in(&self.coordinator.committed_membership()) {
             return Some(version);
         }
         if self.coordinator.leader_heard_at.lock().elapsed() < SILENCE {
             return None;
         }
-        let given = self.join_through().into_iter();
+        let given = self.initial_contacts().into_iter();
         let members = membership.members.iter().filter(|(node, _)| **node != me);
         let members = members.map(|(node, member)| (Some(*node), member.peer_address.clone()));
         let asked = members.chain(given.map(|address| (None, address)));
         let answers = ask_for_memberships(&self.coordinator.dialer, asked, BELONGING_TIMEOUT);
-        answers.await.iter().find_map(|(_, theirs)| proves(theirs))
+        answers
+            .await
+            .iter()
+            .find_map(|(_, theirs)| removal_in(theirs))
     }
 
     async fn record_removal(&mut self, version: MembershipVersion) -> Result<(), StartError> {

@@ -1,7 +1,8 @@
 //! Writes a backup from the data directory of a stopped node, for a cluster that has lost its majority for good.
 //!
-//! It has everything that this node stored, also entries of which the node does not know whether they were committed:
-//! a leader may have acknowledged them. What only lost nodes stored is missing.
+//! The backup has everything that this node stored. That includes entries that may not be
+//! committed, because a leader may have acknowledged them. What only the lost nodes stored is
+//! missing.
 
 use std::cell::Cell;
 use std::io::{Read, Write};
@@ -79,7 +80,7 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::node::tests::{Group, deadline, until_free};
+    use crate::node::tests::{Group, deadline, retry_while_in_use};
     use crate::simulation::register::Register;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,7 +100,7 @@ mod tests {
             }
             let folder = tempfile::tempdir().unwrap();
             let path = folder.path().join("last.backup");
-            let written = until_free(async || {
+            let written = retry_while_in_use(async || {
                 let out = File::create(&path).unwrap();
                 back_up_directory(&group.folder(0), Register::default(), out, 7)
             });

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::config::Config;
 use crate::machine::Priority;
-use crate::metrics::refusals;
+use crate::metrics::refusal_counters;
 
 /// The proposals in flight, or the most of them for one priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,8 +36,7 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// # Errors
-    /// If the settings would admit nothing. The text names the setting.
+    /// Fails if the settings would admit nothing. The error names the setting.
     pub fn new(config: &Config) -> Result<Self, String> {
         let (proposals, bytes) = (config.max_in_flight_proposals, config.max_in_flight_bytes);
         if proposals == 0 || bytes == 0 {
@@ -46,12 +45,12 @@ impl Admission {
             );
         }
         // Rounded down, so that the ordinary share is never empty.
-        let without = |whole: usize, percent: usize| {
+        let remaining = |whole: usize, percent: usize| {
             whole - whole / 100 * percent - whole % 100 * percent / 100
         };
         let limit = |percent: usize| InFlight {
-            proposals: without(proposals, percent),
-            bytes: without(bytes, percent),
+            proposals: remaining(proposals, percent),
+            bytes: remaining(bytes, percent),
         };
         Ok(Self {
             limits: [
@@ -59,7 +58,7 @@ impl Admission {
                 limit(RESERVED_PERCENT / 2),
                 limit(0),
             ],
-            refusals: refusals(),
+            refusals: refusal_counters(),
             in_flight: Mutex::default(),
             low_on_space: AtomicBool::new(false),
         })
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn each_priority_keeps_its_share_when_those_below_it_are_full() {
+    fn admit_keeps_a_share_for_each_priority() {
         for bytes in [0, 10] {
             // By count in the first round, by bytes in the second.
             let limits = if bytes == 0 {
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_proposal_is_admitted_alone() {
+    fn admit_accepts_an_oversized_proposal_alone() {
         let admission = admission(10, 100).unwrap();
         let large = admission.admit(Priority::Normal, 5000).unwrap();
         assert!(admission.admit(Priority::Critical, 1).is_none());
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_admit_nothing_are_refused() {
+    fn new_refuses_limits_of_zero() {
         assert!(admission(0, 1).is_err() && admission(1, 0).is_err());
         assert_eq!(admission(1, 1).unwrap().limits[0].proposals, 1);
     }

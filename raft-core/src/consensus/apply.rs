@@ -141,10 +141,7 @@ impl<R: Runtime> Drop for Applier<R> {
     }
 }
 
-/// Hands a snapshot that a leader has sent to openraft.
-///
-/// # Errors
-/// If the node has stopped.
+/// Hands a snapshot that a leader has sent to openraft. Fails if the node has stopped.
 pub(crate) async fn install_snapshot<R: Runtime>(
     raft: &Raft<TypeConfig<R>, Applier<R>>,
     vote: Vote,

@@ -18,15 +18,14 @@ use crate::types::NodeId;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
-/// A follower asks its leader once in so many updates.
-const ASKS_ONE_IN: u32 = 4;
+/// In one of this many updates, a follower asks its leader whether there is a quorum.
+const UPDATES_PER_QUORUM_CHECK: u32 = 4;
 
 /// A peer, as in the metrics' labels: its name and id.
 type Peer = (String, NodeId);
 
 type Router = ProposalRouter<Arc<PeerLinks>>;
 
-/// What the last update has seen.
 #[derive(Default)]
 struct Seen {
     leader: Option<NodeId>,
@@ -48,15 +47,15 @@ pub(crate) async fn update_gauges(router: Arc<Router>, backlog: Arc<Backlog>) {
     for update in 0_u32.. {
         ticks.tick().await;
         seen.update(&router, &backlog, &leader_changes);
-        if update.is_multiple_of(ASKS_ONE_IN) {
+        if update.is_multiple_of(UPDATES_PER_QUORUM_CHECK) {
             set(names::HAS_QUORUM, u64::from(has_quorum(&router).await));
         }
     }
 }
 
 /// Whether the group has a quorum. A follower must ask, because it does not notice by itself that its leader is gone or
-/// has no quorum. This also shows that the connection for proposals works, on which the leader answers only what it
-/// rejects.
+/// has no quorum. The question also tests the connection for proposals, where the leader otherwise answers only those
+/// that it rejects.
 async fn has_quorum(router: &Router) -> bool {
     let (me, leader) = {
         let raft = router.metrics.borrow_watched();
@@ -73,6 +72,7 @@ async fn has_quorum(router: &Router) -> bool {
 
 impl Seen {
     fn update(&mut self, router: &Router, backlog: &Backlog, leader_changes: &Counter) {
+        // What waits on this node.
         let in_flight = router.admission.in_flight();
         set(names::IN_FLIGHT_PROPOSALS, in_flight.proposals as u64);
         set(names::IN_FLIGHT_BYTES, in_flight.bytes as u64);
@@ -82,6 +82,7 @@ impl Seen {
         set(names::LOG_QUEUE_JOBS, backlog.jobs() as u64);
         set(names::LOG_QUEUE_BYTES, backlog.bytes() as u64);
 
+        // How far its log is.
         let raft = router.metrics.borrow_watched();
         set(names::TERM, raft.current_term);
         set(names::IS_LEADER, u64::from(leader(&raft) == Some(raft.id)));
@@ -95,6 +96,7 @@ impl Seen {
             set(name, log_id.map_or(0, |log_id| log_id.index));
         }
 
+        // Count changes of the leader. The first leader that this node sees is no change.
         if raft.current_leader.is_some() && raft.current_leader != self.leader {
             if self.leader.is_some() {
                 leader_changes.increment(1);
@@ -102,6 +104,7 @@ impl Seen {
             self.leader = raft.current_leader;
         }
 
+        // On the leader: how far each peer lags, and when it last answered.
         let leading_since = self.leading_since.unwrap_or_else(Instant::now);
         self.leading_since = raft.state.is_leader().then_some(leading_since);
         let mut peers = BTreeSet::new();
@@ -122,6 +125,7 @@ impl Seen {
             set_peer(&peer, lag as f64, acknowledged.as_secs_f64());
             peers.insert(peer);
         }
+        // These peers are gone, or this node no longer leads: it knows nothing about them now.
         for gone in self.peers.difference(&peers) {
             set_peer(gone, f64::NAN, f64::NAN);
         }

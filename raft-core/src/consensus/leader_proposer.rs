@@ -38,7 +38,7 @@ const ELECTION_SETTLED: Duration = Duration::from_secs(1);
 const MIN_BATCH_DELAY: Duration = Duration::from_micros(400);
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
 /// Callers that were just answered are no longer expected once other tasks have run this often and proposed nothing,
-/// which takes about 50 µs.
+/// which takes about 50 µs. Without this wait, 16 clients do 0.92 times as many cycles, and 64 clients 0.89 times.
 const MAX_IDLE_YIELDS: usize = 40;
 /// The longest wait for callers that were just answered.
 const MAX_CALLER_WAIT: Duration = Duration::from_millis(2);

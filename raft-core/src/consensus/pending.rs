@@ -24,7 +24,7 @@ pub struct Applied<R> {
 
 impl Applied<ErasedResponse> {
     /// Restores the response's own type.
-    pub(crate) fn typed<T: 'static>(self) -> Applied<T> {
+    pub(crate) fn into_typed<T: 'static>(self) -> Applied<T> {
         #[expect(
             clippy::expect_used,
             reason = "`ErasedMachine` boxes the response of the node's own machine"

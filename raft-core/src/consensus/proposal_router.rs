@@ -63,10 +63,8 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
         attempts.run().await
     }
 
-    /// On the leader, queues a proposal that another node has forwarded.
-    ///
-    /// # Errors
-    /// As [`enqueue`](Self::enqueue), and if too many proposals are in flight.
+    /// On the leader, queues a proposal that another node has forwarded. Fails like
+    /// [`enqueue`](Self::enqueue), and if too many proposals are in flight.
     pub fn queue_forwarded(
         &self,
         proposal: ForwardedProposal,
@@ -79,11 +77,8 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
         self.enqueue(proposal, permit, step, not_proposed)
     }
 
-    /// On the leader, queues a proposal for the proposer task. `not_proposed` is called if it is in no log and never will
-    /// be.
-    ///
-    /// # Errors
-    /// If the disk is nearly full.
+    /// On the leader, queues a proposal for the proposer task. `not_proposed` is called if it is in no log and never
+    /// will be. Fails if the disk is nearly full.
     fn enqueue(
         &self,
         proposal: ForwardedProposal,

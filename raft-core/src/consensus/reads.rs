@@ -17,7 +17,7 @@ use crate::types::TypeConfig;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 const FAILED_PAUSE: Duration = Duration::from_millis(10);
 
-/// Asks for the index that a read must wait for; `None` if the round failed.
+/// Tells one waiting read the index that this node must have applied; `None` if the round failed.
 pub(crate) type Ask = oneshot::Sender<Option<u64>>;
 
 pub(crate) async fn answer_reads(

@@ -1,7 +1,7 @@
 use std::fs;
 
 use super::*;
-use crate::node::tests::{Group, deadline, until_free};
+use crate::node::tests::{Group, deadline, retry_while_in_use};
 use crate::simulation::register::Register;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -18,7 +18,7 @@ async fn verify_describes_a_data_directory() {
     group.stop(0).await;
     let folder = group.folder(0);
     let look = async || verify(&folder, &Register::default());
-    let seen = until_free(look).await.unwrap();
+    let seen = retry_while_in_use(look).await.unwrap();
     assert_eq!(seen.problems, Vec::<String>::new());
     assert!(!seen.torn_tail);
     let (first, last) = (seen.first.unwrap(), seen.last.unwrap());
@@ -31,14 +31,14 @@ async fn verify_describes_a_data_directory() {
     assert!(seen.cluster.is_some());
 
     fs::remove_dir_all(folder.join("snapshots")).unwrap();
-    let seen = until_free(look).await.unwrap();
+    let seen = retry_while_in_use(look).await.unwrap();
     let gone = "that snapshot is gone";
     assert!(seen.problems[0].contains(gone), "{seen:?}");
-    let error = until_free(async || group.restart(0).await).await;
+    let error = retry_while_in_use(async || group.restart(0).await).await;
     let error = error.err().unwrap().to_string();
     assert!(error.contains(gone) && error.contains("--join"), "{error}");
 
     fs::remove_dir_all(folder.join("log")).unwrap();
-    let seen = until_free(look).await.unwrap();
+    let seen = retry_while_in_use(look).await.unwrap();
     assert!(seen.problems[0].contains("its log is missing"), "{seen:?}");
 }

@@ -1,4 +1,5 @@
-//! What every transport of appends does, the real and the simulated one, beside sending them.
+//! Decides where a stream of append requests, or of their replies, must end. The real network and the simulated one
+//! both use this.
 
 use std::future::ready;
 
@@ -15,9 +16,9 @@ pub(crate) const APPEND_WINDOW: usize = 8;
 
 type AppendReply<R> = Result<StreamAppendResult<TypeConfig<R>>, RPCError<TypeConfig<R>>>;
 
-/// Ends before a request that must not be sent: openraft 0.10.0-alpha.37 can give the last request of an earlier term
-/// the commit index of a later one.
-pub(crate) fn without_late_commits<R: Runtime>(
+/// Ends the stream before a request that must not be sent: openraft 0.10.0-alpha.37 can give the last request of an
+/// earlier term the commit index of a later one.
+pub(crate) fn stop_before_late_commit<R: Runtime>(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig<R>>>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig<R>>> {
     requests.take_while(|request| {
@@ -27,8 +28,8 @@ pub(crate) fn without_late_commits<R: Runtime>(
     })
 }
 
-/// Ends after a conflict, a higher vote or an error, because the requests that follow it are void.
-pub(crate) fn until_refused<R: Runtime>(
+/// Ends the stream after a conflict, a higher vote or an error, because the requests after it no longer apply.
+pub(crate) fn stop_after_refusal<R: Runtime>(
     replies: impl Stream<Item = AppendReply<R>> + Send + 'static,
 ) -> openraft::base::BoxStream<'static, AppendReply<R>> {
     let replies = stream::unfold(Some(replies.boxed()), |replies| async {
@@ -47,7 +48,7 @@ mod tests {
     use crate::types::{LogId, Vote};
 
     #[tokio::test]
-    async fn without_late_commits_ends_before_a_commit_of_a_later_term() {
+    async fn stop_before_late_commit_ends_the_stream() {
         let request = |commit_term: Option<u64>| AppendEntriesRequest::<TypeConfig> {
             vote: Vote::new_committed(2, crate::types::NodeId(1)),
             prev_log_id: None,
@@ -55,7 +56,7 @@ mod tests {
             leader_commit: commit_term.map(|term| LogId::new(term.into(), 5)),
         };
         let requests = [None, Some(1), Some(2), Some(3), None].map(request);
-        let sent = without_late_commits::<Tokio>(stream::iter(requests));
+        let sent = stop_before_late_commit::<Tokio>(stream::iter(requests));
         assert_eq!(sent.count().await, 3);
     }
 }

@@ -14,12 +14,9 @@ use rustls::{Error, InconsistentKeys};
 use user_input::{is_der, tidy_pem};
 
 const MAX_BYTES: u64 = 1 << 20;
-const P_521: [u8; 7] = [0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
+const P_521_OID: [u8; 7] = [0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
 
 /// Reads a file of at most 1 MiB. Blocking. `what` names the file in errors, here and below.
-///
-/// # Errors
-/// If it cannot be read or is longer.
 pub fn read_certificate_file(what: &str, path: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
     File::open(path)
@@ -32,19 +29,13 @@ pub fn read_certificate_file(what: &str, path: &Path) -> Result<Vec<u8>, String>
     }
 }
 
-/// Finds the certificates in a file's content.
-///
-/// # Errors
-/// If there is none, or one is damaged.
+/// Finds the certificates in a file's content. Fails if there is none, or one is damaged.
 pub fn certificates(what: &str, content: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     user_input::certificates(content).map_err(|error| format!("{what} {error}"))
 }
 
 /// Finds the certificates and the private key in the contents of two files. The certificate that belongs to the key
-/// comes first.
-///
-/// # Errors
-/// If they cannot be used, or do not belong together.
+/// comes first. Fails if the two do not belong together.
 pub fn certificates_with_key(
     (certificate, chain): (&str, &[u8]),
     (key, private): (&str, &[u8]),
@@ -55,8 +46,8 @@ pub fn certificates_with_key(
         .key_provider
         .load_private_key(private.clone_key())
         .map_err(|_| {
-            let mut parts = private.secret_der().windows(P_521.len());
-            let why = if parts.any(|part| part == P_521) {
+            let mut parts = private.secret_der().windows(P_521_OID.len());
+            let why = if parts.any(|part| part == P_521_OID) {
                 "is for the curve P-521, which is not supported; use P-256 or P-384"
             } else {
                 "is of a kind that is not supported; use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 8192 bits"
@@ -117,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn key_and_certificate_are_found_in_any_order() {
+    fn certificates_with_key_accepts_any_order() {
         let (ca, own, key) = issue();
         let expected = read(own.as_bytes(), key.as_bytes()).unwrap();
         // `tests/inputs/ca-files.json` has more ways to save PEM.
@@ -135,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_cause_and_hold_nothing_of_the_files() {
+    fn certificates_with_key_reveals_no_key_in_errors() {
         let (_, own, key) = issue();
         let (_, _, other_key) = issue();
         let secret = key.lines().nth(1).unwrap();

@@ -22,8 +22,8 @@ use crate::error::StartError;
 const TLS_HANDSHAKE: u8 = 0x16;
 /// How much of a rejected caller's data is read, so that it receives the rejection.
 const DRAINED_BYTES: u64 = 64 << 10;
-/// The kernel probes idle connections so often. A firewall that has just been started learns from it which connections
-/// exist, so that it does not block the other direction.
+/// How often the kernel probes idle connections. From the probes, a firewall that has just been
+/// started learns which connections exist, and then does not block them.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The kernel closes a connection whose data or probes are not acknowledged for this long.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(10);
@@ -99,7 +99,8 @@ impl Channel {
         }
     }
 
-    /// Accepts a connection. If only one side uses TLS, or the caller speaks HTTP, it is told so in plaintext.
+    /// Accepts a connection. If only one side uses TLS, or the caller speaks HTTP, tells the caller
+    /// so in plaintext.
     pub(super) async fn accept(&self, mut stream: TcpStream) -> io::Result<Stream> {
         set_options(&stream)?;
         let mut first = [0];
@@ -150,7 +151,7 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
 fn tls_stream(stream: TlsStream<TcpStream>) -> Stream {
     let certificates = stream.get_ref().1.peer_certificates();
     let certificate = certificates.and_then(|chain| chain.first());
-    let certificate = certificate.map(|it| it.clone().into_owned());
+    let certificate = certificate.map(|certificate| certificate.clone().into_owned());
     Stream::new(tokio::io::split(stream), certificate)
 }
 

@@ -35,7 +35,8 @@ const WRITE_QUEUE: usize = 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long this node tries to open a connection before it also tries one that the peer has opened.
 const HEAD_START: Duration = Duration::from_millis(200);
-/// A peer that does not answer within this time on a connection that it has opened is asked on its next one.
+/// How long to wait for an answer on a connection that the peer has opened. After that, its next
+/// connection is tried.
 const SPARE_TIMEOUT: Duration = Duration::from_millis(800);
 
 #[derive(Debug, thiserror::Error)]

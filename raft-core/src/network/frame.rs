@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_trace_follows_the_body_where_older_peers_ignore_it() {
+    async fn encode_puts_the_trace_behind_the_body() {
         let trace = TraceContext {
             trace_id: u128::MAX,
             span_id: 7,
@@ -109,14 +109,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_side_that_speaks_http_is_called_that() {
+    async fn read_recognizes_http() {
         let read = read::<u64>(&mut &b"HTTP/1.1 400"[..], &mut Vec::new(), 1 << 20).await;
         let error = read.err().unwrap().to_string();
         assert!(error.contains("speaks HTTP"), "{error}");
     }
 
     #[tokio::test]
-    async fn an_announced_length_takes_no_memory() {
+    async fn read_allocates_only_for_received_data() {
         let mut buffer = Vec::new();
         let max = MAX_FRAME_BYTES;
         for (length, limit, expected) in [
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_buffer_that_one_large_frame_took_is_given_back() {
+    async fn read_frees_a_large_buffer() {
         let bytes = encode(1, &vec![7_u8; KEPT_BUFFER_BYTES + 1]).unwrap();
         let mut buffer = Vec::new();
         let received = read::<Vec<u8>>(&mut &bytes[..], &mut buffer, MAX_FRAME_BYTES).await;

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_once_and_not_too_much_of_anything() {
+    fn should_log_limits_repeats_and_the_total() {
         let throttle = LogThrottle::default();
         assert!(throttle.should_log("one"));
         assert!(!throttle.should_log("one"));

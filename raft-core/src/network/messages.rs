@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::Priority;
 use crate::membership::{ForwardedRequest, MembershipReply};
-use crate::status::{NodeProgress, false_if_absent};
+use crate::status::{NodeProgress, default_if_absent};
 use crate::storage::data_directory::{Bootstrap, InitialMember};
 use crate::types::{ClusterId, NodeId, ProposalId, TypeConfig, Vote};
 
@@ -24,7 +24,7 @@ pub(super) struct Hello {
     pub to: Option<NodeId>,
     /// Whether the caller will send no requests, and instead answers those of the node that it has called.
     // Older builds neither send nor read it. They leave such a connection idle.
-    #[serde(deserialize_with = "false_if_absent")]
+    #[serde(deserialize_with = "default_if_absent")]
     pub is_spare: bool,
 }
 

@@ -19,13 +19,11 @@ use rustls::{
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     authorities: Vec<CertificateDer<'static>>,
-    of_clients: Arc<dyn ClientCertVerifier>,
-    of_servers: Arc<WebPkiServerVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<WebPkiServerVerifier>,
 }
 
 impl PeerVerifier {
-    /// # Errors
-    /// What is wrong with the CAs.
     pub fn new(
         authorities: Vec<CertificateDer<'static>>,
         provider: Arc<CryptoProvider>,
@@ -36,13 +34,13 @@ impl PeerVerifier {
             added.map_err(|error| error.to_string())?;
         }
         let roots = Arc::new(roots);
-        let of_clients =
+        let client_verifier =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let of_servers = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
         Ok(Self {
             authorities,
-            of_clients: of_clients.map_err(|error| error.to_string())?,
-            of_servers: of_servers.map_err(|error| error.to_string())?,
+            client_verifier: client_verifier.map_err(|error| error.to_string())?,
+            server_verifier: server_verifier.map_err(|error| error.to_string())?,
         })
     }
 
@@ -64,7 +62,7 @@ macro_rules! check_signatures {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.of_servers
+            self.server_verifier
                 .verify_tls12_signature(message, certificate, signed)
         }
 
@@ -74,19 +72,19 @@ macro_rules! check_signatures {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.of_servers
+            self.server_verifier
                 .verify_tls13_signature(message, certificate, signed)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.of_servers.supported_verify_schemes()
+            self.server_verifier.supported_verify_schemes()
         }
     };
 }
 
 impl ClientCertVerifier for PeerVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.of_clients.root_hint_subjects()
+        self.client_verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -96,7 +94,7 @@ impl ClientCertVerifier for PeerVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self
-            .of_clients
+            .client_verifier
             .verify_client_cert(certificate, between, now);
         match verified {
             Err(error) if self.is_trusted_itself(certificate, &error) => {
@@ -118,9 +116,9 @@ impl ServerCertVerifier for PeerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self
-            .of_servers
-            .verify_server_cert(certificate, between, name, ocsp, now);
+        let verified =
+            self.server_verifier
+                .verify_server_cert(certificate, between, name, ocsp, now);
         match verified {
             Err(error) if self.is_trusted_itself(certificate, &error) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;

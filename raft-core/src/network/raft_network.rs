@@ -14,7 +14,7 @@ use openraft::raft::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::append_stream::{APPEND_WINDOW, until_refused, without_late_commits};
+use super::append_stream::{APPEND_WINDOW, stop_after_refusal, stop_before_late_commit};
 use super::connection::{Answer, CallError, Connection, REPLY_TIMEOUT};
 use super::log_throttle::LogThrottle;
 use super::messages::{Reply, Request};
@@ -38,7 +38,6 @@ type RaftFuture<'a, T> = openraft::base::BoxFuture<'a, T>;
 type BoxStream<'a, T> = openraft::base::BoxStream<'a, T>;
 type Snapshot = openraft::type_config::alias::SnapshotOf<C, SnapshotData>;
 
-/// Creates a [`Network`] for each target and purpose.
 #[derive(Clone)]
 pub(crate) struct NetworkFactory {
     pub links: Arc<PeerLinks>,
@@ -93,7 +92,7 @@ impl Drop for UnansweredVote<'_> {
     }
 }
 
-fn unreachable(error: impl std::fmt::Display) -> Unreachable<C> {
+fn unreachable_error(error: impl std::fmt::Display) -> Unreachable<C> {
     Unreachable::from_string(error.to_string())
 }
 
@@ -103,7 +102,7 @@ fn network_error(error: impl std::fmt::Display) -> NetworkError<C> {
 
 fn rpc_error(error: CallError) -> RPCError<C> {
     match error {
-        CallError::NotSent(_) => unreachable(error).into(),
+        CallError::NotSent(_) => unreachable_error(error).into(),
         CallError::Lost | CallError::TimedOut(_) => network_error(error).into(),
     }
 }
@@ -121,7 +120,7 @@ impl Network {
         if connected.is_err() {
             sleep(RECONNECT_PAUSE).await;
         }
-        connected.map_err(unreachable)
+        connected.map_err(unreachable_error)
     }
 
     async fn ask_for_vote(&self, request: Request) -> RpcResult<VoteResponse<C>> {
@@ -167,14 +166,14 @@ impl RaftNetworkV2<C> for Network {
             let connection = self.connection().await?;
             self.session += 1;
             let session = self.session;
-            let replies = without_late_commits(input)
+            let replies = stop_before_late_commit(input)
                 .then(move |request| {
                     let connection = connection.clone();
                     async move { connection.send(&Request::Append { session, request }).await }
                 })
                 .map(|sent| async { append_reply(sent.map_err(rpc_error)?).await })
                 .buffered(APPEND_WINDOW);
-            Ok(until_refused(replies))
+            Ok(stop_after_refusal(replies))
         })
     }
 
@@ -272,7 +271,7 @@ async fn send_snapshot(
     let end = Request::SnapshotEnd { vote };
     match connection.call(&end, INSTALL_TIMEOUT).await {
         Ok(Reply::SnapshotInstalled { vote }) => {
-            progress.finished();
+            progress.finish();
             Ok(SnapshotResponse::new(vote))
         }
         Ok(other) => {

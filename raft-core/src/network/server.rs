@@ -27,8 +27,9 @@ use crate::types::{ClusterId, NodeId, NodeIdentity};
 
 /// Time limit of a handshake, including TLS.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most open connections of members, and the most of all others. A peer uses five. Between the two bounds, it
-/// is a 16th of the files that the process can open, because storage and clients need the others.
+/// Bounds for the number of connections that members may have open, and for that of all other
+/// callers. Within them, it is a 16th of the files that the process can open, because storage and
+/// clients need the rest. A member uses five connections.
 const MAX_CONNECTIONS: RangeInclusive<u64> = 32..=512;
 /// The time until the next attempt if a connection cannot be accepted.
 const ACCEPT_FAILED_PAUSE: Duration = Duration::from_millis(100);
@@ -126,7 +127,7 @@ impl UnverifiedConnections {
             };
             self.oldest_first.retain(|task| !task.is_finished());
             let max = acceptor.max_connections;
-            // Silent ones must not keep members out.
+            // Silent callers must not keep members out.
             if self.oldest_first.len() >= max
                 && let Some(oldest) = self.oldest_first.pop_front()
             {
@@ -163,8 +164,8 @@ pub(crate) async fn serve_bootstrap(
     }
 }
 
-/// Accepts the members of one cluster until dropped, and `users` of this node's spare connections. `serve` serves one
-/// until its connection ends.
+/// Accepts the members of one cluster until dropped. `users` are members that send requests through
+/// this node's spare connections. `serve` answers one member until its connection ends.
 pub(crate) async fn serve_peers<F: Future<Output = io::Result<()>> + Send + 'static>(
     acceptor: Acceptor,
     identity: NodeIdentity,
@@ -306,7 +307,7 @@ impl Handshaker {
     /// the caller must belong to it too, or may only ask bootstrap questions.
     pub(super) async fn handshake(&self, stream: TcpStream) -> io::Result<Caller> {
         let from = stream.peer_addr()?.ip();
-        let greeted = in_time(async {
+        let greeted = with_time_limit(async {
             let stream = self.channel.accept(stream).await?;
             self.shake_hands(stream).await
         });
@@ -323,7 +324,7 @@ impl Handshaker {
 
     /// Does the handshake with a member that begins to use a spare connection of this node.
     pub(super) async fn greet(&self, stream: Stream) -> io::Result<Caller> {
-        in_time(self.shake_hands(stream)).await
+        with_time_limit(self.shake_hands(stream)).await
     }
 
     async fn shake_hands(&self, mut stream: Stream) -> io::Result<Caller> {
@@ -353,7 +354,7 @@ impl Handshaker {
     }
 }
 
-async fn in_time<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_time_limit<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let late = || io::Error::new(io::ErrorKind::TimedOut, "no handshake in time");
     let ended = timeout(HANDSHAKE_TIMEOUT, handshake).await;
     ended.unwrap_or_else(|_| Err(late()))

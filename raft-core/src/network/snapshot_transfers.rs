@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_transfer_counts_until_a_while_after_its_end() {
+    fn oldest_index_includes_recently_ended_transfers() {
         let transfers = SnapshotTransfers::default();
         assert_eq!(transfers.oldest_index(), None);
         let old = transfers.begin_transfer(20);

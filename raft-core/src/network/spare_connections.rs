@@ -1,8 +1,8 @@
 //! Lets two members talk if only one of them can open connections to the other, as behind a firewall.
 //!
-//! Each node keeps a spare connection open to each other member, and sends nothing on it: see `spare_keeper`. A member
-//! that cannot connect in the other direction sends its requests through the spare connection, after a handshake of its
-//! own, and gets another one.
+//! Each node keeps a spare connection open to each other member, and sends nothing on it: see `spare_keeper`. If
+//! the member cannot open connections to the node, it does its own handshake on the spare connection, and sends its
+//! requests through it. The node then opens a new spare connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::channel::Stream;
 use crate::types::NodeId;
 
-/// The most connections held. Callers choose the ids that they name.
+/// The most connections held. Without a limit, a caller could name a new id each time.
 const MAX_HELD: usize = 64;
 
 /// The spare connections of the other members to this node.

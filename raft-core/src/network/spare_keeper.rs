@@ -98,7 +98,7 @@ impl SpareKeeper {
             // If none could be opened, an older one may still work.
             spare = opened.ok().or(spare);
             match timeout(pause, is_used(&mut spare)).await {
-                // Until the next one replaces it.
+                // Nobody used it, so a new one replaces it.
                 Err(_) => {}
                 Ok(true) => {
                     if let Some(used) = spare.take() {
@@ -115,12 +115,15 @@ impl SpareKeeper {
         to
     }
 
-    /// Has requests answered that `member` sends through a spare connection.
+    /// Hands a member that sends requests through a spare connection to the node, which answers
+    /// them.
     async fn serve_user(self, stream: Stream, member: NodeId) {
         match self.handshaker.greet(stream).await {
             // If it is closed, the node has stopped.
             Ok(caller) if caller.from == member => drop(self.users.send(caller).await),
-            Ok(caller) => tracing::warn!(%member, "it called itself {}", caller.from),
+            Ok(caller) => {
+                tracing::warn!(%member, "the user of a spare connection called itself {}", caller.from)
+            }
             Err(error) => tracing::debug!(%member, %error, "a spare connection ended"),
         }
     }

@@ -120,7 +120,7 @@ fn dialer(channel: Channel) -> Dialer {
 }
 
 #[tokio::test]
-async fn who_must_not_connect_is_refused_and_both_sides_say_why() {
+async fn handshake_explains_a_refusal_on_both_sides() {
     let (ours, theirs) = (Authority::new(HOST), Authority::new(HOST));
     let (tls, plain) = (open(ours.settings(HOST)), Channel::Plaintext);
     let elsewhere = open(ours.settings("db1.example"));
@@ -152,13 +152,13 @@ async fn who_must_not_connect_is_refused_and_both_sides_say_why() {
 }
 
 #[tokio::test]
-async fn one_self_signed_certificate_can_serve_all_nodes() {
+async fn handshake_accepts_one_self_signed_certificate_for_all() {
     let shared = Authority::new(HOST);
     let node = || open(shared.own_settings(&shared.certificate));
     let server = Server::new(node()).await;
     let (here, there) = server.called_by(&dialer(node())).await;
     assert!(here.is_ok() && there.is_ok());
-    // Another one is a stranger, also if it trusts this one.
+    // A node with another certificate is a stranger, even if it trusts this one.
     let stranger = Authority::new(HOST);
     let both = [&*stranger.certificate, &shared.certificate].concat();
     server
@@ -197,7 +197,7 @@ fn start_explains_a_certificate_that_peers_would_refuse() {
 }
 
 /// Reads from the server until it closes the connection, which it must.
-async fn until_closed(stream: &mut (impl AsyncRead + Unpin)) {
+async fn wait_until_closed(stream: &mut (impl AsyncRead + Unpin)) {
     // A reset counts as closed.
     let _ = timeout(LONG, stream.read_to_end(&mut Vec::new()))
         .await
@@ -223,7 +223,7 @@ async fn handshake_ends_at_its_deadline() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        let (greeted, ..) = tokio::join!(server.handshake(), until_closed(&mut read), trickle);
+        let (greeted, ..) = tokio::join!(server.handshake(), wait_until_closed(&mut read), trickle);
         let error = greeted.err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{start:?}");
     }
@@ -273,9 +273,9 @@ async fn unverified_connections_do_not_keep_members_out() {
     let (accepted, (_member, mut silent, newcomers)) =
         tokio::join!(unverified.next_member(&server.acceptor), call);
     assert!(accepted.is_member);
-    until_closed(&mut silent[0]).await;
+    wait_until_closed(&mut silent[0]).await;
     let closed = async {
-        while newcomers.iter().any(|it| it.is_usable(LONG)) {
+        while newcomers.iter().any(|newcomer| newcomer.is_usable(LONG)) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

@@ -29,7 +29,7 @@ use crate::metrics::CERTIFICATE_EXPIRY;
 use crate::runtime::{Runtime, Tokio};
 
 /// How often the files are read again without a new connection.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Tls {
     settings: MutualTls,
@@ -40,7 +40,7 @@ pub(crate) struct Tls {
 }
 
 struct Current {
-    /// When they were last loaded.
+    /// The contents of the files when they were last loaded.
     texts: Texts,
     configs: TlsConfigs,
 }
@@ -56,9 +56,6 @@ pub(super) struct TlsConfigs {
 
 impl Tls {
     /// Loads and checks all files. Blocking.
-    ///
-    /// # Errors
-    /// What is wrong with which file.
     pub(super) fn open(settings: MutualTls, own_address: &str) -> Result<Self, String> {
         let texts = read(&settings)?;
         let configs = load(&settings, &texts, own_address)?;
@@ -78,9 +75,9 @@ impl Tls {
 
     /// Reloads changed files also while no connection is opened, so that the metrics and the log show what the next
     /// one will use. Never returns.
-    pub(crate) async fn follow_files(self: Arc<Self>) {
+    pub(crate) async fn watch_files(self: Arc<Self>) {
         loop {
-            sleep(LOOK_INTERVAL).await;
+            sleep(RELOAD_INTERVAL).await;
             if let Err(error) = self.current_configs().await {
                 tracing::error!(%error, "cannot read the peer certificates again");
             }
@@ -109,10 +106,7 @@ impl Tls {
     }
 }
 
-/// Checks the certificates for peers of a node that has the address `own_address`, as its start does. Blocking.
-///
-/// # Errors
-/// What is wrong with which file.
+/// Checks the certificates for peers in the same way as the start of the node at `own_address`. Blocking.
 pub fn check_peer_certificates(settings: &MutualTls, own_address: &str) -> Result<(), String> {
     Tls::open(settings.clone(), own_address).map(drop)
 }
@@ -220,7 +214,7 @@ fn check_own(
     let name = server_name(own_address).map_err(|error| error.to_string())?;
     match verifier.verify_server_cert(own, between, &name, &[], now) {
         Ok(_) => Ok(()),
-        Err(error) if is_of_the_name(&error) => {
+        Err(error) if is_wrong_host(&error) => {
             // The others connect to the address in the membership, which may differ from the
             // settings.
             tracing::warn!(
@@ -234,7 +228,7 @@ fn check_own(
     }
 }
 
-fn is_of_the_name(error: &rustls::Error) -> bool {
+fn is_wrong_host(error: &rustls::Error) -> bool {
     matches!(
         error,
         rustls::Error::InvalidCertificate(
@@ -243,10 +237,8 @@ fn is_of_the_name(error: &rustls::Error) -> bool {
     )
 }
 
-/// The name for which a certificate must be valid, given the `host:port` of the connection.
-///
-/// # Errors
-/// If the host is neither a name nor an IP address.
+/// The name for which a certificate must be valid, given the `host:port` of the connection. Fails
+/// if the host is neither a name nor an IP address.
 pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -258,7 +250,6 @@ pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     })
 }
 
-/// Explains a TLS error and says what to do.
 fn explain_tls_error(error: &rustls::Error) -> String {
     use CertificateError as C;
     match error {
@@ -314,7 +305,6 @@ fn explain_tls_error(error: &rustls::Error) -> String {
     }
 }
 
-/// Adds an explanation to an error from TLS.
 pub(super) fn with_explanation(error: io::Error) -> io::Error {
     let tls = error
         .get_ref()

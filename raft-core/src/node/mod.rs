@@ -92,9 +92,6 @@ impl<M: StateMachine> Node<M> {
     /// serves peers on `listener`. Returns once this node is a member of a cluster. That can take
     /// as long as its peers are missing. To give up, drop the future; a later start continues where
     /// this one stopped.
-    ///
-    /// # Errors
-    /// See [`StartError`].
     pub async fn start(
         config: Config,
         listener: TcpListener,
@@ -139,7 +136,7 @@ impl<M: StateMachine> Node<M> {
         let command = encode(command);
         async move {
             let proposed = self.node.propose(priority, command?, deadline, trace);
-            Ok(proposed.await?.typed())
+            Ok(proposed.await?.into_typed())
         }
     }
 
@@ -229,9 +226,6 @@ impl RaftNode {
 
     /// Waits until reads of this node's machine see everything that was acknowledged anywhere
     /// before this call. Concurrent calls share one request to the leader. Cancellation safe.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
     pub async fn read_barrier(&self, deadline: std::time::Instant) -> Result<(), ReadError> {
         let deadline = Instant::from_std(deadline);
         let index = loop {
@@ -250,9 +244,7 @@ impl RaftNode {
         self.wait_applied(index, deadline.into_std()).await
     }
 
-    /// Waits until this node has applied up to `index`. Cancellation safe.
-    ///
-    /// # Errors
+    /// Waits until this node has applied up to `index`. Cancellation safe. Fails with
     /// [`ReadError::Behind`] at the deadline.
     pub async fn wait_applied(
         &self,
@@ -385,10 +377,8 @@ impl RaftNode {
     }
 
     /// Requests a snapshot, after which the log is purged within about a second. Returns before the
-    /// snapshot is complete. Cancellation safe: a dropped call may still have requested it.
-    ///
-    /// # Errors
-    /// If the node has stopped.
+    /// snapshot is complete. Cancellation safe: a dropped call may still have requested it. Fails
+    /// if the node has stopped.
     pub fn trigger_snapshot(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
             let triggered = self.raft.trigger().snapshot().await;

@@ -41,7 +41,7 @@ use crate::storage::snapshots::SnapshotStore;
 use crate::types::{Member, NodeId, NodeIdentity, StoredMembership, TypeConfig};
 
 const READ_QUEUE: usize = 4096;
-/// A follower looks for the leader after so many heartbeats without a sign of it.
+/// After this many missed heartbeats, a follower checks whether the leader is gone.
 const MISSED_HEARTBEATS: u32 = 3;
 /// How often a restored node checks whether the membership has its addresses.
 const ADDRESS_CHECK: Duration = Duration::from_millis(10);
@@ -112,7 +112,7 @@ async fn start_parts(
     // Find out which node this is, and to which cluster it belongs. An empty node begins a cluster or joins one.
     let (directory, permission, channel) = open_directory(&config).await?;
     if let Channel::Tls(tls) = &channel {
-        tasks.spawn(tls.clone().follow_files());
+        tasks.spawn(tls.clone().watch_files());
     }
     let acceptor = Acceptor::new(listener, channel.clone());
     let node = directory.identity().node;
@@ -129,7 +129,9 @@ async fn start_parts(
     let pending = Arc::new(Pending::new(node, rand::random()));
     let storage = open_storage(&config, machine.clone(), pending.clone()).await?;
     let (log, snapshots, applier) = storage;
-    bootstrap.change_identity(|it| it.log_made = true).await?;
+    bootstrap
+        .change_identity(|identity| identity.log_made = true)
+        .await?;
     let in_snapshot = snapshots.current().map(|(meta, _)| meta.last_membership);
     let memberships = [log.found_membership(), in_snapshot];
     if !has_other_members(&memberships, node) {
@@ -233,7 +235,6 @@ fn has_other_members(memberships: &[Option<StoredMembership>], me: NodeId) -> bo
     known.any(|stored| stored.membership().nodes().any(|(node, _)| *node != me))
 }
 
-/// Locks the data directory and loads the certificates.
 async fn open_directory(
     config: &Config,
 ) -> Result<(DataDirectory, BootstrapPermission, Channel), StartError> {
@@ -247,7 +248,6 @@ async fn open_directory(
     .await
 }
 
-/// Opens the log and the snapshots, and loads the newest snapshot into the machine.
 async fn open_storage(
     config: &Config,
     machine: Arc<dyn ErasedMachine>,
@@ -256,7 +256,8 @@ async fn open_storage(
     let (directory, sync) = (config.data_directory.clone(), config.sync);
     run_blocking(move || {
         let snapshots = SnapshotStore::open(&directory.join(SNAPSHOTS))?;
-        // Before the log is opened, which changes it: a node that is refused is left as it is.
+        // Checked before the log is opened, because that changes the log, and a node that is
+        // refused must stay as it is.
         snapshots.newest().map_err(with_remedy)?;
         let log = LogStore::open(&directory.join(LOG), sync)?;
         let applier = Applier::<Tokio>::open(machine, pending, snapshots.clone(), log.clone());
@@ -268,7 +269,6 @@ async fn open_storage(
     .await
 }
 
-/// Starts openraft, with connections to the members that it knows.
 async fn start_raft(
     config: &Config,
     identity: NodeIdentity,

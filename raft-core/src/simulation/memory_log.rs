@@ -1,7 +1,7 @@
-//! The Raft log of a simulated node, in memory. It knows which entries are synced.
+//! The Raft log of a simulated node, in memory. It never touches a file.
 //!
-//! A crash loses everything that was not synced, as a power cut does to a disk, and whoever held
-//! the log before it can use it no more. It never touches a file.
+//! A crash loses everything that was not synced, like a power cut. Afterwards, the crashed process
+//! cannot use the log any more.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -61,10 +61,8 @@ impl MemoryLog {
         !self.disk.lock().waiting.is_empty()
     }
 
-    /// Makes everything written durable and completes its callbacks.
-    ///
-    /// # Errors
-    /// If this process has crashed.
+    /// Makes everything written durable and completes its callbacks. Fails if this process has
+    /// crashed.
     pub fn sync(&self) -> io::Result<()> {
         self.disk()?.sync();
         Ok(())

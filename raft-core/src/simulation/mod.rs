@@ -1,9 +1,8 @@
 //! Three nodes in one thread, on virtual time, over a simulated network and simulated disks.
 //!
-//! The code is that of production: openraft, `Applier`, `Proposer`, `Pending`, admission, and the retries of
-//! proposals. Replaced are the runtime, the log (by one in memory), the transport, the bootstrap,
-//! and the task that purges the log. The seed determines delays, losses, faults and load, so the
-//! same seed gives the same trace.
+//! The code is that of production: openraft, `Applier`, `Proposer`, `Pending`, admission, and the retries of proposals.
+//! The simulation has its own runtime, log (in memory), transport, bootstrap, and task that purges the log. The seed
+//! determines delays, losses, faults and load, so the same seed gives the same trace.
 //!
 //! The state machine is any [`Subject`]. Everything is generic over it, so that openraft is compiled for virtual time
 //! only in the test that runs it, `tests/tests/simulation.rs`. For that test alone: nothing here is a public API.
@@ -47,10 +46,8 @@ pub trait Subject: Send + 'static {
     /// The next command of a client that has seen this state.
     fn command(&mut self, state: &Self::Machine) -> <Self::Machine as StateMachine>::Command;
 
-    /// Judges a response. Each node's responses come in the order of the log, those of all nodes mixed.
-    ///
-    /// # Errors
-    /// If it is wrong.
+    /// Judges a response. Each node's responses come in the order of the log, those of all nodes mixed. Fails if it is
+    /// wrong.
     fn judge(
         &mut self,
         entry: EntryContext,

@@ -23,7 +23,7 @@ use super::world::{Endpoint, REPLY_TIMEOUT, World};
 use super::{C, Subject};
 use crate::consensus::apply::install_snapshot;
 use crate::error::ProposeError;
-use crate::network::append_stream::{APPEND_WINDOW, until_refused, without_late_commits};
+use crate::network::append_stream::{APPEND_WINDOW, stop_after_refusal, stop_before_late_commit};
 use crate::network::{Forward, ForwardedProposal};
 use crate::storage::snapshots::SnapshotData;
 use crate::trace::TraceContext;
@@ -186,10 +186,10 @@ impl<S: Subject> RaftNetworkV2<C> for Peer<S> {
                 return Err(Unreachable::from_string("connection refused").into());
             }
             let line = Arc::default();
-            let replies = without_late_commits(input)
+            let replies = stop_before_late_commit(input)
                 .map(move |request| wire.clone().append(to, request, Arc::clone(&line)))
                 .buffered(APPEND_WINDOW);
-            Ok(until_refused(replies))
+            Ok(stop_after_refusal(replies))
         })
     }
 

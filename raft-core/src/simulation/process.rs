@@ -262,7 +262,7 @@ impl<S: Subject> Process<S> {
         tokio::select! {
             biased;
             _ = has_crashed.wait_until(|crashed| *crashed) => Err(ProposeError::Unknown),
-            result = proposed => result.map(Applied::typed),
+            result = proposed => result.map(Applied::into_typed),
         }
     }
 }

@@ -39,9 +39,9 @@ const LONGEST_REAL: Duration = Duration::from_secs(120);
 pub struct Run {
     /// Every step, with its virtual time.
     pub trace: Vec<String>,
-    /// What must not happen.
+    /// Broken guarantees. There must be none.
     pub violations: Vec<String>,
-    /// What a person wants to know if nothing is wrong.
+    /// Numbers about the run, to print if there are no violations.
     pub summary: String,
 }
 
@@ -126,7 +126,7 @@ pub fn crash_all_repeatedly(seed: u64, subject: impl Subject) -> Run {
                 C::sleep(cluster.world.millis(0..300)).await;
                 cluster.restart(node).await;
             }
-            if !cluster.serves().await {
+            if !cluster.check_service().await {
                 return;
             }
         }
@@ -140,11 +140,11 @@ pub fn cut_one_way_repeatedly(seed: u64, subject: impl Subject) -> Run {
     simulate(seed, subject, async move |cluster| {
         let clients = (0..CLIENTS).map(|_| C::spawn(cluster.client())).collect();
         for _ in 0..10 {
-            cluster.acknowledged(20).await;
+            cluster.wait_for_acknowledged(20).await;
             cluster.cut_one_way().await;
             let terms_before = cluster.world.state().leaders.len();
             for _ in 0..20 {
-                if !cluster.serves().await {
+                if !cluster.check_service().await {
                     return;
                 }
                 C::sleep(cluster.world.millis(0..500)).await;
@@ -326,7 +326,7 @@ impl<S: Subject> Cluster<S> {
     }
 
     /// Waits until this many more proposals were acknowledged.
-    async fn acknowledged(&self, more: usize) {
+    async fn wait_for_acknowledged(&self, more: usize) {
         let count = || self.outcomes.lock().acknowledged.len();
         let until = count() + more;
         while count() < until {
@@ -335,9 +335,9 @@ impl<S: Subject> Cluster<S> {
     }
 
     /// Whether a proposal is acknowledged soon. If not, that is a violation.
-    async fn serves(&self) -> bool {
+    async fn check_service(&self) -> bool {
         let until = C::now() + LONGEST_OUTAGE;
-        let acknowledged = timeout_at::<Simulated, _>(until, self.acknowledged(1)).await;
+        let acknowledged = timeout_at::<Simulated, _>(until, self.wait_for_acknowledged(1)).await;
         if acknowledged.is_none() {
             let late = format!("nothing was acknowledged for {LONGEST_OUTAGE:?}");
             self.world.violation(late);

@@ -37,9 +37,6 @@ pub(super) struct Endpoint {
     pub life: u64,
 }
 
-/// What was first applied at a place: term, stamp, and the number of the command.
-type Fact = (u64, u64, u64);
-
 pub(super) struct State<S: Subject> {
     dice: SmallRng,
     pub trace: Vec<String>,
@@ -49,7 +46,8 @@ pub(super) struct State<S: Subject> {
     pub running: BTreeMap<NodeId, Arc<Process<S>>>,
     /// Who led in which term.
     pub leaders: BTreeMap<u64, NodeId>,
-    pub applied: BTreeMap<Place, Fact>,
+    /// What was first applied at each place: term, stamp, and the number of the command.
+    pub applied: BTreeMap<Place, (u64, u64, u64)>,
     pub snapshots_installed: u64,
 }
 

@@ -94,11 +94,8 @@ pub(crate) fn read_from(file: &Arc<File>, offset: u64) -> impl Read + use<> {
     BufReader::with_capacity(1 << 20, read_at)
 }
 
-/// Verifies length and checksum, and returns the header. Blocking.
-///
-/// # Errors
-/// `InvalidData` if the file is damaged. `Unsupported` if it is intact but written by another
-/// build.
+/// Verifies length and checksum, and returns the header. Blocking. Fails with `InvalidData` if the
+/// file is damaged, and with `Unsupported` if it is intact but was written by another build.
 pub(crate) fn verify<H: DeserializeOwned>(
     file: &Arc<File>,
     magic: &Magic,
@@ -167,41 +164,41 @@ impl<W: Write> Write for Summing<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::flipped;
+    use crate::storage::flip_bits;
 
     const KIND: Magic = *b"TESTFILE";
 
-    fn sealed(body: &[u8]) -> Vec<u8> {
+    fn add_checksum(body: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         write(&mut bytes, &KIND, &7u32, |out| out.write_all(body)).unwrap();
         bytes
     }
 
-    fn verified(bytes: &[u8]) -> io::Result<u32> {
+    fn verify_bytes(bytes: &[u8]) -> io::Result<u32> {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(bytes).unwrap();
         verify(&Arc::new(file), &KIND, "test header")
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
-        let whole = sealed(b"some state");
-        assert_eq!(verified(&whole).unwrap(), 7);
-        for (at, bytes) in flipped(&whole, 1) {
-            let error = verified(&bytes).unwrap_err();
+    fn verify_notices_every_flipped_bit_and_cut() {
+        let whole = add_checksum(b"some state");
+        assert_eq!(verify_bytes(&whole).unwrap(), 7);
+        for (at, bytes) in flip_bits(&whole, 1) {
+            let error = verify_bytes(&bytes).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {at}");
-            assert!(verified(&whole[..at]).is_err(), "cut to {at}");
+            assert!(verify_bytes(&whole[..at]).is_err(), "cut to {at}");
         }
     }
 
     #[test]
-    fn a_whole_file_of_another_version_is_not_called_damaged() {
-        let mut bytes = sealed(b"");
+    fn verify_names_an_unknown_version() {
+        let mut bytes = add_checksum(b"");
         bytes[START_BYTES as usize] = 9;
         let end = bytes.len() - 4;
         let checksum = crc32fast::hash(&bytes[..end]);
         bytes[end..].copy_from_slice(&checksum.to_le_bytes());
-        let error = verified(&bytes).unwrap_err();
+        let error = verify_bytes(&bytes).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::Unsupported);
         assert!(error.to_string().contains("version 9"), "{error}");
     }

@@ -361,13 +361,16 @@ impl DataDirectory {
     /// Changes the identity, durably. Blocking.
     pub fn change(&mut self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         if self.lock.is_none() {
-            return Err(io::Error::other("the node has left its data directory"));
+            return Err(io::Error::other(
+                "this node no longer holds the lock of its data directory",
+            ));
         }
         let mut identity = self.identity.clone();
         change(&mut identity);
         if identity != self.identity {
-            // A disk that is mounted just now has an identity of its own, which must stay: either it is found here, or
-            // the new file is not where it is renamed.
+            // If a disk is mounted over the directory at this moment, the identity on that disk
+            // must stay. Either the check finds that identity, or the rename fails, because the new
+            // file is in the covered directory.
             identity.write(&self.path, || self.check_in_place())?;
             self.identity = identity;
         }
@@ -378,10 +381,10 @@ impl DataDirectory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::flipped;
+    use crate::storage::flip_bits;
 
     /// A directory whose identity has everything in it.
-    fn filled() -> (tempfile::TempDir, Identity) {
+    fn create_directory() -> (tempfile::TempDir, Identity) {
         let folder = tempfile::tempdir().unwrap();
         let mut directory = DataDirectory::open(folder.path()).unwrap();
         let filled = |identity: &mut Identity| {
@@ -406,8 +409,8 @@ mod tests {
     }
 
     #[test]
-    fn between_peers_ids_are_numbers() {
-        let (_folder, identity) = filled();
+    fn bootstrap_has_numeric_ids_between_peers() {
+        let (_folder, identity) = create_directory();
         let bootstrap = identity.bootstrap.unwrap();
         let members = [(identity.node, Member::new("a", "host:1"))];
         let plain = postcard::to_allocvec(&(bootstrap.cluster, members.to_vec())).unwrap();
@@ -435,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn two_processes_cannot_use_one_directory() {
+    fn open_refuses_a_directory_in_use() {
         let folder = tempfile::tempdir().unwrap();
         let _first = DataDirectory::open(folder.path()).unwrap();
         for second in [
@@ -471,10 +474,10 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_in_the_identity_never_makes_another_identity() {
-        let (folder, identity) = filled();
+    fn peek_never_returns_a_damaged_identity() {
+        let (folder, identity) = create_directory();
         let file = folder.path().join(IDENTITY);
-        for (at, bytes) in flipped(&fs::read(&file).unwrap(), 1) {
+        for (at, bytes) in flip_bits(&fs::read(&file).unwrap(), 1) {
             fs::write(&file, &bytes).unwrap();
             // White space between fields may change; what they say may not.
             if let Ok((_, read)) = Identity::peek(folder.path()) {
@@ -484,8 +487,8 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_with_a_field_of_a_later_build_is_refused() {
-        let (folder, identity) = filled();
+    fn peek_refuses_fields_of_later_builds() {
+        let (folder, identity) = create_directory();
         let mut fields = serde_json::to_value(identity).unwrap();
         fields["later"] = true.into();
         fields["checksum"] = checksum(&fields).into();

@@ -12,7 +12,7 @@ pub(crate) mod snapshots;
 
 /// Copies of a file, each with one flipped bit, and the place of the byte that has it. `step` leaves out bits.
 #[cfg(test)]
-pub(crate) fn flipped(whole: &[u8], step: usize) -> impl Iterator<Item = (usize, Vec<u8>)> {
+pub(crate) fn flip_bits(whole: &[u8], step: usize) -> impl Iterator<Item = (usize, Vec<u8>)> {
     (0..8 * whole.len()).step_by(step).map(|bit| {
         let mut bytes = whole.to_vec();
         bytes[bit / 8] ^= 1 << (bit % 8);

@@ -76,11 +76,8 @@ impl SnapshotStore {
         }
     }
 
-    /// Verifies the newest snapshot and returns it with its metadata.
-    ///
-    /// # Errors
-    /// If the newest file is damaged. An older one is no substitute, because the log behind it is
-    /// gone.
+    /// Verifies the newest snapshot and returns it with its metadata. Fails if the newest file is
+    /// damaged: an older one is no substitute, because the log behind it is gone.
     pub fn newest(&self) -> io::Result<Option<(SnapshotMeta, SnapshotFile)>> {
         let Some(path) = self.files()?.pop() else {
             return Ok(None);
@@ -166,7 +163,7 @@ impl SnapshotStore {
         for older in files.iter().filter(|file| **file < path) {
             fs::remove_file(older)?;
         }
-        partial.progress.finished();
+        partial.progress.finish();
         Ok(adopted)
     }
 }
@@ -263,13 +260,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_whole_snapshot_is_kept() {
+    fn adopt_keeps_only_the_newest_snapshot() {
         let folder = tempfile::tempdir().unwrap();
         let store = SnapshotStore::open(folder.path()).unwrap();
         let older = build(&store, 9, b"nine");
         build(&store, 10, b"ten");
         older.verify().unwrap();
-        // Of a process that was killed.
+        // Left by a process that was killed.
         fs::write(folder.path().join("0.partial"), b"half").unwrap();
         let (found, file) = SnapshotStore::open(folder.path())
             .unwrap()

@@ -1,4 +1,4 @@
-//! Attacks on a cluster, with and without a token.
+//! Attacks on a cluster, with and without an access token.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ pub const PREFIX: &str = "others/";
 /// A connection that the node has closed is opened again after this time.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// Connections that are opened at the same time.
-const OPENING: usize = 64;
+const OPENED_AT_ONCE: usize = 64;
 const WAIT_MS: u64 = 3_600_000;
 
 type Begun = Pin<Box<dyn Future<Output = JoinSet<()>>>>;
@@ -34,14 +34,14 @@ pub struct Attack {
     /// The open files that each node can have.
     pub open_files: Option<u64>,
     pub https: bool,
-    /// Whether requests need tokens, which have quotas.
+    /// Whether requests need access tokens, which have quotas.
     pub tokens: bool,
     /// Returns once the attack is in full swing. It lasts until the tasks are dropped.
     begin: fn(Target) -> Begun,
 }
 
-/// For what most attacks have in common.
-const NOTHING: Attack = Attack {
+/// The fields of an attack, unless it sets them.
+const DEFAULTS: Attack = Attack {
     name: "",
     others: 0,
     open_files: None,
@@ -54,14 +54,14 @@ pub const ATTACKS: &[Attack] = &[
     Attack {
         name: "2,000 half-sent requests to each node, which can open 1,024 files",
         open_files: Some(1_024),
-        begin: |target| Box::pin(connections(target, 2_000, "GET / HTTP/1.1\r\n".into())),
-        ..NOTHING
+        begin: |target| Box::pin(hold_connections(target, 2_000, "GET / HTTP/1.1\r\n".into())),
+        ..DEFAULTS
     },
     Attack {
         name: "1,000 silent connections to each node's HTTPS port",
         https: true,
-        begin: |target| Box::pin(connections(target, 1_000, Vec::new())),
-        ..NOTHING
+        begin: |target| Box::pin(hold_connections(target, 1_000, Vec::new())),
+        ..DEFAULTS
     },
     Attack {
         name: "2,000 requests without a token that last a minute, to each node, which can open 1,024 files",
@@ -69,9 +69,9 @@ pub const ATTACKS: &[Attack] = &[
         tokens: true,
         begin: |target| {
             let headers = "palisade-timeout-ms: 60000\r\npalisade-min-position: 99999999999.0\r\n";
-            Box::pin(connections(target, 2_000, get(path::READYZ, headers)))
+            Box::pin(hold_connections(target, 2_000, get(path::READYZ, headers)))
         },
-        ..NOTHING
+        ..DEFAULTS
     },
     Attack {
         name: "2,000 streams of events with one token from each node, which can open 1,024 files",
@@ -79,52 +79,51 @@ pub const ATTACKS: &[Attack] = &[
         tokens: true,
         begin: |target| {
             let stream = get(&format!("{}?prefix=a", path::EVENTS), &target.authorization);
-            Box::pin(connections(target, 2_000, stream))
+            Box::pin(hold_connections(target, 2_000, stream))
         },
-        ..NOTHING
+        ..DEFAULTS
     },
     Attack {
         name: "10,000 watchers of a prefix in which 16 clients lock",
         others: 16,
-        begin: |target| Box::pin(watchers(target, 10_000, PREFIX)),
-        ..NOTHING
+        begin: |target| Box::pin(open_watches(target, 10_000, PREFIX)),
+        ..DEFAULTS
     },
     Attack {
         name: "10,000 watchers of a prefix in which nothing happens, while 16 clients lock",
         others: 16,
-        begin: |target| Box::pin(watchers(target, 10_000, "quiet/")),
-        ..NOTHING
+        begin: |target| Box::pin(open_watches(target, 10_000, "quiet/")),
+        ..DEFAULTS
     },
     Attack {
         name: "8 clients list 1,000 locks with 1,000 waiters each",
-        begin: |target| Box::pin(listings(target, 8)),
-        ..NOTHING
+        begin: |target| Box::pin(list_long_queues(target, 8)),
+        ..DEFAULTS
     },
     Attack {
         name: "10,000 waiters for one lock, which ask all the time",
-        begin: |target| Box::pin(waiters(target, 10_000)),
-        ..NOTHING
+        begin: |target| Box::pin(wait_in_queue(target, 10_000)),
+        ..DEFAULTS
     },
     Attack {
         name: "64 clients create leases with one token, until its quota and afterwards",
         tokens: true,
-        begin: |target| Box::pin(leases(target, 64)),
-        ..NOTHING
+        begin: |target| Box::pin(create_leases(target, 64)),
+        ..DEFAULTS
     },
     Attack {
         name: "100,000 leases with a lock each expire within a second",
-        begin: |target| Box::pin(expiring(target, 100_000)),
-        ..NOTHING
+        begin: |target| Box::pin(let_leases_expire(target, 100_000)),
+        ..DEFAULTS
     },
 ];
 
-/// A cluster to attack.
 #[derive(Clone)]
 pub struct Target {
     /// For healthy clients.
     pub client: Client,
     nodes: Vec<SocketAddr>,
-    /// The attacker's header.
+    /// The `authorization` header of the attackers.
     authorization: String,
     /// Divides the numbers of connections, watchers and waiters.
     divisor: usize,
@@ -133,7 +132,7 @@ pub struct Target {
 impl Target {
     /// Starts a cluster and waits until it grants locks.
     pub async fn start(attack: &Attack, divisor: usize) -> (Cluster, Self) {
-        let authority = Authority::new();
+        let authority = Authority::create();
         let mut builder = Cluster::builder(3).unchecked();
         if let Some(files) = attack.open_files {
             builder = builder.open_files(files);
@@ -168,7 +167,7 @@ impl Target {
         let grant = async || client.lock("ready").acquire().await.ok();
         drop(eventually("the cluster grants a lock", grant).await);
         if let Some(administrator) = administrator {
-            // Small enough to be used up in a moment.
+            // Small limits, which the attack reaches in a moment.
             for (path, body) in [
                 (path::SETTINGS, json!({"leases_max": 4_000})),
                 (path::QUOTA, json!({"leases_max": 2_000})),
@@ -188,7 +187,7 @@ impl Target {
         (cluster, target)
     }
 
-    /// One node after the other.
+    /// As `number` rises, this is one node after the other.
     fn node(&self, number: usize) -> SocketAddr {
         self.nodes[number % self.nodes.len()]
     }
@@ -216,8 +215,8 @@ pub async fn begin_attack(attack: &Attack, target: &Target) -> oneshot::Sender<(
     stop
 }
 
-/// Keeps many connections open that send this and nothing more.
-async fn connections(target: Target, for_each_node: usize, sent: Vec<u8>) -> JoinSet<()> {
+/// Opens many connections, sends `sent` through each, and then nothing more.
+async fn hold_connections(target: Target, for_each_node: usize, sent: Vec<u8>) -> JoinSet<()> {
     let mut attackers = JoinSet::new();
     for number in 0..for_each_node * target.nodes.len() / target.divisor {
         let (node, sent) = (target.node(number), sent.clone());
@@ -226,7 +225,7 @@ async fn connections(target: Target, for_each_node: usize, sent: Vec<u8>) -> Joi
                 if let Ok(mut connection) = TcpStream::connect(node).await
                     && connection.write_all(&sent).await.is_ok()
                 {
-                    // Until the node closes it.
+                    // Wait until the node closes the connection.
                     let _ = copy(&mut connection, &mut sink()).await;
                 }
                 sleep(RECONNECT_PAUSE).await;
@@ -236,10 +235,11 @@ async fn connections(target: Target, for_each_node: usize, sent: Vec<u8>) -> Joi
     attackers
 }
 
-/// Opens all streams before it reads events, so that reading does not hold up opening.
-async fn watchers(target: Target, count: usize, prefix: &'static str) -> JoinSet<()> {
+/// Watches a prefix with many clients. Opens all streams before it reads events, because reading would delay the
+/// opening.
+async fn open_watches(target: Target, count: usize, prefix: &'static str) -> JoinSet<()> {
     let (all_open, begin) = watch::channel(false);
-    let opening = Arc::new(Semaphore::new(OPENING));
+    let opening = Arc::new(Semaphore::new(OPENED_AT_ONCE));
     let mut attackers = JoinSet::new();
     for number in 0..count / target.divisor {
         let opening = opening.clone().acquire_owned().await;
@@ -257,7 +257,7 @@ async fn watchers(target: Target, count: usize, prefix: &'static str) -> JoinSet
             }
         });
     }
-    let _ = opening.acquire_many(OPENING as u32).await;
+    let _ = opening.acquire_many(OPENED_AT_ONCE as u32).await;
     all_open.send_replace(true);
     attackers
 }
@@ -271,22 +271,22 @@ async fn open_stream(node: SocketAddr, prefix: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// An acquire that is answered soon, and stays in the queue.
+/// A request for locks that is answered soon, and then stays in the queue.
 fn queue_up(body: &Value) -> Vec<u8> {
     let headers = "content-type: application/json\r\npalisade-timeout-ms: 100\r\n";
     post(path::ACQUIRE, headers, body.to_string().as_bytes())
 }
 
 /// Has 1,000 requests wait for the same 1,000 locks, and lists these locks.
-async fn listings(target: Target, clients: usize) -> JoinSet<()> {
+async fn list_long_queues(target: Target, clients: usize) -> JoinSet<()> {
     const LOCKS: usize = 1_000;
     const WAITERS: usize = 1_000;
     let locks = (0..LOCKS).map(|lock| json!({"name": format!("listed/{lock}")}));
     let locks: Vec<_> = locks.collect();
     let mut queueing = JoinSet::new();
-    for client in 0..OPENING {
+    for client in 0..OPENED_AT_ONCE {
         let (node, locks) = (target.node(client), locks.clone());
-        let requests = (client..=WAITERS / target.divisor).step_by(OPENING);
+        let requests = (client..=WAITERS / target.divisor).step_by(OPENED_AT_ONCE);
         let body = move |_| json!({"locks": locks, "lease": new_secret(), "request_id": "r", "wait_ms": WAIT_MS, "ttl_ms": WAIT_MS});
         queueing.spawn(async move { ask_all(node, requests.map(body)).await });
     }
@@ -299,13 +299,13 @@ async fn listings(target: Target, clients: usize) -> JoinSet<()> {
 }
 
 /// Has many requests wait for one lock, and repeats them.
-async fn waiters(target: Target, count: usize) -> JoinSet<()> {
+async fn wait_in_queue(target: Target, count: usize) -> JoinSet<()> {
     let queued = Arc::new(Semaphore::new(0));
     let mut attackers = JoinSet::new();
-    for client in 0..OPENING {
+    for client in 0..OPENED_AT_ONCE {
         let (node, queued) = (target.node(client), queued.clone());
         let body = |_| json!({"lock": "queue", "lease": new_secret(), "request_id": "r", "wait_ms": WAIT_MS, "ttl_ms": WAIT_MS});
-        let requests = (client..count / target.divisor).step_by(OPENING);
+        let requests = (client..count / target.divisor).step_by(OPENED_AT_ONCE);
         let requests: Vec<_> = requests.map(body).collect();
         attackers.spawn(async move {
             loop {
@@ -314,7 +314,7 @@ async fn waiters(target: Target, count: usize) -> JoinSet<()> {
             }
         });
     }
-    let _ = queued.acquire_many(OPENING as u32).await;
+    let _ = queued.acquire_many(OPENED_AT_ONCE as u32).await;
     attackers
 }
 
@@ -326,7 +326,8 @@ async fn ask_all(node: SocketAddr, requests: impl Iterator<Item = Value>) -> io:
     Ok(())
 }
 
-async fn leases(target: Target, clients: usize) -> JoinSet<()> {
+/// Creates leases with one access token as fast as the nodes answer.
+async fn create_leases(target: Target, clients: usize) -> JoinSet<()> {
     let headers = format!("content-type: application/json\r\n{}", target.authorization);
     let body = format!(r#"{{"ttl_ms":{WAIT_MS}}}"#);
     let create = post(path::LEASES, &headers, body.as_bytes());
@@ -335,12 +336,12 @@ async fn leases(target: Target, clients: usize) -> JoinSet<()> {
 }
 
 /// Acquires a lock with each of many leases, and returns shortly before they expire together.
-async fn expiring(target: Target, count: usize) -> JoinSet<()> {
+async fn let_leases_expire(target: Target, count: usize) -> JoinSet<()> {
     let expired = Instant::now() + Duration::from_secs(100);
     let mut taking = JoinSet::new();
-    for client in 0..OPENING {
+    for client in 0..OPENED_AT_ONCE {
         let node = target.node(client);
-        let locks = (client..count / target.divisor).step_by(OPENING);
+        let locks = (client..count / target.divisor).step_by(OPENED_AT_ONCE);
         let body = move |lock| {
             let ttl_ms = (expired - Instant::now()).as_secs() * 1_000;
             json!({"lock": format!("expiring/{lock}"), "lease": new_secret(), "request_id": "r", "ttl_ms": ttl_ms})

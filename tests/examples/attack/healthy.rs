@@ -25,7 +25,7 @@ pub struct Healthy {
 pub struct Seen {
     since: Instant,
     pub took: Duration,
-    /// The time until another lock was taken and released, from when it should have begun.
+    /// How long it took to acquire and release another lock, counted from the planned start.
     pub cycles: Latencies,
     pub errors: Vec<String>,
     /// How often the others have taken and released a lock.
@@ -86,7 +86,7 @@ impl Healthy {
 
     /// Returns why the lease was lost, if it was.
     pub async fn stop(self) -> Option<String> {
-        // Fails if the lease was lost.
+        // Nobody receives this if the lease was lost.
         let _ = self.stop.send(());
         self.loss.await.expect("the task does not panic")
     }

@@ -21,7 +21,7 @@ pub struct Arguments {
     #[arg(required = true)]
     builds: Vec<PathBuf>,
 
-    /// How long it takes from each node to each other, in milliseconds
+    /// Delay from each node to each other, in milliseconds
     #[arg(long, default_value_t = 20)]
     delay_ms: u64,
 
@@ -29,11 +29,11 @@ pub struct Arguments {
     #[arg(long, default_value_t = 0)]
     sync_ms: u64,
 
-    /// How often each is measured
+    /// Number of measurements of each build
     #[arg(long, default_value_t = 5)]
     rounds: usize,
 
-    /// How long, in seconds
+    /// Length of each measurement, in seconds
     #[arg(long, default_value_t = 3)]
     seconds: u64,
 }
@@ -59,8 +59,8 @@ pub async fn run(arguments: &Arguments) -> io::Result<()> {
             };
             println!(
                 "{clients:>3} clients: {:6.0} cycles/s, p50 {:.1} ms  {}",
-                median(|it| it.per_second),
-                median(|it| it.p50_ms),
+                median(|noticed| noticed.per_second),
+                median(|noticed| noticed.p50_ms),
                 cluster.build.display()
             );
         }
@@ -104,6 +104,6 @@ impl Distant {
     async fn measure(&self, clients: usize, duration: Duration) -> io::Result<load::Noticed> {
         let leader = self.cluster.http(self.cluster.leader().await);
         let (palisade, load) = (self.build.join("palisade"), ("uncontended", clients));
-        load::run(&palisade, load, leader.base(), WARM_UP, duration).await
+        load::run(&palisade, load, &leader.base, WARM_UP, duration).await
     }
 }

@@ -17,7 +17,7 @@ const NO_ANSWER: Duration = Duration::from_millis(50);
 /// Time from the end of the leader to the next write that succeeds, on three nodes on loopback
 #[derive(Args)]
 pub struct Arguments {
-    /// How often
+    /// Number of failovers
     #[arg(long, default_value_t = 20)]
     runs: usize,
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::process::Command;
 
-/// What the clients noticed.
 #[derive(Clone, Copy, Debug)]
 pub struct Noticed {
     pub per_second: f64,
@@ -16,9 +15,6 @@ pub struct Noticed {
 }
 
 /// Puts load on the node at `endpoint`. Each client keeps its lease.
-///
-/// # Errors
-/// A request failed.
 pub async fn run(
     palisade: &Path,
     (mode, clients): (&str, usize),

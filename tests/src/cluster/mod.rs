@@ -377,21 +377,18 @@ impl Cluster {
         running
     }
 
-    /// [`Cluster::kill9`] for all nodes but this one.
     pub fn kill9_others(&mut self, node: usize) {
         for other in self.running_others(node) {
             self.kill9(other);
         }
     }
 
-    /// [`Cluster::stop`] for all nodes but this one.
     pub fn stop_others(&mut self, node: usize) {
         for other in self.running_others(node) {
             self.stop(other);
         }
     }
 
-    /// [`Cluster::cont`] for all nodes but this one.
     pub fn cont_others(&mut self, node: usize) {
         for other in self.running_others(node) {
             self.cont(other);
@@ -416,7 +413,6 @@ impl Cluster {
         self.wait_node_ready(node).await;
     }
 
-    /// [`Cluster::restart`] for every stopped node.
     pub fn restart_all(&mut self) {
         for node in &mut self.nodes {
             if !node.is_running() {
@@ -489,7 +485,7 @@ impl Cluster {
                 };
                 let own = &reply.body["answered_by"];
                 let mut members = reply.body["members"].as_array().into_iter().flatten();
-                if members.any(|it| it["node_id"] == *own && it["role"] == "leader") {
+                if members.any(|member| member["node_id"] == *own && member["role"] == "leader") {
                     return Some(node);
                 }
             }
@@ -498,12 +494,10 @@ impl Cluster {
         .await
     }
 
-    /// [`Cluster::leader_among`] all running nodes.
     pub async fn leader(&self) -> usize {
         self.leader_among(&self.running()).await
     }
 
-    /// A running node that does not lead.
     pub async fn follower(&self) -> usize {
         let leader = self.leader().await;
         self.running_others(leader)[0]

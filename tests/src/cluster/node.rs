@@ -32,7 +32,7 @@ pub enum Origin {
 
 /// The addresses as one argument.
 pub fn join(addresses: impl Iterator<Item = SocketAddr>) -> String {
-    let addresses: Vec<String> = addresses.map(|it| it.to_string()).collect();
+    let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
     addresses.join(",")
 }
 
@@ -72,8 +72,8 @@ impl Node {
         if let Some(customise) = &self.customise {
             customise(&self.files, &mut command);
         }
-        // This process holds the node's standard input open. So the node ends when this process does, even if that
-        // is killed.
+        // This process holds the node's standard input open. So the node ends when this process
+        // does, even if it is killed.
         command.stdin(Stdio::piped());
         command
     }

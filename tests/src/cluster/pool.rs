@@ -64,7 +64,7 @@ impl Cluster {
         let http = self.http(0);
         for lease in http.list("leases").await {
             let body = json!({"lease_id": lease["lease_id"], "now": true});
-            // 404: it expired meanwhile.
+            // The answer is 404 if the lease has expired meanwhile.
             http.post(lock_api::path::REVOKE_LEASE, &body).await;
         }
         // A node that lags would show the next test what this one did.

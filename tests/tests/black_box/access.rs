@@ -18,7 +18,7 @@ use tests::{
 use tokio::net::TcpStream;
 
 #[tokio::test]
-async fn a_token_in_a_file_can_be_read_by_its_owner_alone() {
+async fn token_file_can_be_read_only_by_its_owner() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("operator.token");
     let make = format!(
@@ -30,25 +30,25 @@ async fn a_token_in_a_file_can_be_read_by_its_owner_alone() {
     assert_eq!(std::fs::read_to_string(&file).unwrap().trim().len(), 64);
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    // A token that somebody uses is never replaced.
+    // The file of an access token that somebody uses is never replaced.
     run_palisaded(&make, 2).await;
 }
 
-/// Has the first node read its files again, and waits until it says these words.
+/// Makes the first node read its files again, and waits until it logs these words.
 async fn reload(cluster: &Cluster, words: &str) {
     let pid = Pid::from_raw(cluster.pid(0).cast_signed());
     kill(pid, Signal::SIGHUP).unwrap();
     cluster.until_logged(0, &[words]).await;
 }
 
-/// A cluster that lets in only those who have a token.
+/// A cluster that serves only requests with an access token.
 struct Guarded {
     cluster: Cluster,
     folder: TempDir,
 }
 
 impl Guarded {
-    /// Starts it with these entries in its file of tokens.
+    /// Starts the cluster with these entries in its file of access tokens.
     async fn start(nodes: usize, entries: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("tokens.toml");
@@ -65,7 +65,7 @@ impl Guarded {
         self.cluster.http(0).with_token(token)
     }
 
-    /// Replaces the file of tokens, and waits until the log says these words.
+    /// Replaces the file of access tokens, and waits until the node logs these words.
     async fn reload(&self, entries: &[&str], words: &str) {
         std::fs::write(self.folder.path().join("tokens.toml"), entries.concat()).unwrap();
         reload(&self.cluster, words).await;
@@ -97,10 +97,8 @@ async fn sighup_reloads_the_file_of_access_tokens() {
     }
 }
 
-/// The access that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Needs {
-    /// No token.
     Nothing,
     /// The role `backup`, or `admin` on every lock.
     Backups,
@@ -112,7 +110,6 @@ enum Needs {
     Everywhere(&'static str),
 }
 
-/// A request and the access that it needs.
 struct Rule {
     method: Method,
     /// As in the API description.
@@ -123,7 +120,7 @@ struct Rule {
     needs: Needs,
 }
 
-/// Each also allows what those before it do.
+/// Each role also allows what the roles before it allow.
 const ROLES: [&str; 3] = ["read", "lock", "admin"];
 const PREFIX: &str = "jobs/";
 
@@ -193,7 +190,7 @@ fn rules(lease: &Value) -> Vec<Rule> {
         get(path::EVENTS, "lock=jobs/held", OnTheLock("read")),
         get(path::EVENTS, "prefix=jobs/", OnTheLock("read")),
         get(path::EVENTS, "prefix=", Everywhere("read")),
-        // The token is stale, so no lease ends.
+        // The fencing token is stale, so no lease ends.
         post(path::FORCE_RELEASE, force, OnTheLock("admin")),
         post(path::PROMOTE, json!({}), Everywhere("admin")),
         post(path::REMOVE, json!({}), Everywhere("admin")),
@@ -214,7 +211,7 @@ fn rules(lease: &Value) -> Vec<Rule> {
         get(path::QUOTA, "", Everywhere("admin")),
         post(path::QUOTA, json!({}), Everywhere("admin")),
         post(path::END_DELAY, one("jobs/held"), OnTheLock("admin")),
-        // First by its secret, and at the very end by its id.
+        // The lease is revoked by its secret here, and by its id at the very end.
         post(path::REVOKE_LEASE, by_secret, Somewhere("lock")),
         post(path::REVOKE_LEASE, by_id, OnTheLock("admin")),
     ]
@@ -238,7 +235,7 @@ fn fulfils(role: &str, prefix: Option<&str>, needs: Needs) -> bool {
 }
 
 #[tokio::test]
-async fn a_quota_counts_requests_through_all_nodes() {
+async fn quota_counts_requests_through_all_nodes() {
     let (greedy, greedy_entry) = make_token("greedy --role lock").await;
     let (modest, modest_entry) = make_token("modest --role lock").await;
     let (admin, admin_entry) = make_token("ops --role admin").await;
@@ -298,10 +295,10 @@ async fn file_tokens() -> (Vec<Token>, String) {
     (tokens, entries)
 }
 
-/// The same in the lock table, which knows no role `backup`.
+/// Adds access tokens like these to the lock table, which has no role `backup`.
 async fn add_cluster_tokens(admin: &Http, like: &[Token]) -> Vec<Token> {
     let mut added = Vec::new();
-    // The last first, because an administrator must have the first.
+    // In reverse order, because the first access token must be an administrator's.
     for (_, role, prefix) in like.iter().rev().filter(|(_, role, _)| *role != "backup") {
         let token = format!("cluster-token-{}", added.len());
         let mut body = json!({
@@ -332,7 +329,7 @@ async fn end_cluster_tokens(admin: &Http) -> [&'static str; 2] {
 }
 
 #[tokio::test]
-async fn every_documented_route_checks_the_role_and_the_prefix() {
+async fn routes_check_the_role_and_the_prefix() {
     let (mut tokens, entries) = file_tokens().await;
     let guarded = Guarded::start(1, &[&entries]).await;
     let admin = tokens
@@ -517,7 +514,7 @@ async fn trusts(ca: &Path, address: SocketAddr) -> bool {
 #[tokio::test]
 async fn sighup_reloads_the_certificate_of_https() {
     const HERE: &str = "IP:127.0.0.1";
-    let (old, new) = (Authority::new(), Authority::new());
+    let (old, new) = (Authority::create(), Authority::create());
     let folder = tempfile::tempdir().unwrap();
     let files = NodeCertificate::below(folder.path());
     old.issue("old", HERE).install(&files);

@@ -74,7 +74,6 @@ impl Recording {
         changed
     }
 
-    /// Sets a metric of one node.
     fn with_one(&self, metric: &str, value: f64) -> Self {
         let mut changed = self.clone();
         let mut series = changed.series.iter_mut();
@@ -120,7 +119,6 @@ impl Recording {
     }
 }
 
-/// The name of the metric to which a series belongs.
 fn metric_of(series: &str) -> &str {
     series.split('{').next().unwrap()
 }
@@ -132,7 +130,7 @@ async fn evaluate(tests: &[Value], folder: &Path) {
         "evaluation_interval": "1m",
         "tests": tests,
     });
-    // JSON is YAML.
+    // promtool reads YAML, and JSON is YAML.
     std::fs::write(&file, content.to_string()).unwrap();
     promtool("test rules", &file).await;
 }
@@ -144,8 +142,8 @@ async fn promtool(line: &str, file: &Path) {
 }
 
 #[tokio::test]
-async fn each_outage_fires_its_alert_and_a_healthy_cluster_fires_none() {
-    let authority = Authority::new();
+async fn alerts_fire_only_for_their_outage() {
+    let authority = Authority::create();
     let certificate = authority.issue("all", "IP:127.0.0.1");
     let arguments = certificate.arguments().map(|it| it.into_string().unwrap());
     let redis = format!("127.0.0.1:{}", free_in_a_row(1));
@@ -229,7 +227,7 @@ async fn each_outage_fires_its_alert_and_a_healthy_cluster_fires_none() {
     .await;
     tests.push(one_lost.test("one node lost", "LocksHeldBack NodeLost"));
 
-    // The leader stays, which thinks for a moment that it still leads.
+    // Only the leader stays, and believes for a moment that it still leads.
     cluster.kill9_others(cluster.leader().await);
     let mut no_quorum = eventually("the survivor misses the quorum", async || {
         let recording = Recording::of(&cluster).await;
@@ -238,7 +236,7 @@ async fn each_outage_fires_its_alert_and_a_healthy_cluster_fires_none() {
         is_lost.then_some(recording)
     })
     .await;
-    // It reports its peers until it gives up its term.
+    // The leader reports its peers until it gives up its term.
     let series = &mut no_quorum.series;
     series.retain(|name, _| !name.starts_with("raft_peer_"));
     let expected = "LocksHeldBack NoQuorum";
@@ -301,7 +299,7 @@ async fn prometheus_can_evaluate_every_panel_of_the_dashboard() {
 }
 
 #[test]
-fn the_handbook_describes_every_alert() {
+fn handbook_describes_all_alerts() {
     let page = include_str!("../../../docs/reference/metrics.md");
     let rules = std::fs::read_to_string(RULES).unwrap();
     let lines = rules.lines().map(str::trim);

@@ -12,7 +12,7 @@ use tests::{Acquire, Cluster, Http, Reply, eventually, holder, others, until};
 const SLACK: Duration = Duration::from_secs(4);
 const TIMEOUT_MS: u64 = 1_500;
 
-async fn timely(call: impl Future<Output = Reply>) -> Reply {
+async fn assert_in_time(call: impl Future<Output = Reply>) -> Reply {
     let sent = Instant::now();
     let reply = call.await;
     let took = sent.elapsed();
@@ -22,11 +22,11 @@ async fn timely(call: impl Future<Output = Reply>) -> Reply {
 }
 
 async fn post(http: &Http, path: &str, body: &Value) -> Reply {
-    timely(http.with_timeout_ms(TIMEOUT_MS).post(path, body)).await
+    assert_in_time(http.with_timeout_ms(TIMEOUT_MS).post(path, body)).await
 }
 
 async fn get(http: &Http, path: &str) -> Reply {
-    timely(http.with_timeout_ms(TIMEOUT_MS).get(path)).await
+    assert_in_time(http.with_timeout_ms(TIMEOUT_MS).get(path)).await
 }
 
 /// Checks the answer of a node without a quorum, and returns whether the outcome is unknown.
@@ -53,7 +53,8 @@ async fn leader_without_a_quorum_answers_unknown() {
     released.release(&http).await.expect(200);
 
     cluster.kill9_others(leader);
-    // The leader has not noticed yet, and still writes requests to its log.
+    // The leader has not noticed yet that the others are gone, and still writes requests to its
+    // log.
     let renewal = json!({"lease": acknowledged[0].request.lease()});
     let release = json!({
         "lease": acknowledged[1].request.lease(), "token": acknowledged[1].token,
@@ -75,7 +76,7 @@ async fn leader_without_a_quorum_answers_unknown() {
         assert!(anonymous.body["lease"].is_string() && anonymous.body["request_id"].is_string());
     }
 
-    // Once it has noticed, it rejects everything.
+    // Once the leader has noticed, it rejects everything.
     let never = eventually("it refuses", async || {
         let request = Acquire::new("never");
         let reply = post(&http, "/v1/acquire", request.body()).await;
@@ -145,7 +146,6 @@ async fn request_forwarded_to_a_hanging_node_is_unknown() {
     }
 }
 
-/// Answers that clients got.
 #[derive(Debug, Default)]
 struct Answers {
     succeeded: AtomicU64,
@@ -154,7 +154,7 @@ struct Answers {
 }
 
 /// Acquires and releases a lock on one kept-alive connection until told to stop, whatever the node answers.
-async fn knock(
+async fn lock_repeatedly(
     mut connection: RawConnection,
     lock: String,
     answers: Arc<Answers>,
@@ -200,7 +200,7 @@ async fn living_node_answers_every_request() {
     for client in 0..24 {
         let connection = RawConnection::open(cluster.http_address(alive)).await;
         let lock = format!("job-{client}");
-        let knocking = knock(connection.unwrap(), lock, answers.clone(), stop.clone());
+        let knocking = lock_repeatedly(connection.unwrap(), lock, answers.clone(), stop.clone());
         clients.push(tokio::spawn(knocking));
     }
     let until_more = async |count: &AtomicU64, what: &str| {
@@ -240,15 +240,15 @@ async fn waits_and_watches_end_on_a_node_that_loses_its_leader() {
     let mut events = http.watch("lock=a", None).await.unwrap();
     cluster.stop_others(node);
     for (request, waiting) in requests.iter().zip(waiting) {
-        let reply = timely(async { waiting.await.unwrap() }).await;
+        let reply = assert_in_time(async { waiting.await.unwrap() }).await;
         let problem = reply.expect_problem(503, "no_leader");
         assert_eq!(problem["outcome"], "unknown");
         assert_eq!(problem["lease"], request.lease());
     }
-    // It ends at the same time.
+    // The stream of events ends at the same time.
     while events.next().await.is_some() {}
     cluster.cont_others(node);
-    // They keep their places, whoever comes back first.
+    // The requests keep their places, whichever comes back first.
     let second = requests[1].queue_up(&http).await;
     let first = requests[0].queue_up(&http).await;
     held.release(&http).await.expect(200);

@@ -7,7 +7,6 @@ use lock_api::path;
 use serde_json::{Value, json};
 use tests::{Acquire, Cluster, Http, run_palisaded};
 
-/// Writes a backup into this folder.
 pub async fn back_up(http: &Http, folder: &Path) -> PathBuf {
     let backup = http.open(Method::GET, path::BACKUP, None).await;
     let backup = backup.unwrap();

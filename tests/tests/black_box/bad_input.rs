@@ -70,7 +70,7 @@ impl Tried {
 
     async fn assert_unchanged(self) {
         for http in self.cluster.each() {
-            assert_eq!(http.state().await, self.before, "{}", http.base());
+            assert_eq!(http.state().await, self.before, "{}", http.base);
         }
         let next = Acquire::new("next").granted(&self.cluster.http(0)).await;
         assert_eq!(next.token, self.token + 1, "an invalid request took one");
@@ -134,7 +134,7 @@ async fn fields_are_refused_by_name() {
         let request = post_json(&format!("/v1/{route}"), body.as_bytes());
         tried.refused(&request, 400, INVALID, Some(field)).await;
     }
-    // Valid, of a token that does not exist.
+    // A valid request with a fencing token that does not exist.
     let body = format!(r#"{{"lease":"{}","token":{}}}"#, tried.lease, u64::MAX);
     let request = post_json("/v1/release", body.as_bytes());
     tried.refused(&request, 409, "token_stale", None).await;
@@ -142,7 +142,7 @@ async fn fields_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn the_largest_valid_numbers_are_accepted() {
+async fn routes_accept_the_largest_valid_numbers() {
     let cluster = Cluster::pooled().await;
     let [one, two, three] = cluster.each();
     let held = Acquire::new("held").granted(&one).await;
@@ -161,7 +161,7 @@ async fn the_largest_valid_numbers_are_accepted() {
 }
 
 #[tokio::test]
-async fn every_route_refuses_bodies_that_are_no_json() {
+async fn routes_refuse_bodies_that_are_no_json() {
     let mut tried = Tried::start().await;
     for path in ROUTES {
         for body in [&b""[..], b"{\"lock\":", b"[]", b"\xff\xfe\x00"] {
@@ -203,7 +203,7 @@ fn chunked(path: &str, body: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_body_of_10_mb_is_refused_and_its_connection_stays_usable() {
+async fn refused_large_body_leaves_the_connection_usable() {
     let mut tried = Tried::start().await;
     let path = "/v1/acquire";
     let mut large = b"{\"lock\":\"".to_vec();

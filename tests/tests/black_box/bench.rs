@@ -9,7 +9,7 @@ use tests::{Cluster, PATIENCE, palisade_command, run_to_end, until};
 use tokio::time::{sleep, timeout};
 
 #[tokio::test]
-async fn every_mode_measures_and_gives_back_its_locks() {
+async fn bench_releases_its_locks_in_each_mode() {
     let cluster = Cluster::pooled().await;
     let folder = tempfile::tempdir().unwrap();
     let plot = folder.path().join("bench.svg");
@@ -64,7 +64,7 @@ async fn bench_prints_its_results_after_ctrl_c() {
 }
 
 #[tokio::test]
-async fn a_cluster_must_be_named() {
+async fn bench_needs_the_name_of_a_cluster() {
     let mut bench = palisade_command();
     let bench = bench.arg("bench").env_remove("PALISADE_ENDPOINTS");
     let (_, said) = run_to_end(bench, 2).await;

@@ -13,7 +13,7 @@ async fn cluster_id(cluster: &Cluster, node: usize) -> Value {
 }
 
 #[tokio::test]
-async fn a_wiped_node_is_a_new_member_and_begins_no_second_cluster() {
+async fn wiped_node_joins_as_a_new_member() {
     let mut cluster = Cluster::start().await;
     let held = Acquire::new("job").granted(&cluster.http(0)).await;
     let founded = cluster_id(&cluster, 1).await;
@@ -42,7 +42,7 @@ async fn erased_node_gives_no_vote_for_its_old_member() {
     cluster.kill9_all();
     cluster.wipe(0);
     cluster.restart(0);
-    // It waits, names the missing peers, and serves no requests.
+    // The node waits, names the missing peers, and serves no requests.
     let [second, third] = [1, 2].map(|node| cluster.peer_address(node).to_string());
     cluster
         .until_logged(0, &["waiting for", &second, &third])
@@ -59,7 +59,7 @@ async fn erased_node_gives_no_vote_for_its_old_member() {
     }
 
     cluster.restart(2);
-    // The member that it was still has its name.
+    // The cluster still has a member with the node's name.
     assert_eq!(cluster.wait_end(0).await.code(), Some(1));
     cluster.wait_ready().await;
     held.assert_held(&cluster.http(1)).await;
@@ -159,7 +159,7 @@ async fn nodes_that_all_lost_their_data_wait_for_a_restored_backup() {
 }
 
 #[tokio::test]
-async fn a_restored_backup_never_makes_a_second_cluster() {
+async fn restored_backup_makes_no_second_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start().await;
     let backup = back_up(&cluster.http(0), folder.path()).await;
@@ -177,7 +177,7 @@ async fn a_restored_backup_never_makes_a_second_cluster() {
     cluster.wait_end(0).await;
     cluster.wait_ready().await;
 
-    // Somebody restores it on two nodes.
+    // Somebody restores the backup on two nodes.
     cluster.kill9_all();
     for node in 0..3 {
         cluster.wipe(node);
@@ -189,13 +189,13 @@ async fn a_restored_backup_never_makes_a_second_cluster() {
     cluster.restart(1);
     let advice = ["two clusters", "n1", "delete the contents"];
     cluster.wait_failure(1, &advice).await;
-    // As the message says.
+    // Follow the advice in the message.
     cluster.wipe(1);
     cluster.restart_all_and_wait().await;
 }
 
 #[tokio::test]
-async fn a_time_limit_decides_whether_empty_nodes_begin_a_cluster() {
+async fn bootstrap_until_limits_when_a_cluster_begins() {
     let limit = Arc::new(Mutex::new("2020-01-01T00:00:00Z"));
     let mut cluster = {
         let limit = limit.clone();
@@ -220,7 +220,7 @@ async fn a_time_limit_decides_whether_empty_nodes_begin_a_cluster() {
 }
 
 #[tokio::test]
-async fn a_node_whose_settings_allow_no_bootstrap_says_what_to_do() {
+async fn node_that_may_not_bootstrap_says_what_to_do() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let own = "serve --listen-peer 127.0.0.1:0 --advertise-peer 127.0.0.1:1";

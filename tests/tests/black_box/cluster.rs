@@ -17,7 +17,7 @@ fn named<'a>(view: &'a Value, name: &str) -> &'a Value {
 }
 
 #[tokio::test]
-async fn every_node_names_all_members_their_addresses_and_the_leader() {
+async fn cluster_names_all_members_on_each_node() {
     let cluster = Cluster::pooled().await;
     Acquire::new("job").granted(&cluster.http(0)).await;
     let leader = cluster.leader().await;
@@ -106,7 +106,7 @@ async fn status_names_a_member_that_is_down() {
 }
 
 #[tokio::test]
-async fn a_node_answers_what_needs_no_quorum_while_all_others_hang() {
+async fn node_serves_stale_reads_while_the_others_hang() {
     const REQUESTS: u32 = 20;
     let mut cluster = Cluster::start().await;
     for http in cluster.each() {
@@ -122,7 +122,7 @@ async fn a_node_answers_what_needs_no_quorum_while_all_others_hang() {
         assert_eq!(members(&view).len(), 3, "{view}");
         assert!(named(&view, "n1")["reported_ms_ago"].is_u64(), "{view}");
     }
-    // One that waits for the others takes this long.
+    // A request that waits for the other nodes takes this long.
     assert!(began.elapsed() < REQUESTS * Duration::from_millis(350));
     until("the others are unreachable", async || {
         let view = http.cluster().await;
@@ -141,7 +141,7 @@ async fn a_node_answers_what_needs_no_quorum_while_all_others_hang() {
 }
 
 #[tokio::test]
-async fn the_version_names_program_api_and_commit() {
+async fn version_names_program_api_and_commit() {
     let cluster = Cluster::pooled().await;
     let version = cluster.http(2).get("/version").await.expect(200);
     assert_eq!(version["program"], "palisaded");
@@ -164,7 +164,7 @@ async fn stale_at(http: &Http, name: &str, min_position: &str, timeout_ms: u64) 
 }
 
 #[tokio::test]
-async fn a_min_position_lets_a_client_read_its_own_writes_on_any_node() {
+async fn min_position_makes_own_writes_visible_on_any_node() {
     let cluster = Cluster::pooled().await;
     for round in 0..60 {
         let name = format!("job-{round}");

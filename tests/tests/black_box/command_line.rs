@@ -103,7 +103,7 @@ async fn shared_locks_and_permits_are_held_together() {
 }
 
 #[tokio::test]
-async fn a_job_with_a_minimum_hold_runs_on_one_machine() {
+async fn minimum_hold_runs_a_job_on_one_machine() {
     let cluster = Cluster::pooled().await;
     for (command, status) in [
         // A command that cannot be run leaves no minimum hold behind.
@@ -120,12 +120,12 @@ async fn a_job_with_a_minimum_hold_runs_on_one_machine() {
 }
 
 /// Waits until the lease that holds the job is renewed. Until then the node may fail to answer.
-async fn until_renewed(http: &Http) {
+async fn wait_until_renewed(http: &Http) {
     let mut before = u64::MAX;
     eventually("the lease is renewed", async || {
         let reply = http.try_get("/v1/locks?name=job").await.ok()?;
         let remaining = reply.body["holders"][0]["remaining_ms"].as_u64()?;
-        // It only grows when the lease is renewed.
+        // The remaining time grows only when the lease is renewed.
         let is_renewed = remaining > before;
         before = remaining;
         is_renewed.then_some(())
@@ -135,14 +135,14 @@ async fn until_renewed(http: &Http) {
 
 /// Each node in turn, the leader first, so the one that palisade talks to is among them.
 #[tokio::test]
-async fn a_command_survives_the_loss_of_each_node() {
+async fn lock_command_survives_the_loss_of_each_node() {
     let mut cluster = Cluster::start().await;
     let mut palisade = cluster.palisade("lock job --ttl 10s -- cat");
     let mut palisade = palisade.stdin(Stdio::piped()).spawn().unwrap();
     let leader = cluster.leader().await;
     for node in (0..3).map(|step| (leader + step) % 3) {
         cluster.kill9(node);
-        until_renewed(&cluster.http((node + 1) % 3)).await;
+        wait_until_renewed(&cluster.http((node + 1) % 3)).await;
         cluster.restart_all_and_wait().await;
     }
     // `cat` ends with its input, unless palisade has ended it before.
@@ -151,12 +151,12 @@ async fn a_command_survives_the_loss_of_each_node() {
 }
 
 #[tokio::test]
-async fn a_cut_off_command_ends_before_the_next_grant() {
+async fn lock_command_ends_in_time_if_it_is_cut_off() {
     let cluster = Cluster::pooled().await;
     let links = Links::to(&cluster).await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pids");
-    // Both ignore SIGTERM.
+    // Both processes ignore SIGTERM.
     let script = format!(
         "trap '' TERM; sleep 600 & echo $$ $! > {0}.new; mv {0}.new {0}; wait",
         file.display()
@@ -171,7 +171,7 @@ async fn a_cut_off_command_ends_before_the_next_grant() {
     let alive = || group.clone().filter(|pid| is_alive(*pid)).count();
     let next = Acquire::new("job").wait_ms(60_000);
     let next = next.queue_up(&cluster.http(1)).await;
-    until_renewed(&cluster.http(0)).await;
+    wait_until_renewed(&cluster.http(0)).await;
     assert_eq!(alive(), 2);
     links.cut();
     next.await.unwrap();
@@ -180,7 +180,7 @@ async fn a_cut_off_command_ends_before_the_next_grant() {
 }
 
 #[tokio::test]
-async fn every_command_that_shows_something_shows_it_as_json_too() {
+async fn commands_can_print_json() {
     let cluster = Cluster::start().await;
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().display();
@@ -215,7 +215,7 @@ async fn every_command_that_shows_something_shows_it_as_json_too() {
 }
 
 #[tokio::test]
-async fn an_upgrade_is_not_finished_while_a_member_cannot_be_asked() {
+async fn finish_upgrade_needs_an_answer_of_each_member() {
     let mut cluster = Cluster::start().await;
     let newest = cluster.http(0).get("/version").await.expect(200);
     let (printed, _) = cluster.run_palisade("members finish-upgrade", 0).await;
@@ -227,7 +227,7 @@ async fn an_upgrade_is_not_finished_while_a_member_cannot_be_asked() {
 }
 
 #[tokio::test]
-async fn a_forced_lock_is_held_back_until_it_is_freed() {
+async fn force_release_blocks_the_lock_until_it_is_freed() {
     let cluster = Cluster::pooled().await;
     let http = cluster.http(0);
     let held = Acquire::new("stuck").ttl_ms(3_600_000).granted(&http).await;
@@ -251,7 +251,7 @@ async fn a_forced_lock_is_held_back_until_it_is_freed() {
 }
 
 #[tokio::test]
-async fn a_rejection_and_a_wrong_endpoint_come_with_advice() {
+async fn errors_come_with_advice() {
     let cluster = Cluster::pooled().await;
     let nobody = format!("force-release a --lease {}", "0".repeat(32));
     let https = format!("locks --endpoints https://{}", cluster.http_address(0));
@@ -275,7 +275,7 @@ async fn palisade_says_which_access_token_or_ca_it_needs() {
     let (token, entry) = make_token("ops --role admin").await;
     std::fs::write(&token_file, token).unwrap();
     std::fs::write(&auth_file, entry).unwrap();
-    let authority = Authority::new();
+    let authority = Authority::create();
     let node = authority.issue("node", "IP:127.0.0.1");
     let files = [node.certificate, node.key, node.ca];
     let [certificate, key, ca] = files.map(|path| path.display().to_string());
@@ -288,7 +288,7 @@ async fn palisade_says_which_access_token_or_ca_it_needs() {
     let https = plain.replace("http:", "https:");
     let right = format!("--endpoints {https} --ca {ca} --token-file {token_file}");
     for command in [
-        // It waits until the cluster serves.
+        // This command waits until the cluster serves requests.
         "lock a --wait 60s -- true",
         "bench --clients 2 --duration 300ms",
     ] {

@@ -29,7 +29,6 @@ async fn refused(data: &Path, options: &str, status: i32) -> String {
     said
 }
 
-/// A running `palisaded dev` and its output.
 struct Dev {
     process: Child,
     output: Lines<BufReader<ChildStdout>>,
@@ -87,7 +86,7 @@ impl Dev {
         .await
     }
 
-    /// As Ctrl-C does.
+    /// Ends `palisaded dev` as Ctrl-C does.
     async fn interrupt(mut self) {
         let pid = self.process.id().unwrap();
         kill(Pid::from_raw(pid.cast_signed()), Signal::SIGINT).unwrap();
@@ -100,7 +99,7 @@ impl Dev {
 }
 
 #[tokio::test]
-async fn a_development_cluster_stops_with_ctrl_c_and_keeps_its_data() {
+async fn dev_keeps_its_data_after_ctrl_c() {
     let folder = tempfile::tempdir().unwrap();
     let (http_port, peer_port) = (free_in_a_row(3), free_in_a_row(3));
     let dev = Dev::start(folder.path(), http_port, peer_port).await;
@@ -114,7 +113,7 @@ async fn a_development_cluster_stops_with_ctrl_c_and_keeps_its_data() {
 }
 
 #[tokio::test]
-async fn when_a_node_ends_the_others_serve_and_end_with_dev() {
+async fn dev_continues_without_a_node_that_ended() {
     let folder = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(folder.path(), free_in_a_row(3), free_in_a_row(3)).await;
     let first = dev.nodes[0].pid;
@@ -135,7 +134,7 @@ async fn dev_names_a_node_that_cannot_start() {
     std::fs::create_dir(folder.path().join("n2")).unwrap();
     std::fs::write(folder.path().join("n2/diary"), "").unwrap();
     let mut dev = Dev::launch(folder.path(), free_in_a_row(3), free_in_a_row(3)).await;
-    // It does not wait until the other nodes are ready.
+    // `palisaded dev` does not wait until the other nodes are ready.
     within(Duration::from_secs(30), "the node is named", async || {
         Some(dev.says("n2 ended").await)
     })

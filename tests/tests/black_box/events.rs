@@ -12,7 +12,7 @@ fn assert_in_order(events: &[SentEvent]) {
     }
 }
 
-/// Takes and releases a lock; two events.
+/// Acquires and releases a lock, which makes two events.
 async fn once(cluster: &Cluster, node: usize, lock: &str) {
     let granted = Acquire::new(lock).granted(&cluster.http(node)).await;
     granted.release(&cluster.http(node)).await.expect(200);
@@ -66,7 +66,7 @@ async fn watch_reports_every_kind_of_event() {
 }
 
 #[tokio::test]
-async fn a_watch_resumes_on_any_node_after_its_last_event() {
+async fn watch_resumes_on_any_node_after_its_last_event() {
     let cluster = Cluster::pooled().await;
     let mut whole = watch(&cluster, 0, "prefix=").await;
     let start = whole.next().await.unwrap();
@@ -164,13 +164,13 @@ async fn watch_waits_for_a_node_that_is_behind() {
     let ahead = format!("/v1/events?lock=job&after={}.0", index + 1_000);
     let reply = http.with_timeout_ms(300).get(&ahead).await;
     reply.expect_problem(503, "no_leader");
-    // It still sends the events that it has applied.
+    // The node still sends the events that it has applied.
     let mut stream = http.watch("prefix=", Some(&start)).await.unwrap();
     assert_eq!(stream.next().await.unwrap().name, "heartbeat");
 }
 
 #[tokio::test]
-async fn the_others_miss_nothing_beside_a_watch_that_reads_nothing() {
+async fn slow_watch_does_not_delay_others() {
     let cluster = Cluster::builder(3).unchecked().start().await;
     let http = cluster.http(0);
     let socket = TcpSocket::new_v4().unwrap();

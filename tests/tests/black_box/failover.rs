@@ -21,7 +21,7 @@ async fn queue_up(request: &Acquire, nodes: Vec<Http>, other: &Http) -> JoinHand
 #[tokio::test]
 async fn waiters_are_granted_once_when_the_leader_dies() {
     let mut cluster = Cluster::start().await;
-    // Relative to the release that they wait for.
+    // When the leader dies, relative to the release of the lock.
     for death in ["before", "amid", "after"] {
         let leader = cluster.leader().await;
         let [through, other] = others(leader).map(|node| cluster.http(node));

@@ -36,7 +36,7 @@ struct Session {
 }
 
 impl Postgres {
-    /// `None` where it is not installed.
+    /// `None` if PostgreSQL is not installed.
     async fn start() -> Option<Self> {
         let Some(programs) = newest_installation() else {
             eprintln!("skipped: PostgreSQL's server is not installed (apt-get install postgresql)");
@@ -44,7 +44,7 @@ impl Postgres {
         };
         let folder = TempDir::with_prefix("palisade-postgres-").unwrap();
         let data = folder.path().join("data");
-        // It refuses to run as root.
+        // PostgreSQL refuses to run as root.
         let user = Uid::effective().is_root().then(|| {
             ["postgres", "nobody"]
                 .iter()
@@ -120,7 +120,7 @@ impl Session {
     /// Runs commands and returns what the last one printed; `Err` is the SQLSTATE, or why there is no connection.
     async fn run(&mut self, sql: &str) -> Result<String, String> {
         let script = format!("{sql};\n\\echo {END}\n");
-        // If it has ended, it has said why.
+        // If `psql` has ended, it has printed why.
         let _ = self.commands.write_all(script.as_bytes()).await;
         let mut last = String::new();
         while let Some(line) = self.answers.next_line().await.unwrap() {
@@ -141,7 +141,6 @@ impl Session {
         self.run(&pass).await
     }
 
-    /// Runs a command in a transaction with the guard.
     async fn run_guarded(&mut self, token: i64, sql: &str) -> Result<String, String> {
         self.run("BEGIN").await.unwrap();
         let (passed, result) = (self.pass(token).await, self.run(sql).await);
@@ -157,7 +156,7 @@ impl Session {
 impl Drop for Postgres {
     fn drop(&mut self) {
         let pid = Pid::from_raw(i32::try_from(self.server.id()).unwrap());
-        // SIGQUIT: at once, without a checkpoint. It takes its own children along.
+        // SIGQUIT ends PostgreSQL and its children at once, without a checkpoint.
         kill(pid, Signal::SIGQUIT).unwrap();
         self.server.wait().unwrap();
     }

@@ -23,7 +23,7 @@ fn assert_fields(object: &Value, expected: &Value) {
 }
 
 #[tokio::test]
-async fn every_node_names_the_holder_of_a_lock() {
+async fn locks_names_the_holder_on_each_node() {
     let cluster = Cluster::pooled().await;
     let [one, two, three] = cluster.each();
     let request = Acquire::new("job")
@@ -80,7 +80,7 @@ async fn every_node_names_the_holder_of_a_lock() {
 }
 
 #[tokio::test]
-async fn a_lease_holds_several_locks_until_it_is_revoked() {
+async fn lease_holds_several_locks_until_it_is_revoked() {
     let cluster = Cluster::pooled().await;
     let [one, two, three] = cluster.each();
     let secret = new_secret();
@@ -131,7 +131,7 @@ async fn a_lease_holds_several_locks_until_it_is_revoked() {
 }
 
 #[tokio::test]
-async fn a_request_keeps_its_place_on_any_node_until_it_is_granted() {
+async fn waiting_request_keeps_its_place_on_any_node() {
     let cluster = Cluster::pooled().await;
     let [one, two, three] = cluster.each();
     let held = Acquire::new("job").granted(&one).await;
@@ -172,7 +172,7 @@ async fn cancelled_wait_ends_without_the_lock() {
     let waiter = Acquire::new("job").wait_ms(120_000);
     let waiting = waiter.spawn(&two);
     waiter.seen_queued(&two).await;
-    // The cancel of this one overtakes it.
+    // This request comes after its own cancel.
     let late = Acquire::new("free").wait_ms(120_000);
     for (request, result) in [
         (&waiter, "cancelled"),
@@ -234,7 +234,7 @@ async fn lock_of_a_silent_holder_is_free_after_its_ttl() {
     assert!(problem.contains("expired"), "{problem}");
 }
 
-/// Of 36 KB of secrets, the response had 100 MB.
+/// For 36 KB of secrets, the response would have 100 MB.
 #[tokio::test]
 async fn renewals_with_too_many_locks_for_one_response_are_refused() {
     let cluster = Cluster::pooled().await;
@@ -263,7 +263,7 @@ async fn send_unheard(cluster: &Cluster, node: usize, body: &Value) -> RawConnec
 }
 
 /// Waits until so many requests wait for the job, and returns their leases.
-async fn until_queued(http: &Http, count: usize) -> Vec<String> {
+async fn wait_until_queued(http: &Http, count: usize) -> Vec<String> {
     eventually("the queue has changed", async || {
         let queue = queue(&http.lock("job").await);
         (queue.len() == count).then_some(queue)
@@ -288,16 +288,16 @@ async fn wait_without_ids_ends_with_its_connection() {
     ] {
         (body["lock"], body["wait_ms"]) = (json!("job"), json!(120_000));
         let connection = send_unheard(&cluster, 1, &body).await;
-        until_queued(&http, 2).await;
+        wait_until_queued(&http, 2).await;
         drop(connection);
-        assert_eq!(until_queued(&http, 1).await, [named.lease_id()]);
+        assert_eq!(wait_until_queued(&http, 1).await, [named.lease_id()]);
     }
     held.release(&http).await.expect(200);
     named.granted(&cluster.http(2)).await;
 }
 
 /// Waits until the lock has this many waiters whose clients are away.
-async fn until_away(http: &Http, count: usize) {
+async fn wait_until_away(http: &Http, count: usize) {
     until("the clients are away", async || {
         let lock = http.lock("job").await;
         let queue = lock["queue"].as_array().unwrap();
@@ -318,14 +318,15 @@ async fn dead_waiters_do_not_delay_the_next() {
         let waiter = Acquire::new("job").wait_ms(600_000);
         connections.push(send_unheard(&cluster, number % 3, waiter.body()).await);
     }
-    until_queued(&one, DEAD).await;
+    wait_until_queued(&one, DEAD).await;
     let alive = Acquire::new("job").wait_ms(600_000).queue_up(&two).await;
     drop(connections);
-    // Nobody waits until the nodes have noticed. The lock may be granted to one of the dead meanwhile.
+    // The test does not wait until the nodes notice the dead clients. So one of them may be granted
+    // the lock.
     held.release(&one).await.expect(200);
     let released = Instant::now();
     let next = alive.await.unwrap();
-    // Any of the dead would keep it for 60 s.
+    // A dead client would keep the lock for 60 s.
     let waited = released.elapsed();
     assert!(waited < Duration::from_secs(20), "{waited:?}");
 
@@ -348,13 +349,13 @@ async fn clients_that_leave_a_dead_node_have_their_old_places() {
     for waiter in &waiters {
         connections.push(send_unheard(&cluster, lost, waiter.body()).await);
     }
-    until_queued(&one, DEAD).await;
+    wait_until_queued(&one, DEAD).await;
     let next = Acquire::new("job").wait_ms(600_000).queue_up(&one).await;
     cluster.kill9(lost);
-    until_away(&one, DEAD).await;
+    wait_until_away(&one, DEAD).await;
     // All but one stay away, and do not delay the others.
     let back = waiters[DEAD / 2].queue_up(&two).await;
-    until_away(&one, DEAD - 1).await;
+    wait_until_away(&one, DEAD - 1).await;
     held.release(&two).await.expect(200);
     let granted = back.await.unwrap();
     assert!(!next.is_finished(), "two hold the lock");
@@ -363,7 +364,7 @@ async fn clients_that_leave_a_dead_node_have_their_old_places() {
 }
 
 #[tokio::test]
-async fn a_client_that_dies_before_its_grant_leaves_no_lock() {
+async fn client_that_dies_before_its_grant_leaves_no_lock() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     // Without the others, nothing is granted.
@@ -399,7 +400,7 @@ async fn stop_with_waiters(cluster: &mut Cluster, stopped: usize) {
     let ghosts = [0; 3].map(|_| unnamed.spawn(&through));
     let named = Acquire::new("job").wait_ms(3_600_000);
     let named_waits = named.spawn(&through);
-    until_queued(&others, 4).await;
+    wait_until_queued(&others, 4).await;
     cluster.terminate(stopped).await;
     for ghost in ghosts {
         let problem = ghost.await.unwrap().expect_problem(503, "no_leader");
@@ -422,14 +423,14 @@ async fn dead_clients_leave_the_queue() {
     let connection = send_unheard(&cluster, 0, dead.body()).await;
     dead.seen_queued(&http).await;
     drop(connection);
-    // Its node dies, and nobody else knows its ids.
+    // The node of this request dies, and nobody else knows its ids.
     let unnamed = json!({"lock": "job", "wait_ms": 600_000});
     let _connection = send_unheard(&cluster, 2, &unnamed).await;
-    until_queued(&http, 2).await;
+    wait_until_queued(&http, 2).await;
     let alive = Acquire::new("job").wait_ms(600_000);
     let alive = alive.queue_up(&cluster.http(1)).await;
     cluster.kill9(2);
-    until_queued(&http, 1).await;
+    wait_until_queued(&http, 1).await;
     until("it waits for longer than a dead one could", async || {
         let lock = http.lock("job").await;
         let waiting_ms = lock["queue"][0]["waiting_ms"].as_u64().unwrap();
@@ -474,7 +475,7 @@ async fn secret_of_a_lease_appears_nowhere() {
     for (place, bytes) in found {
         for needle in [secret.as_bytes(), &raw] {
             let mut windows = bytes.windows(needle.len());
-            let is_shown = windows.any(|it| it == needle);
+            let is_shown = windows.any(|window| window == needle);
             assert!(!is_shown, "{place:?} shows the secret");
         }
     }

@@ -23,8 +23,8 @@ fn members(view: &Value) -> (BTreeSet<String>, BTreeSet<String>) {
 }
 
 /// Waits until this node shows exactly these voters and no change in progress.
-async fn until_voters(http: &Http, expected: &BTreeSet<String>) {
-    let what = format!("{} shows the voters {expected:?}", http.base());
+async fn wait_until_voters(http: &Http, expected: &BTreeSet<String>) {
+    let what = format!("{} shows the voters {expected:?}", http.base);
     eventually(&what, async || {
         let reply = http.try_get("/v1/cluster").await.ok()?;
         if reply.status != 200 || reply.body["joint"] != false {
@@ -43,8 +43,7 @@ async fn ids(cluster: &Cluster, nodes: &[usize]) -> BTreeSet<String> {
     ids
 }
 
-/// Waits until a joining node is a member.
-async fn until_member(cluster: &Cluster, node: usize) -> String {
+async fn wait_until_member(cluster: &Cluster, node: usize) -> String {
     cluster.wait_node_ready(node).await;
     cluster.node_id(node).await
 }
@@ -73,10 +72,10 @@ async fn change(http: &Http, what: &str, body: Value) -> Value {
 async fn learner_serves_without_a_vote() {
     let mut cluster = Cluster::start().await;
     let joined = cluster.join(&["--learner"]);
-    let id = until_member(&cluster, joined).await;
+    let id = wait_until_member(&cluster, joined).await;
     let http = cluster.http(joined);
     let voters = ids(&cluster, &[0, 1, 2]).await;
-    until_voters(&http, &voters).await;
+    wait_until_voters(&http, &voters).await;
     let (_, learners) = members(&http.cluster().await);
     assert_eq!(learners, BTreeSet::from([id.clone()]));
     Acquire::new("job").granted(&http).await;
@@ -85,14 +84,14 @@ async fn learner_serves_without_a_vote() {
     let promoted = change(&http, "promote", json!({"node_id": id})).await;
     let again = change(&cluster.http(0), "promote", json!({"node_id": id})).await;
     assert_eq!(promoted["membership_version"], again["membership_version"]);
-    until_voters(&http, &ids(&cluster, &[0, 1, 2, joined]).await).await;
+    wait_until_voters(&http, &ids(&cluster, &[0, 1, 2, joined]).await).await;
 
     let http = cluster.http(0);
     let term = http.cluster().await["term"].clone();
     change(&http, "remove", json!({"node_id": id})).await;
     let advice = ["it was removed from cluster"];
     cluster.wait_failure(joined, &advice).await;
-    until_voters(&http, &voters).await;
+    wait_until_voters(&http, &voters).await;
     let term_after = http.cluster().await["term"].clone();
     assert_eq!(term_after, term, "the removed node disturbed the others");
     let body = json!({"node_id": id});
@@ -111,7 +110,7 @@ async fn removed_node_stops_with_advice_when_it_returns() {
 
     // The same machine with an empty disk.
     let wiped = cluster.join_at(http, peer, &[]);
-    // Repeated, because ending while the database was being closed once aborted the process.
+    // Repeated, because a process can abort if it ends while it closes its database.
     for _ in 0..10 {
         let advice = ["peer address", &dead_id, "remove that member first"];
         cluster.wait_failure(wiped, &advice).await;
@@ -120,17 +119,17 @@ async fn removed_node_stops_with_advice_when_it_returns() {
     cluster.wait_end(wiped).await;
 
     let new = cluster.join(&["--learner"]);
-    let new_id = until_member(&cluster, new).await;
+    let new_id = wait_until_member(&cluster, new).await;
     let body = json!({"old_node_id": dead_id, "new_node_id": new_id});
     let replaced = change(&cluster.http(alive[0]), "replace", body).await;
     assert_eq!(replaced["joint"], false);
     let voters = ids(&cluster, &[alive[0], alive[1], new]).await;
-    until_voters(&cluster.http(new), &voters).await;
+    wait_until_voters(&cluster.http(new), &voters).await;
     held.assert_held(&cluster.http(new)).await;
 
     // The dead node comes back with its old data, in a term that it does not know.
     change(&cluster.http(new), "transfer", json!({})).await;
-    // Afterwards, it remembers the removal.
+    // Afterwards, the node remembers the removal.
     for words in [
         "it was removed from cluster",
         "was removed from its cluster",
@@ -138,10 +137,10 @@ async fn removed_node_stops_with_advice_when_it_returns() {
         cluster.restart(dead);
         cluster.wait_failure(dead, &[words]).await;
     }
-    until_voters(&cluster.http(new), &voters).await;
+    wait_until_voters(&cluster.http(new), &voters).await;
     // With its disk empty, it can join as a new member.
     cluster.restart(wiped);
-    until_member(&cluster, wiped).await;
+    wait_until_member(&cluster, wiped).await;
 }
 
 /// Kills both followers and returns the leader.
@@ -202,16 +201,16 @@ async fn join_can_be_interrupted() {
         .into_iter()
         .for_each(|node| cluster.restart(node));
     let another = cluster.join(&["--learner"]);
-    until_member(&cluster, another).await;
+    wait_until_member(&cluster, another).await;
     cluster.cont(joining);
-    until_member(&cluster, joining).await;
+    wait_until_member(&cluster, joining).await;
     cluster.restart_and_wait(old_leader).await;
     let voters = ids(&cluster, &[0, 1, 2, joining]).await;
-    until_voters(&cluster.http(another), &voters).await;
+    wait_until_voters(&cluster.http(another), &voters).await;
 }
 
 #[tokio::test]
-async fn a_node_or_an_administrator_announces_new_addresses() {
+async fn address_of_a_member_can_change() {
     let mut cluster = Cluster::start().await;
     let held = Acquire::new("job").granted(&cluster.http(0)).await;
     for node in 0..3 {
@@ -255,7 +254,7 @@ async fn replacing_all_nodes_loses_no_acknowledged_write() {
     for old in 0..3 {
         let old_id = cluster.node_id(old).await;
         let new = cluster.join(&[]);
-        let new_id = until_member(&cluster, new).await;
+        let new_id = wait_until_member(&cluster, new).await;
         let has_vote = async || cluster.member(new).await["voter"] == true;
         until("the new node has its vote", has_vote).await;
         // A restart with `--join` changes nothing.
@@ -268,7 +267,7 @@ async fn replacing_all_nodes_loses_no_acknowledged_write() {
         load.use_nodes(cluster.clients(cluster.running()));
     }
     let voters = ids(&cluster, &[3, 4, 5]).await;
-    until_voters(&cluster.http(5), &voters).await;
+    wait_until_voters(&cluster.http(5), &voters).await;
     let written = load.finish().await;
     assert!(written.0.len() > 100, "{}", written.0.len());
     for http in cluster.clients(3..6) {
@@ -286,9 +285,9 @@ async fn interrupted_membership_change_blocks_others() {
     };
     let mut cluster = Cluster::builder(1).customise(slow_second).init().await;
     let second = cluster.join(&["--learner"]);
-    let second_id = until_member(&cluster, second).await;
+    let second_id = wait_until_member(&cluster, second).await;
     let third = cluster.join(&["--learner"]);
-    let third_id = until_member(&cluster, third).await;
+    let third_id = wait_until_member(&cluster, third).await;
     let first = cluster.http(0);
     // The second node hangs soon, so the joint membership is written and cannot be committed.
     let promote = json!({"node_id": second_id});
@@ -325,7 +324,7 @@ async fn interrupted_membership_change_blocks_others() {
 
     let finished = change(&cluster.http(second), "finish-change", json!({})).await;
     assert_eq!(finished["joint"], false);
-    until_voters(&first, &both).await;
+    wait_until_voters(&first, &both).await;
     let again = change(&first, "finish-change", json!({})).await;
     assert_eq!(again["membership_version"], finished["membership_version"]);
     change(&first, "promote", json!({"node_id": third_id})).await;
@@ -397,7 +396,7 @@ async fn leadership_after(term: u64, http: &Http) -> (u64, String) {
 }
 
 #[tokio::test]
-async fn a_leader_transfers_its_leadership_before_it_stops() {
+async fn leader_transfers_its_leadership_before_it_stops() {
     let mut cluster = Cluster::start().await;
     let held = Acquire::new("job").granted(&cluster.http(0)).await;
     for _ in 0..3 {
@@ -420,7 +419,7 @@ async fn a_leader_transfers_its_leadership_before_it_stops() {
 async fn leadership_is_transferred_only_to_a_ready_voter() {
     let mut cluster = Cluster::start().await;
     let learner = cluster.join(&["--learner"]);
-    let learner_id = until_member(&cluster, learner).await;
+    let learner_id = wait_until_member(&cluster, learner).await;
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let (to, third) = ((leader + 1) % 3, (leader + 2) % 3);
     let to_id = cluster.node_id(to).await;
@@ -443,7 +442,7 @@ async fn leadership_is_transferred_only_to_a_ready_voter() {
     until("it hangs", async || {
         let view = http.cluster().await;
         let mut members = view["members"].as_array().unwrap().iter();
-        members.any(|it| it["node_id"] == *hanging_id && it["reachable"] == false)
+        members.any(|member| member["node_id"] == *hanging_id && member["reachable"] == false)
     })
     .await;
     let body = json!({"to_node_id": hanging_id});
@@ -453,7 +452,7 @@ async fn leadership_is_transferred_only_to_a_ready_voter() {
 }
 
 #[tokio::test]
-async fn a_cluster_of_one_is_bootstrapped_once() {
+async fn init_bootstraps_a_cluster_of_one_once() {
     let mut cluster = Cluster::builder(1).init().await;
     let founded = cluster.http(0).cluster().await["cluster_id"].clone();
     cluster.terminate(0).await;

@@ -80,7 +80,7 @@ async fn metrics_change_and_contain_no_names() {
 }
 
 #[tokio::test]
-async fn the_leader_reports_how_far_each_peer_lags() {
+async fn metrics_of_the_leader_have_the_lag_of_each_peer() {
     const LAG: &str = "raft_peer_lag_entries";
     const SILENCE: &str = "raft_peer_acknowledged_seconds";
     let mut cluster = Cluster::start().await;

@@ -16,7 +16,7 @@ const LONGEST_GAP: Duration = Duration::from_secs(5);
 async fn count_blocked(http: &Http) -> usize {
     let view = http.cluster().await;
     let members = view["members"].as_array().unwrap().iter();
-    let blocked = members.map(|it| it["cannot_connect_to"].as_array().unwrap().len());
+    let blocked = members.map(|member| member["cannot_connect_to"].as_array().unwrap().len());
     blocked.sum()
 }
 
@@ -40,7 +40,8 @@ fn lock_again_and_again(http: Http, tasks: &mut JoinSet<()>) -> Arc<AtomicU64> {
     longest_ms
 }
 
-/// Lets nobody in to a node for a while. Returns the longest time that each other node granted nothing.
+/// Blocks all connections to a node for a while. Returns the longest time that each other node
+/// granted nothing.
 async fn shut_out_the_others(cluster: &Cluster, links: &Links, node: usize) -> [Duration; 2] {
     let others = others(node);
     let mut tasks = JoinSet::new();
@@ -75,7 +76,7 @@ async fn term(cluster: &Cluster) -> Value {
 }
 
 #[tokio::test]
-async fn a_node_that_lets_nobody_in_costs_no_leader() {
+async fn node_behind_a_firewall_costs_no_leader() {
     let mut cluster = Cluster::builder(3).prepare();
     let links = cluster.link_peers();
     cluster.restart_all_and_wait().await;

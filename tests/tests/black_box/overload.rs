@@ -179,7 +179,7 @@ async fn overload_ends_no_lease() {
 }
 
 #[tokio::test]
-async fn a_refusal_for_overload_says_when_to_come_back() {
+async fn overloaded_node_says_when_to_retry() {
     // Nothing is applied without a majority, so two requests fill what one node takes.
     let mut cluster = Cluster::builder(3)
         .arguments(["--max-in-flight-proposals", "2"])

@@ -15,7 +15,7 @@ struct TlsCluster {
 
 impl TlsCluster {
     async fn start() -> Self {
-        let ca = Authority::new();
+        let ca = Authority::create();
         // One is for a node that joins.
         let certificates: Vec<_> = (0..4).map(|n| ca.issue(&format!("n{n}"), HERE)).collect();
         let cluster = Cluster::builder(3)
@@ -53,7 +53,7 @@ fn own_files(data: &std::path::Path) -> NodeCertificate {
 }
 
 #[tokio::test]
-async fn a_cluster_over_tls_serves_fails_over_and_grows() {
+async fn cluster_over_tls_fails_over_and_grows() {
     let mut tls = TlsCluster::start().await;
     let leader = tls.cluster.leader().await;
     let held = Acquire::new("job").granted(&tls.cluster.http(leader)).await;
@@ -77,7 +77,7 @@ async fn a_cluster_over_tls_serves_fails_over_and_grows() {
 #[tokio::test]
 async fn certificates_of_other_cas_and_hosts_are_rejected() {
     let mut tls = TlsCluster::start().await;
-    let other_ca = Authority::new();
+    let other_ca = Authority::create();
     let not_issued = &["cannot connect to a peer", "not issued by the CA"][..];
     let refuse = &["WARN", "refuse its certificate", "db9.example"][..];
     let not_valid = &[
@@ -133,9 +133,9 @@ async fn renewed_certificates_show_in_the_metrics() {
 }
 
 #[tokio::test]
-async fn a_ca_is_replaced_without_a_restart() {
+async fn peer_ca_can_be_replaced_without_a_restart() {
     let mut tls = TlsCluster::start().await;
-    let new_ca = Authority::new();
+    let new_ca = Authority::create();
     let renewed = ["n0", "n1", "n2"].map(|name| new_ca.issue(name, HERE));
     let folder = tempfile::tempdir().unwrap();
     let both = folder.path().join("both.crt");

@@ -40,7 +40,7 @@ impl Client {
         self.0.get_mut().write_all(bytes).await.unwrap();
     }
 
-    /// Runs a line of words. Returns the reply, in which strings have lost their lengths.
+    /// Runs the command in this line. Returns the reply, without the lengths of strings.
     async fn run(&mut self, line: &str) -> String {
         self.send(&encode(line.split(' '))).await;
         self.reply().await
@@ -73,14 +73,14 @@ impl Client {
     async fn rest(&mut self) -> String {
         let mut rest = String::new();
         let end = timeout(PATIENCE, self.0.read_to_string(&mut rest)).await;
-        // It may be reset.
+        // The connection may be reset.
         let _ = end.expect("the node closes the connection");
         rest
     }
 }
 
 fn encode<'a>(words: impl Iterator<Item = &'a str>) -> Vec<u8> {
-    let words = words.map(|it| format!("${}\r\n{it}\r\n", it.len()));
+    let words = words.map(|word| format!("${}\r\n{word}\r\n", word.len()));
     let words: Vec<String> = words.collect();
     format!("*{}\r\n{}", words.len(), words.concat()).into_bytes()
 }
@@ -114,7 +114,7 @@ async fn redis_and_http_clients_exclude_each_other() {
 }
 
 #[tokio::test]
-async fn only_the_first_of_two_watching_transactions_runs() {
+async fn watch_lets_only_one_of_two_transactions_run() {
     let (cluster, port) = start(Cluster::builder(3)).await;
     let mut one = Client::connect(port, 0).await;
     let mut other = Client::connect(port, 1).await;
@@ -135,13 +135,13 @@ async fn only_the_first_of_two_watching_transactions_runs() {
 }
 
 #[tokio::test]
-async fn a_repeated_command_gets_the_lock_after_a_timeout() {
+async fn set_gets_the_lock_again_after_a_timeout() {
     let (mut cluster, port) = start(Cluster::builder(3)).await;
     let mut witness = Client::connect(port, 0).await;
     assert_eq!(witness.run("DEL a").await, ":0");
     let take = "SET a me NX PX 60000";
     cluster.stop_others(0);
-    // Jedis waits for 2 s.
+    // Jedis gives up after 2 s.
     let mut impatient = Client::connect(port, 0).await;
     impatient.send(&encode(take.split(' '))).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -151,7 +151,7 @@ async fn a_repeated_command_gets_the_lock_after_a_timeout() {
     tokio::time::sleep(Duration::from_millis(800)).await;
     cluster.cont_others(0);
     assert_eq!(again.reply().await, "+OK");
-    // It was answered, so nobody else gets the lock.
+    // This command was answered, so nobody else gets the lock.
     for node in 0..3 {
         let mut other = Client::connect(port, node).await;
         assert_eq!(other.run(take).await, "$-1");
@@ -160,7 +160,7 @@ async fn a_repeated_command_gets_the_lock_after_a_timeout() {
 }
 
 #[tokio::test]
-async fn a_lock_without_a_timeout_lasts_until_it_is_forced() {
+async fn set_without_timeout_lasts_until_a_force_release() {
     let (cluster, port) = start(Cluster::builder(3)).await;
     let mut client = Client::connect(port, 0).await;
     assert_eq!(client.run("SET job me NX").await, "+OK");
@@ -177,7 +177,8 @@ async fn a_lock_without_a_timeout_lasts_until_it_is_forced() {
     let forced = http.post("/v1/locks/force-release", &body).await;
     assert_eq!(forced.expect(200)["held_back_ms"], 0);
     assert_eq!(client.run("SET job next NX PX 1").await, "+OK");
-    // Clients of Redis often mean it, so the alert for expired locks does not count theirs.
+    // Clients of Redis often let locks expire on purpose, so the alert for expired locks does not
+    // count theirs.
     until("it expires", async || {
         let scrape = Scrape::of(&http).await;
         let expired = |labels| scrape.get("palisade_lost_locks_total", labels);
@@ -189,7 +190,7 @@ async fn a_lock_without_a_timeout_lasts_until_it_is_forced() {
 }
 
 #[tokio::test]
-async fn the_password_is_a_token_whose_role_and_prefixes_apply() {
+async fn auth_applies_the_role_of_the_access_token() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("tokens.toml");
     let (token, entry) = make_token("billing --role lock --prefixes jobs/").await;
@@ -234,7 +235,7 @@ async fn bad_input_is_rejected_while_others_are_served() {
         assert!(all.chunks(7).all(|reply| reply == b"+PONG\r\n"));
     });
 
-    // Half a command is waited for, and costs nobody else anything.
+    // A node that waits for the rest of a command serves other clients meanwhile.
     let mut half = Client::connect(port, 0).await;
     half.send(b"*2\r\n$3\r\nGET\r\n$100\r\nabc").await;
     for (sent, problem) in [

@@ -1,5 +1,5 @@
-//! The Rust client against a real cluster. What it does when answers are late, lost or refusals is tested in
-//! `lock-service/client/tests`.
+//! Tests the Rust client with a real cluster. `lock-service/client/tests` has the tests with late answers, lost answers
+//! and refusals.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use lock_client::Client;
 use tests::{Cluster, PATIENCE, holder};
 
 #[tokio::test]
-async fn no_second_call_takes_a_lock_from_the_guard_that_holds_it() {
+async fn acquire_takes_no_lock_from_another_guard() {
     let cluster = Cluster::pooled().await;
     let client = Client::connect(cluster.endpoints()).await.unwrap();
-    // Longer than it takes to queue. A shorter wait would only prove less.
+    // Enough time for a second request to reach the queue, so that a wrong grant would be seen.
     let moment = Duration::from_millis(300);
 
     let request = client.lock("job").wait(PATIENCE);

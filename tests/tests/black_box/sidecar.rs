@@ -97,14 +97,12 @@ async fn pair(cluster: &Cluster, options: &[&str]) -> (Sidecar, Sidecar) {
     (leader, waiter(cluster).await)
 }
 
-/// Starts a second candidate, which waits.
 async fn waiter(cluster: &Cluster) -> Sidecar {
     let waiter = Sidecar::start(cluster, "two", &[]).await;
     wait_for_queue(cluster).await;
     waiter
 }
 
-/// Waits until one candidate is in the queue.
 async fn wait_for_queue(cluster: &Cluster) {
     let waits = async || queue(&cluster.http(0).lock("e").await).len() == 1;
     until("a candidate waits", waits).await;
@@ -118,7 +116,6 @@ async fn leadership(cluster: &Cluster) -> Option<(u64, Duration)> {
     Some((holder["token"].as_u64()?, age))
 }
 
-/// Waits for a leader after the one with this fencing token.
 async fn wait_for_leader_after(cluster: &Cluster, token: u64) {
     until("another is granted the leadership", async || {
         let now = leadership(cluster).await;
@@ -127,7 +124,7 @@ async fn wait_for_leader_after(cluster: &Cluster, token: u64) {
     .await;
 }
 
-/// Marks this moment of cluster time by the grant of a lock.
+/// Acquires a lock, whose age then tells how much cluster time has passed since this moment.
 async fn mark(cluster: &Cluster) {
     Acquire::new("e-mark").granted(&cluster.http(0)).await;
 }
@@ -149,7 +146,7 @@ async fn sidecars_name_the_same_leader() {
     let (one, two) = pair(&cluster, &["--value", "10.0.0.1:80"]).await;
     for sidecar in [&one, &two] {
         let name = sidecar.http.get("/").await.expect(200);
-        assert_eq!(name, json!({"name": "one"}), "as the leader-elector had it");
+        assert_eq!(name, json!({"name": "one"}), "like leader-elector");
         let leader = sidecar.http.get("/leader").await.expect(200);
         assert_eq!(leader["value"], "10.0.0.1:80");
         assert!(leader["token"].as_u64().unwrap() > 0);
@@ -206,7 +203,7 @@ async fn sidecar_hands_over_at_sigterm() {
     mark(&cluster).await;
     one.send(Signal::SIGTERM);
     two.wait_to_lead().await;
-    assert_eq!(read("lost").unwrap().trim(), "one", "it was waited for");
+    assert_eq!(read("lost").unwrap().trim(), "one", "--on-lost ended first");
     let later = granted_after_mark(&cluster).await;
     assert!(later <= PROMISED, "{later:?}");
     assert_eq!(one.wait_for_end().await, Some(0));
@@ -215,7 +212,7 @@ async fn sidecar_hands_over_at_sigterm() {
 }
 
 #[tokio::test]
-async fn when_the_raft_leader_is_killed_the_apps_leader_stays() {
+async fn sidecar_keeps_leading_if_the_raft_leader_is_killed() {
     let mut cluster = Cluster::start().await;
     let (one, two) = pair(&cluster, &[]).await;
     let token = one.wait_to_lead().await["token"].clone();
@@ -232,7 +229,7 @@ async fn when_the_raft_leader_is_killed_the_apps_leader_stays() {
         () = looks => {}
         _ = cluster.leader_among(&left) => {}
     }
-    // Its renewals go to the new leader, for longer than the lease would live without them.
+    // The sidecar's renewals now go to the new leader of the cluster. Without them, the lease would end within the TTL.
     let http = cluster.http(left[0]);
     let age_ms = async || holder(&http.lock("e").await)["age_ms"].as_u64().unwrap();
     let before = Duration::from_millis(age_ms().await);
@@ -357,7 +354,7 @@ async fn sidecar_stops_leading_in_time_when_it_is_cut_off() {
 }
 
 #[tokio::test]
-async fn when_the_app_ends_its_sidecar_resigns_and_ends() {
+async fn sidecar_resigns_when_its_app_ends() {
     let cluster = Cluster::pooled().await;
     let mut app = app();
     let pid = app.id().unwrap().to_string();

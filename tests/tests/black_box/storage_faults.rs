@@ -52,7 +52,7 @@ const DAMAGES: [Damage; 3] = [
         1,
         ["its checksum is wrong", "--join"],
     ),
-    // It is not damaged, so the advice is not to rebuild it.
+    // The data is not damaged, so the advice is not to rebuild the node.
     (
         "identity.json",
         change_version,
@@ -72,7 +72,7 @@ fn change_version(identity: &mut [u8]) {
 }
 
 #[tokio::test]
-async fn a_damaged_node_does_not_start_says_why_and_changes_nothing() {
+async fn damaged_node_does_not_start_and_says_why() {
     let arguments = ["--snapshot-after-entries", "50", "--keep-entries", "100000"];
     let mut cluster = Cluster::builder(3).arguments(arguments).start().await;
     let granted = cluster.take(0, "job", 60).await;
@@ -159,7 +159,7 @@ async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
 }
 
 #[tokio::test]
-async fn a_node_whose_fsync_fails_stops_says_so_and_loses_nothing() {
+async fn node_stops_if_fsync_fails() {
     let shims = Shims::default();
     let mut cluster = shims.cluster().start().await;
     for victim in [cluster.leader().await, cluster.follower().await] {
@@ -170,7 +170,7 @@ async fn a_node_whose_fsync_fails_stops_says_so_and_loses_nothing() {
         let reason = ["this node has failed and stops", "Input/output error"];
         cluster.wait_failure(victim, &reason).await;
         let written = load.finish().await;
-        // It comes back without the latest entries, which the others have.
+        // The node comes back without the latest entries, which the others have.
         let report = shim.apply().unwrap();
         assert!(report.failed_syncs > 0, "{report}");
         cluster.restart_and_wait(victim).await;
@@ -232,7 +232,7 @@ async fn full_disks_reject_new_locks_until_a_node_with_space_leads() {
     let released = held.pop().unwrap();
     released.release(&cluster.http(0)).await.expect(200);
 
-    // It leads in the end, no matter which one is elected first.
+    // The node with space leads in the end, no matter which one is elected first.
     *floors.lock().unwrap() = [NEVER_ENOUGH, NEVER_ENOUGH, 0];
     cluster.kill9_all();
     cluster.restart_all_and_wait().await;

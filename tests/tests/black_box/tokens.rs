@@ -6,7 +6,7 @@ use tests::{Acquire, Cluster, Http, queue, run_to_end, until};
 
 use super::backup::{back_up, restore};
 
-/// The first administrator's token of these clusters. Others are their names.
+/// The access token of the first administrator. All other access tokens are equal to their names.
 const ADMIN: &str = "the administrator's token";
 
 fn add(name: &str, role: &str, prefixes: Option<&[&str]>) -> Value {
@@ -14,7 +14,7 @@ fn add(name: &str, role: &str, prefixes: Option<&[&str]>) -> Value {
 }
 
 /// A cluster with an administrator.
-async fn secured(nodes: usize) -> Cluster {
+async fn start_with_administrator(nodes: usize) -> Cluster {
     let hash = TokenHash::of(ADMIN).to_string();
     let builder = Cluster::builder(nodes).arguments(["--initial-admin", &hash]);
     let cluster = match nodes {
@@ -77,7 +77,7 @@ async fn first_access_token_must_be_an_administrators() {
 
 #[tokio::test]
 async fn access_token_changes_apply_on_all_nodes_at_once() {
-    let cluster = secured(3).await;
+    let cluster = start_with_administrator(3).await;
     for number in 0..20 {
         let (name, http) = (format!("t{number}"), admin(&cluster, number % 3));
         let body = add(&name, "lock", Some(&["billing/"]));
@@ -99,8 +99,8 @@ async fn access_token_changes_apply_on_all_nodes_at_once() {
 }
 
 #[tokio::test]
-async fn a_waiting_request_keeps_its_place_while_its_token_is_rotated() {
-    let cluster = secured(3).await;
+async fn rotated_access_token_keeps_places_in_queues() {
+    let cluster = start_with_administrator(3).await;
     let http = admin(&cluster, 0);
     let body = add("billing", "lock", None);
     http.post(path::TOKENS, &body).await.expect(200);
@@ -140,7 +140,7 @@ async fn a_waiting_request_keeps_its_place_while_its_token_is_rotated() {
 
 #[tokio::test]
 async fn access_tokens_survive_the_death_of_all_nodes() {
-    let mut cluster = secured(3).await;
+    let mut cluster = start_with_administrator(3).await;
     let http = admin(&cluster, 0);
     let body = add("billing", "lock", None);
     http.post(path::TOKENS, &body).await.expect(200);
@@ -167,10 +167,10 @@ async fn access_tokens_survive_the_death_of_all_nodes() {
 }
 
 #[tokio::test]
-async fn a_restored_cluster_grants_nothing_until_it_is_told_to() {
+async fn end_restore_hold_lets_a_restored_cluster_grant() {
     let folder = tempfile::tempdir().unwrap();
     let backup = {
-        let cluster = secured(1).await;
+        let cluster = start_with_administrator(1).await;
         back_up(&admin(&cluster, 0), folder.path()).await
     };
     let mut cluster = Cluster::builder(1).prepare();
@@ -207,9 +207,9 @@ async fn a_restored_cluster_grants_nothing_until_it_is_told_to() {
 }
 
 #[tokio::test]
-async fn a_restore_ends_the_access_tokens_of_the_backup() {
+async fn restore_ends_the_access_tokens_of_the_backup() {
     let folder = tempfile::tempdir().unwrap();
-    let old = secured(1).await;
+    let old = start_with_administrator(1).await;
     let mut add = old.palisade("token add billing");
     let (billing, _) = run_to_end(add.env("PALISADE_TOKEN", ADMIN), 0).await;
     let backup = back_up(&admin(&old, 0), folder.path()).await;
@@ -224,7 +224,7 @@ async fn a_restore_ends_the_access_tokens_of_the_backup() {
         assert_eq!(statuses(&cluster, new.trim()).await, [200]);
         assert_eq!(statuses(&cluster, ADMIN).await, [401]);
         assert_eq!(statuses(&cluster, billing.trim()).await, [kept]);
-        // It would overwrite the token.
+        // A second restore would overwrite the access token.
         restore(&backup, &again, &options, 1).await;
         std::fs::remove_file(&new_token).unwrap();
     }
@@ -234,8 +234,8 @@ async fn a_restore_ends_the_access_tokens_of_the_backup() {
 }
 
 #[tokio::test]
-async fn the_command_line_prints_a_new_token_alone_and_once() {
-    let cluster = secured(3).await;
+async fn token_add_prints_only_the_access_token() {
+    let cluster = start_with_administrator(3).await;
     let run = async |line: &str, status: i32| {
         let mut palisade = cluster.palisade(line);
         run_to_end(palisade.env("PALISADE_TOKEN", ADMIN), status).await
@@ -266,7 +266,7 @@ async fn the_command_line_prints_a_new_token_alone_and_once() {
 
 #[tokio::test]
 async fn wrong_requests_name_the_field_and_change_nothing() {
-    let cluster = secured(1).await;
+    let cluster = start_with_administrator(1).await;
     let http = admin(&cluster, 0);
     let before = http.get(path::TOKENS).await.expect(200)["tokens"].clone();
     let hash = TokenHash::of("x").to_string();

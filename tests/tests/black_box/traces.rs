@@ -53,12 +53,10 @@ impl Collector {
         resources.iter().flat_map(of_resource).collect()
     }
 
-    /// Waits for a span with this name.
     async fn span(&self, name: &str) -> Span {
         self.find(name, |_| true).await
     }
 
-    /// Waits for a part of a span.
     async fn part(&self, whole: &Span, name: &str) -> Span {
         let id = whole.text("spanId");
         self.find(name, |span| span.text("parentSpanId") == id)

@@ -45,7 +45,7 @@ async fn rolling_upgrade_loses_no_lock() {
     cluster.restart_all_and_wait().await;
     let clients = Clients::start(&cluster, &old.join("palisade")).await;
 
-    // The second step takes the first back, as somebody may who has doubts about the new version.
+    // The second step undoes the first, as an operator may do who doubts the new version.
     for (node, folder) in [(0, &new), (0, &old), (0, &new), (1, &new), (2, &new)] {
         cluster.terminate(node).await;
         programs.lock().unwrap()[node].clone_from(folder);
@@ -85,9 +85,9 @@ async fn transfer_leadership(cluster: &Cluster, to: usize) {
 
 /// Clients that must not notice the upgrade.
 struct Clients {
-    /// Keep locks through it all.
+    /// Guards of locks that are kept during the whole upgrade.
     kept: Vec<lock_client::LockGuard>,
-    /// So does a command under the old `palisade lock`.
+    /// Runs under the old `palisade lock`, which also keeps its lock.
     command: Child,
     workers: JoinSet<()>,
     seen: Arc<Mutex<Seen>>,
@@ -190,7 +190,7 @@ async fn work(
     seen.lock()
         .unwrap()
         .held
-        .extend(guard.token().map(|it| it.0));
+        .extend(guard.token().map(|token| token.0));
     sleep(Duration::from_millis(1)).await;
     is_held.store(false, Ordering::SeqCst);
     guard.release().await.map_err(failed)?;
@@ -211,7 +211,7 @@ async fn watch(events: lock_client::WatchRequest, seen: Arc<Mutex<Seen>>) {
                 }
                 last = Some(event.position);
                 if event.event_type == EventType::Granted {
-                    seen.watched.extend(event.token.map(|it| it.0));
+                    seen.watched.extend(event.token.map(|token| token.0));
                 }
             }
             Err(error) => seen.errors.push(format!("the stream of events: {error}")),

@@ -78,7 +78,7 @@ fn anchors(file: &Path) -> HashSet<String> {
 }
 
 #[test]
-fn a_link_to_nowhere_is_told() {
+fn broken_finds_a_link_to_nowhere() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().canonicalize().unwrap();
     std::fs::create_dir(root.join("docs")).unwrap();

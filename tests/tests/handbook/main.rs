@@ -79,7 +79,6 @@ fn book() -> Vec<PathBuf> {
     first.into_iter().chain(chapters).collect()
 }
 
-/// The pages for contributors, which are not in the book.
 fn contributors_pages() -> Vec<PathBuf> {
     let mut pages = vec!["CONTRIBUTING.md".into(), "CHANGELOG.md".into()];
     let folder = Path::new("docs/internals");
@@ -90,7 +89,7 @@ fn contributors_pages() -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_page_with_commands_has_a_test() {
+fn pages_with_commands_have_a_test() {
     for path in book() {
         let text = std::fs::read_to_string(root().join(&path))
             .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -127,7 +126,7 @@ fn rust_in_the_book_is_quoted_from_a_file_that_is_compiled() {
 }
 
 #[test]
-fn every_page_is_in_the_book_once() {
+fn pages_are_in_the_book_once() {
     let mut pages = book();
     pages.sort();
     let twice: Vec<_> = pages.windows(2).filter(|pair| pair[0] == pair[1]).collect();
@@ -135,7 +134,7 @@ fn every_page_is_in_the_book_once() {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn links_lead_somewhere() {
     let broken = links::broken(&root(), &book(), &contributors_pages());
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }

@@ -103,7 +103,6 @@ fn block(page: &str, found: &Captures<'_>) -> Block {
 }
 
 impl Step {
-    /// The command in the line with this index.
     fn new(at: usize, command: &str) -> Self {
         Self {
             line: at + 1,
@@ -158,7 +157,7 @@ pub fn is_quoted_from(quote: &str, file: &str) -> bool {
 }
 
 #[test]
-fn a_quote_is_the_files_own_lines_in_their_order() {
+fn is_quoted_from_compares_the_order_of_lines() {
     let file = "fn a() {\n    one();\n\n    if b {\n        two();\n    }\n}\n";
     assert!(is_quoted_from("one();\n\nif b {\n    two();\n}", file));
     assert!(is_quoted_from("two();", file));
@@ -169,7 +168,7 @@ fn a_quote_is_the_files_own_lines_in_their_order() {
 }
 
 #[test]
-fn a_page_gives_its_blocks_with_what_they_show() {
+fn blocks_reads_commands_and_quotes() {
     let text = "<!-- before: a\nb -->\n<!-- numbers vary -->\n```console\n$ x \\\n> y\n1\n2\n$ z\n```\n\
                 text\n<!-- quotes: a.rs -->\n```rust\nx();\n```\n```rust,ignore\n```\n<!-- not run: it builds -->\n```sh\nmake\n```\n";
     let blocks = blocks(text);

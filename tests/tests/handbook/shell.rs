@@ -129,7 +129,7 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // The first process of the namespace dies with it, and with that one all others.
+        // The first process of the namespace dies with the shell, and then all others die.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

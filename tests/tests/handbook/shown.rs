@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use regex_lite::{Regex, escape};
 
-/// What is drawn at random: hexadecimal of 12 or 32 digits, or a number of 15 digits or more.
+/// Random values: hexadecimal of 12 or 32 digits, or a number of 15 digits or more.
 const ID: &str = r"\b(?:[0-9a-f]{32}|[0-9a-f]{12}|[0-9]{15,})\b";
 
 /// What does not stand for itself.
@@ -38,7 +38,7 @@ impl Bindings {
 
     /// Whether this was shown; binds the ids in it if it was.
     pub fn matches(&mut self, shown: &str, printed: &str, numbers_vary: bool) -> bool {
-        let [shown, printed] = [shown, printed].map(without_trailing_blanks);
+        let [shown, printed] = [shown, printed].map(trim_lines);
         let (mut pattern, mut ids, mut end) = ("^".to_owned(), Vec::new(), 0);
         for special in SPECIAL.captures_iter(&shown) {
             let whole = special.get(0).unwrap();
@@ -88,13 +88,13 @@ impl Bindings {
     }
 }
 
-fn without_trailing_blanks(text: &str) -> String {
+fn trim_lines(text: &str) -> String {
     let lines: Vec<&str> = text.trim_end().lines().map(str::trim_end).collect();
     lines.join("\n")
 }
 
 #[test]
-fn a_shown_value_stands_for_one_printed_value() {
+fn matches_binds_a_shown_value_to_one_printed_value() {
     let mut bindings = Bindings::default();
     let (shown, printed) = ("token 1882437372084225\n", "token 1999999999999999\n");
     assert!(bindings.matches(shown, printed, false));
@@ -106,7 +106,7 @@ fn a_shown_value_stands_for_one_printed_value() {
 }
 
 #[test]
-fn only_what_varies_may_differ() {
+fn matches_allows_differences_only_where_output_varies() {
     let same = |shown: &str, printed: &str| Bindings::default().matches(shown, printed, false);
     let printed = "{\"a_ms\":22,\"position\":\"14.2\"}";
     assert!(same("{\"a_ms\":1,\"position\":\"3.0\"}", printed));

@@ -103,10 +103,11 @@ impl Node {
 #[derive(Clone)]
 pub(super) struct Task {
     pub(super) mode: BenchMode,
-    /// Needs no escapes.
+    /// A name that needs no escapes in JSON and URLs.
     pub(super) lock: String,
     pub(super) keep_lease: bool,
-    /// Of leases that live as long as the client. It does not renew them, except to measure that.
+    /// The TTL of the client's leases. The client renews them only to measure renewals, so they
+    /// must outlast it.
     pub(super) ttl: Duration,
     /// How many leases to renew at once.
     pub(super) batch: u32,
@@ -124,7 +125,7 @@ pub(super) struct LockClient {
     /// The secrets of all leases that may be live.
     leases: Vec<String>,
     requests: u64,
-    /// Of the lock that is held.
+    /// The fencing token of the lock that the client holds.
     token: String,
     /// The path and the body of the request that is repeated.
     prepared: Option<(String, Option<String>)>,

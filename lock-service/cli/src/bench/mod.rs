@@ -32,7 +32,6 @@ const BUSY: f64 = 0.8;
 /// A cluster that does less than this share of the requested rate does not keep up.
 const KEPT_UP: f64 = 0.95;
 
-/// The result of the command.
 #[derive(Debug, Serialize)]
 struct Results {
     mode: String,

@@ -16,25 +16,24 @@ use rustix::process::{WaitOptions, wait};
 use super::terminal::{Terminal, set_foreground};
 use crate::watchdog::Watchdog;
 
-/// How a command ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ended {
     Exited(i32),
     Signalled(i32),
 }
 
-/// How the children have changed since the last call.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     pub(super) stopped: bool,
     pub(super) watchdog_died: bool,
 }
 
-/// A command and its process group.
 #[derive(Debug)]
 pub(super) struct Group {
-    id: Pid,
-    ended: Option<Ended>,
+    /// Also the id of the command's process.
+    pub(super) id: Pid,
+    /// How the command ended, if it has. Other processes of its group may still run.
+    pub(super) ended: Option<Ended>,
 }
 
 impl Group {
@@ -91,16 +90,6 @@ impl Group {
             id: Pid::from_raw(child.id().cast_signed()),
             ended: None,
         })
-    }
-
-    /// The group's id, which is the command's process id.
-    pub(super) fn id(&self) -> Pid {
-        self.id
-    }
-
-    /// How the command ended, if it has. Other processes of its group may still run.
-    pub(super) fn ended(&self) -> Option<Ended> {
-        self.ended
     }
 
     /// Sends a signal to every process of the group, if there are any.

@@ -46,7 +46,6 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
 /// less.
 const CLUSTERS_SMALLEST_TTL: Duration = Duration::from_secs(2);
 
-/// Acquires the lock, runs the command, and returns the exit status.
 pub(crate) async fn run(client: Client, arguments: LockArguments) -> Outcome {
     let grace = grace(arguments.ttl, arguments.grace).map_err(Failure::usage)?;
     // Programs that trace tell their children in this variable. The command inherits it.
@@ -194,7 +193,6 @@ async fn acquire_in_mode(request: LockRequest, wait: Duration) -> Result<LockGua
     }
 }
 
-/// The names of the locks, for people.
 fn quote_names(arguments: &LockArguments) -> String {
     let quoted = arguments.names().map(|name| format!("\"{name}\""));
     quoted.collect::<Vec<_>>().join(", ")
@@ -207,7 +205,6 @@ fn is_held_by_others(error: &Error) -> bool {
     is_taken && exit::status_of(error) == exit::NOT_ACQUIRED
 }
 
-/// Looks up what blocks one of the locks.
 async fn why_waiting(client: &Client, arguments: &LockArguments) -> Option<String> {
     let look = async {
         for name in arguments.names() {
@@ -232,7 +229,6 @@ fn held_by(owner: Option<&Owner>, lease: &LeaseId) -> String {
     }
 }
 
-/// Describes an error and what to do.
 fn describe_error(error: &Error, arguments: &LockArguments, wait: Duration) -> String {
     let name = quote_names(arguments);
     match error {
@@ -346,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn the_grace_is_two_seconds_but_at_most_a_fifth_of_the_ttl() {
+    fn grace_is_at_most_a_fifth_of_the_ttl() {
         assert_eq!(grace(ms(15_000), None), Ok(ms(2_000)));
         assert_eq!(grace(ms(2_000), None), Ok(ms(400)));
         assert_eq!(grace(ms(15_000), Some(ms(5_000))), Ok(ms(5_000)));

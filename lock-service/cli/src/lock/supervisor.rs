@@ -30,7 +30,6 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(7);
 /// How often to check a group that is ending. Processes that are not our children send us no signal.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs the command under the lock and returns the exit status.
 pub(super) async fn run(
     client: &Client,
     held: LockGuard,
@@ -62,14 +61,12 @@ pub(super) async fn run(
         let message = "the lock was lost before the command could start; nothing was run";
         return Err(Failure::new(exit::NOT_ACQUIRED, message));
     };
-    supervisor.until_gone(&held).await;
+    supervisor.wait_until_gone(&held).await;
     Ok(supervisor.finish(client, held).await)
 }
 
-/// How far the group has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The command is running.
     Running,
     /// The command has ended. The other processes may end by themselves until this time.
     Lingering(BootTime),
@@ -124,7 +121,7 @@ impl Supervisor {
         let timer = BootTimer::new()?;
         let watchdog = Watchdog::start(None)
             .map_err(|error| io::Error::other(format!("the watchdog did not start: {error}")))?;
-        let terminal = Terminal::in_foreground();
+        let terminal = Terminal::open_in_foreground();
         let Ok(deadline) = held.check() else {
             watchdog.dismiss();
             return Ok(None);
@@ -167,7 +164,7 @@ impl Supervisor {
     }
 
     /// Runs until no process of the group is left, or until that cannot be confirmed.
-    async fn until_gone(&mut self, held: &LockGuard) {
+    async fn wait_until_gone(&mut self, held: &LockGuard) {
         // Reports changes since the start immediately.
         let mut state = held.watch();
         while !matches!(self.stage, Stage::Gone | Stage::Stuck) {
@@ -263,8 +260,7 @@ impl Supervisor {
     /// The proof is that the watchdog, which is in the same control group, has got the signal.
     fn decide_delayed_signals(&mut self) {
         for (signal, pass_on_at) in std::mem::take(&mut self.delayed_signals) {
-            if self.watchdog.has_pending(signal)
-                && self.group.shares_cgroup_with(self.watchdog.pid())
+            if self.watchdog.has_pending(signal) && self.group.shares_cgroup_with(self.watchdog.pid)
             {
                 // A message makes the watchdog forget the signal.
                 self.set_deadline(self.kill_at());
@@ -279,11 +275,11 @@ impl Supervisor {
     fn pass_on(&mut self, signal: i32) {
         if signal == libc::SIGCONT && matches!(self.stage, Stage::Running) {
             // A shell has continued us, perhaps in the foreground.
-            self.terminal = Terminal::in_foreground().or_else(|| self.terminal.take());
+            self.terminal = Terminal::open_in_foreground().or_else(|| self.terminal.take());
             if let Some(terminal) = &self.terminal
                 && terminal.is_ours()
             {
-                terminal.give_to(self.group.id());
+                terminal.give_to(self.group.id);
             }
         }
         if END.contains(&signal) {
@@ -306,14 +302,14 @@ impl Supervisor {
     }
 
     fn look_at_children(&mut self, held: &LockGuard) {
-        let changes = self.group.reap(self.watchdog.pid());
+        let changes = self.group.reap(self.watchdog.pid);
         if changes.watchdog_died {
             say("the watchdog was killed; starting another");
             self.watchdog.has_died();
             self.restart_watchdog();
         }
         if changes.stopped && self.stage == Stage::Running {
-            self.stopped(held);
+            self.handle_stop(held);
         }
         if self.group.is_gone() {
             self.stage = Stage::Gone;
@@ -322,7 +318,7 @@ impl Supervisor {
 
     /// The command was stopped. If a shell can continue us, we stop too and give it the terminal. Otherwise we
     /// keep renewing the lock.
-    fn stopped(&mut self, held: &LockGuard) {
+    fn handle_stop(&mut self, held: &LockGuard) {
         let Some(terminal) = self
             .terminal
             .as_ref()
@@ -331,7 +327,7 @@ impl Supervisor {
             say("the command was stopped; palisade keeps renewing the lock");
             return;
         };
-        terminal.take_back_from(self.group.id());
+        terminal.take_back_from(self.group.id);
         say(format_args!(
             "stopped: \"{}\" is not renewed while stopped. In {} s it is lost and the command is killed",
             name_of(held),
@@ -342,10 +338,9 @@ impl Supervisor {
         // the command.
     }
 
-    /// Enters the next stage if it is time.
     fn advance(&mut self) {
         match self.stage {
-            Stage::Running if self.group.ended().is_some() => {
+            Stage::Running if self.group.ended.is_some() => {
                 // After SIGTERM, the others may still be cleaning up, and another SIGTERM can end that.
                 let linger = match self.end_signal {
                     Some(libc::SIGTERM) => LINGER.max(self.grace),
@@ -375,13 +370,13 @@ impl Supervisor {
     }
 
     fn set_deadline(&mut self, kill_at: BootTime) {
-        if self.watchdog.watch(self.group.id(), kill_at).is_err() {
+        if self.watchdog.watch(self.group.id, kill_at).is_err() {
             self.restart_watchdog();
         }
     }
 
     fn restart_watchdog(&mut self) {
-        match Watchdog::start(Some((self.group.id(), self.kill_at()))) {
+        match Watchdog::start(Some((self.group.id, self.kill_at()))) {
             Ok(watchdog) => std::mem::replace(&mut self.watchdog, watchdog).dismiss(),
             Err(error) => say(format_args!(
                 "cannot start the watchdog ({error}): if palisade is killed now, the command dies, but \
@@ -390,10 +385,9 @@ impl Supervisor {
         }
     }
 
-    /// Cleans up, releases the lock, and returns the exit status.
     async fn finish(self, client: &Client, held: LockGuard) -> ExitCode {
         if let Some(terminal) = &self.terminal {
-            terminal.take_back_from(self.group.id());
+            terminal.take_back_from(self.group.id);
         }
         let lost = self.lost || !held.is_held();
         if self.stage == Stage::Stuck {
@@ -415,7 +409,7 @@ impl Supervisor {
                 give_back(client, held, LockGuard::release).await;
             }
         }
-        let status = match self.group.ended() {
+        let status = match self.group.ended {
             _ if lost || self.has_overrun => exit::LOST,
             Some(Ended::Exited(code)) => u8::try_from(code & 0xff).unwrap_or(u8::MAX),
             Some(Ended::Signalled(signal)) if self.end_signal == Some(signal) => {

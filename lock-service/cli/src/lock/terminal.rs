@@ -12,7 +12,7 @@ pub(super) struct Terminal(File);
 
 impl Terminal {
     /// Opens the controlling terminal, if there is one and we are in its foreground.
-    pub(super) fn in_foreground() -> Option<Self> {
+    pub(super) fn open_in_foreground() -> Option<Self> {
         let tty = OpenOptions::new()
             .read(true)
             .write(true)
@@ -26,7 +26,6 @@ impl Terminal {
         self.0.as_raw_fd()
     }
 
-    /// Puts a group into the foreground.
     pub(super) fn give_to(&self, group: Pid) {
         // This fails if the terminal or the group is gone, and then it does not matter.
         let _ = set_foreground(self.0.as_fd(), group);

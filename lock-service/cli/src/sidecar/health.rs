@@ -34,7 +34,6 @@ const MAX_BODY_BYTES: usize = 64 * 1024;
 pub(super) enum HealthState {
     Healthy,
     Unhealthy,
-    /// Its process has ended.
     Ended,
 }
 
@@ -61,7 +60,7 @@ impl Health {
                 }
                 sender.send_replace(HealthState::Unhealthy);
                 let interval = arguments.health_interval.unwrap_or(INTERVAL);
-                // Before there was an option for it, the interval was the limit.
+                // Without --health-timeout, the interval is also the time limit.
                 let timeout = arguments.health_timeout.or(arguments.health_interval);
                 let check = HttpCheck::new(uri, timeout.unwrap_or(TIMEOUT));
                 let shortest = Duration::from_millis(10);
@@ -70,7 +69,7 @@ impl Health {
             (None, Some(number)) => {
                 let process = open(number).map_err(|error| format!("--pid {number}: {error}"))?;
                 tasks.spawn(async move {
-                    // It becomes readable when the process ends.
+                    // The descriptor becomes readable when the process ends.
                     sender.send_replace(match process.readable().await {
                         Ok(_) => HealthState::Ended,
                         Err(_) => HealthState::Unhealthy,
@@ -168,7 +167,6 @@ impl HttpCheck {
         }
     }
 
-    /// Asks once.
     async fn check(&self) -> Result<(), String> {
         let mut uri = self.uri.clone();
         for _ in 0..=MAX_REDIRECTS {
@@ -176,7 +174,7 @@ impl HttpCheck {
             let response = response.map_err(|error| root_cause(&error))?;
             let (head, body) = response.into_parts();
             tokio::spawn(tokio::time::timeout(self.timeout, async {
-                // The status has decided.
+                // The body is only read to its end, because the status has already decided.
                 let _ = Limited::new(body, MAX_BODY_BYTES).collect().await;
             }));
             if head.status.is_success() {
@@ -186,7 +184,8 @@ impl HttpCheck {
                 return Err(format!("HTTP {}", head.status));
             }
             let location = head.headers.get(LOCATION);
-            let Some(next) = location.and_then(|to| follow(&uri, to.to_str().ok()?)) else {
+            let Some(next) = location.and_then(|to| redirect_target(&uri, to.to_str().ok()?))
+            else {
                 return Ok(());
             };
             uri = next;
@@ -196,7 +195,7 @@ impl HttpCheck {
 }
 
 /// Where a redirect leads, if that is the same server.
-fn follow(from: &Uri, location: &str) -> Option<Uri> {
+fn redirect_target(from: &Uri, location: &str) -> Option<Uri> {
     let authority = from.authority()?;
     let location = location.split('#').next()?;
     let path = if location.starts_with("//") || location.contains("://") {
@@ -254,18 +253,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_good_answer_counts_whatever_becomes_of_the_connection() {
+    async fn check_accepts_good_answers_on_broken_connections() {
         let limit = Duration::from_secs(60);
         for answer in [
             "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok",
             "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nok",
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
-            // The rest never comes.
+            // The rest of the answer never comes.
             "HTTP/1.1 204 No Content\r\n\r\n",
             "HTTP/1.1 200 OK\r\nContent-Length: 200\r\n\r\nok",
             "HTTP/1.0 200 OK\r\n\r\nok",
             "HTTP/1.1 301 Moved\r\nLocation: https://other/\r\n\r\n",
-            // It redirects to itself.
+            // The server redirects to itself.
             "",
         ] {
             let check = HttpCheck::new(app(answer, Duration::ZERO).await, limit);
@@ -278,7 +277,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bad_answer_says_why() {
+    async fn check_explains_a_bad_answer() {
         for (answer, said) in [
             ("HTTP/1.1 503 Busy\r\nConnection: close\r\n\r\n", "503"),
             (
@@ -307,7 +306,7 @@ mod tests {
             ("//other:8080/b", None),
             ("http://", None),
         ] {
-            let followed = follow(&from, location).map(|uri| uri.to_string());
+            let followed = redirect_target(&from, location).map(|uri| uri.to_string());
             assert_eq!(followed.as_deref(), to, "{location}");
         }
     }

@@ -34,7 +34,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 type Leader = State<Arc<LeaderTracker>>;
 type Answer = (StatusCode, Json<Value>);
 
-/// Serves until the task is aborted.
 pub(super) async fn serve(listener: TcpListener, leader: Arc<LeaderTracker>) {
     let only_get = || async { error(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed") };
     let routes = Router::new()
@@ -82,7 +81,7 @@ async fn show_name(State(leader): Leader) -> Answer {
     match leader.current_status().await {
         Status::Leader(leader) => (StatusCode::OK, Json(json!({ "name": leader.name }))),
         Status::Nobody => (StatusCode::OK, Json(json!({ "name": "" }))),
-        status => unsure(&status),
+        status => explain_unknown_leader(&status),
     }
 }
 
@@ -90,7 +89,7 @@ async fn show_leader(State(leader): Leader) -> Answer {
     match leader.current_status().await {
         Status::Leader(leader) => (StatusCode::OK, Json(leader_json(&leader))),
         Status::Nobody => error(StatusCode::NOT_FOUND, "nobody leads"),
-        status => unsure(&status),
+        status => explain_unknown_leader(&status),
     }
 }
 
@@ -108,8 +107,7 @@ fn error(status: StatusCode, error: &str) -> Answer {
     (status, Json(json!({ "error": error })))
 }
 
-/// Why it is not known who leads.
-fn unsure(status: &Status) -> Answer {
+fn explain_unknown_leader(status: &Status) -> Answer {
     let why = match status {
         Status::SameId => {
             "the leader has the --id of this sidecar, but this sidecar does not lead. Either that is its old lease, \
@@ -120,7 +118,6 @@ fn unsure(status: &Status) -> Answer {
     error(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 
-/// Streams the status and its changes.
 async fn stream_events(
     State(leader): Leader,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {

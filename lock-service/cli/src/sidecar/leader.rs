@@ -43,7 +43,7 @@ pub(super) struct KnownLeader {
     pub(super) value: Option<LockValue>,
     /// Whether it is this candidate.
     pub(super) is_self: bool,
-    /// When it was elected, on this machine's clock.
+    /// When the leader was elected, on this machine's clock.
     since: BootTime,
 }
 
@@ -92,7 +92,6 @@ impl LeaderTracker {
         }
     }
 
-    /// This candidate leads from now on.
     pub(super) fn begin_leading(&self, leadership: Leadership) {
         let since = BootTime::now();
         *self.own.lock() = Some(Own { leadership, since });
@@ -106,7 +105,6 @@ impl LeaderTracker {
         own.map(|own| own.leadership)
     }
 
-    /// Whether this candidate leads.
     pub(super) fn is_leader(&self) -> bool {
         let own = self.own.lock();
         own.as_ref().is_some_and(|own| own.leadership.is_leader())
@@ -183,7 +181,6 @@ impl LeaderTracker {
         }
     }
 
-    /// Follows the election, forever.
     pub(super) async fn observe(self: Arc<Self>) {
         let mut observations = std::pin::pin!(self.election.observe(self.period));
         let mut succeeded = true;
@@ -220,7 +217,6 @@ impl LeaderTracker {
         }
     }
 
-    /// Publishes changes of the status, forever.
     pub(super) async fn publish(self: Arc<Self>) {
         // One failed read does not make the leader unknown.
         let patience = self.period * 2 + READ_LIMIT;
@@ -233,7 +229,7 @@ impl LeaderTracker {
                     && !leader.is_self
                 {
                     let KnownLeader { name, token, .. } = leader;
-                    say(format_args!("\"{name}\" leads, token {token}"));
+                    say(format_args!("\"{name}\" leads, fencing token {token}"));
                 }
                 self.published.send_replace(status);
             }
@@ -241,7 +237,6 @@ impl LeaderTracker {
         }
     }
 
-    /// The status, and its changes.
     pub(super) fn published(&self) -> watch::Receiver<Status> {
         self.published.subscribe()
     }
@@ -264,7 +259,7 @@ impl Namesake {
         }
     }
 
-    /// Whether to report it, which is once. `at` is when the cluster was asked.
+    /// Whether to report the namesake, which happens once. `at` is when the cluster was asked.
     fn is_news(&mut self, is_there: bool, at: BootTime) -> bool {
         if !is_there {
             *self = Self::new(self.patience);

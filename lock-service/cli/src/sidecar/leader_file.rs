@@ -1,7 +1,7 @@
 //! Writes the leader to a file, for apps that cannot use HTTP.
 //!
-//! The file can be out of date about others, because a frozen sidecar cannot remove it. But it names this candidate only
-//! while that leads: otherwise the watchdog of the leadership removes it.
+//! If the sidecar is paused, the file can name another leader who no longer leads. But it never names this candidate
+//! after its leadership, because then the watchdog removes the file.
 
 use std::path::PathBuf;
 use std::time::Duration;

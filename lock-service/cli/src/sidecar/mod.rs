@@ -180,7 +180,7 @@ impl Sidecar {
             None
         };
         self.leader.begin_leading(leadership);
-        say(format_args!("elected, token {token}"));
+        say(format_args!("elected, fencing token {token}"));
         if let Some(command) = self.arguments.on_elected.clone() {
             let environment = environment.clone();
             tokio::spawn(async move { run_hook("--on-elected", &command, &environment).await });
@@ -224,7 +224,7 @@ impl Sidecar {
             }
         };
         let leadership = self.leader.step_down();
-        // Only then may another candidate lead.
+        // Another candidate may lead only after this command has ended.
         if let Some(on_lost) = on_lost
             && timeout(self.arguments.stop_time, on_lost.run())
                 .await
@@ -246,7 +246,6 @@ impl Sidecar {
     }
 }
 
-/// Runs for election while the app is healthy, and withdraws when it is not.
 async fn campaign_while_healthy(
     candidate: &Candidate,
     health: &Health,
@@ -265,7 +264,6 @@ async fn campaign_while_healthy(
     }
 }
 
-/// Waits for a signal, or for the end of the app.
 async fn wait_for_end(signals: &mut Signals, health: &Health) -> Outcome {
     tokio::select! {
         _ = signals.next() => Ok(ExitCode::SUCCESS),

@@ -16,7 +16,7 @@ pub(super) async fn run(command: String, election: LockName, published: watch::R
     while let Some(status) = statuses.next().await {
         let (token, name, value) = match status {
             Status::Leader(leader) => (Some(leader.token), leader.name, leader.value),
-            // At first nobody has led.
+            // Before the first leader, it is no news that nobody leads.
             Status::Nobody if told.is_some() => (None, String::new(), None),
             Status::Nobody | Status::SameId | Status::Unknown => continue,
         };

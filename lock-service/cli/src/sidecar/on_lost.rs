@@ -1,5 +1,5 @@
-//! Runs `--on-lost` once after each leadership, and removes the leader file. A watchdog does it, so that it happens even
-//! if the sidecar is killed or hangs.
+//! Runs `--on-lost` once after each leadership, and removes the leader file. A watchdog does both,
+//! even if the sidecar is killed or hangs.
 
 use std::io;
 use std::path::Path;
@@ -31,7 +31,7 @@ impl<'a> OnLost<'a> {
         deadline: BootTime,
     ) -> io::Result<Self> {
         let watchdog = Watchdog::start_hook(command, leader_file, environment, deadline)?;
-        let pid = watchdog.pid();
+        let pid = watchdog.pid;
         let end = tokio::task::spawn_blocking(move || waitpid(pid, None));
         let end = end.map(|end| matches!(end, Ok(Ok(WaitStatus::Exited(_, 0)))));
         Ok(Self {
@@ -43,7 +43,6 @@ impl<'a> OnLost<'a> {
         })
     }
 
-    /// Moves the deadline after a renewal.
     pub(super) fn set_deadline(&self, deadline: BootTime) {
         // If this fails, the watchdog has ended, or ends at the old deadline.
         let _ = self.watchdog.watch(NO_GROUP, deadline);
@@ -56,7 +55,7 @@ impl<'a> OnLost<'a> {
 
     /// Runs the command now, unless it has run, and waits for its end.
     pub(super) async fn run(self) {
-        // This closes the pipe.
+        // This closes the pipe, so the watchdog runs the command.
         drop(self.watchdog);
         if self.end.await {
             return;

@@ -1,4 +1,5 @@
-//! What people save and type for `palisade`, as `tests/inputs/` has it for all programs.
+//! `palisade` reads access tokens and names of files as the tables in `tests/inputs/` demand of all
+//! programs.
 
 use std::ffi::OsStr;
 use std::fs::File;

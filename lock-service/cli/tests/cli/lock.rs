@@ -21,7 +21,7 @@ use crate::support::{
 };
 
 #[test]
-fn the_command_gets_its_lock_in_the_environment() {
+fn lock_gives_the_command_its_environment() {
     let server = healthy();
     let print = "echo $PALISADE_LOCK $PALISADE_FENCING_TOKEN $PALISADE_ENDPOINTS; exit 7";
     let output = lock(&server, &[], &["sh", "-c", print]);
@@ -35,14 +35,14 @@ fn the_command_gets_its_lock_in_the_environment() {
 }
 
 #[test]
-fn nobody_has_to_read_what_palisade_says() {
+fn lock_works_with_a_closed_stderr() {
     let gone = || {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         Stdio::from(writer)
     };
     let full = || Stdio::from(std::fs::File::create("/dev/full").unwrap());
-    // Its buffer is full, and nobody empties it.
+    // A pipe whose buffer is full, and which nobody reads.
     let (stopped, mut writer) = std::io::pipe().unwrap();
     fcntl(&writer, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
     while writer.write(&[b'x'; 4096]).is_ok() {}
@@ -50,7 +50,7 @@ fn nobody_has_to_read_what_palisade_says() {
     let is_stopped = || Stdio::from(writer.try_clone().unwrap());
     let held = cluster_with(|_| problem("lock_held"), |_| renewed(15_000));
     let ended = cluster_with(|request| granted(request, true), |_| problem("lease_ended"));
-    // It leaves a process behind, which palisade mentions.
+    // The command leaves a process behind, which palisade reports.
     let leaves = ["sh", "-c", "sleep 1000 >/dev/null 2>&1 & exit 7"];
     for stderr in [&gone as &dyn Fn() -> Stdio, &full, &is_stopped] {
         for (server, command, status) in [
@@ -69,7 +69,7 @@ fn nobody_has_to_read_what_palisade_says() {
 }
 
 #[test]
-fn a_lock_in_use_with_another_limit_is_waited_for() {
+fn lock_waits_for_a_lock_with_another_limit() {
     let count = AtomicUsize::new(0);
     let server = cluster_with(
         move |request| match count.fetch_add(1, Ordering::SeqCst) {
@@ -92,7 +92,7 @@ fn maximum_hold_stops_a_command_that_runs_too_long() {
 }
 
 #[test]
-fn a_command_that_cannot_run_has_the_shells_status_and_a_reason() {
+fn lock_reports_a_command_that_cannot_run() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("script");
     let script = file.to_str().unwrap();
@@ -124,7 +124,7 @@ fn a_command_that_cannot_run_has_the_shells_status_and_a_reason() {
 }
 
 #[test]
-fn a_refusal_says_why_and_what_to_do() {
+fn lock_explains_a_refusal() {
     let limits = "`field`: it must be 2000 to 3600000 ms";
     let holder = json!({
         "holder_owner": "billing-7", "holder_lease_id": "0123456789abcdef0123456789abcdef",
@@ -167,7 +167,7 @@ fn a_refusal_says_why_and_what_to_do() {
         assert_ends(&lock(&server, &[option], &["true"]), status, &said);
         let quiet = lock(&server, &[option, "--quiet"], &["true"]);
         assert_ends(&quiet, status, &[]);
-        // Only if somebody else has the lock.
+        // `--quiet` hides the message only if somebody else has the lock.
         assert_eq!(stderr(&quiet).is_empty(), status == 75, "{option}");
         let wait = &server.requests("/v1/acquire")[0].body["wait_ms"];
         assert_eq!(*wait == 0, option == "--try", "{option}: {wait}");
@@ -175,7 +175,7 @@ fn a_refusal_says_why_and_what_to_do() {
 }
 
 #[test]
-fn a_queued_grant_is_renewed_before_the_command_starts() {
+fn lock_renews_a_queued_grant_before_the_command() {
     let count = AtomicUsize::new(0);
     let server = cluster_with(
         move |request| match count.fetch_add(1, Ordering::SeqCst) {
@@ -193,7 +193,7 @@ fn a_queued_grant_is_renewed_before_the_command_starts() {
 }
 
 #[test]
-fn a_failed_release_does_not_change_the_exit_status() {
+fn lock_keeps_the_exit_status_if_the_release_fails() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/acquire" => granted(request, true),
         "/v1/release" => problem("token_stale"),
@@ -204,7 +204,7 @@ fn a_failed_release_does_not_change_the_exit_status() {
 }
 
 #[test]
-fn what_is_left_of_the_group_is_ended_before_the_release() {
+fn lock_ends_the_group_before_the_release() {
     let server = healthy();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pid");
@@ -218,7 +218,7 @@ fn what_is_left_of_the_group_is_ended_before_the_release() {
 }
 
 #[test]
-fn a_signal_is_passed_on_and_the_command_decides() {
+fn lock_passes_signals_to_the_command() {
     for (signal, name) in [
         (Signal::SIGTERM, "TERM"),
         (Signal::SIGINT, "INT"),
@@ -253,7 +253,7 @@ impl ServiceManager {
         Self(shell.stdin(Stdio::piped()).spawn().unwrap())
     }
 
-    /// Sends them SIGTERM, in this order.
+    /// Sends SIGTERM to these processes, in this order.
     fn terminate(&mut self, pids: &[u32]) {
         let pids = pids.iter().map(u32::to_string).collect::<Vec<_>>();
         writeln!(self.0.stdin.as_ref().unwrap(), "{}", pids.join(" ")).unwrap();
@@ -268,7 +268,7 @@ impl Drop for ServiceManager {
 }
 
 #[test]
-fn a_sigterm_of_systemd_reaches_the_command_once() {
+fn lock_passes_a_sigterm_of_systemd_once() {
     for is_sent_to_all in [true, false] {
         let server = healthy();
         let folder = tempfile::tempdir().unwrap();
@@ -288,10 +288,10 @@ fn a_sigterm_of_systemd_reaches_the_command_once() {
         }
         let received = || std::fs::read_to_string(&got).unwrap();
         wait_until("the command gets the signal", || !received().is_empty());
-        // A second one would come after a moment.
+        // A second SIGTERM would come after a moment.
         std::thread::sleep(Duration::from_millis(500));
         assert_eq!(received(), "TERM\n", "sent to all: {is_sent_to_all}");
-        // The next one is not taken for the first.
+        // A later SIGTERM is passed on too.
         systemd.terminate(&[palisade.id()]);
         wait_until("it gets the next", || received() == "TERM\nTERM\n");
         std::fs::write(&exit, "").unwrap();
@@ -300,7 +300,7 @@ fn a_sigterm_of_systemd_reaches_the_command_once() {
 }
 
 #[test]
-fn what_a_sigterm_left_of_the_group_has_time_to_clean_up() {
+fn lock_gives_the_group_time_after_a_sigterm() {
     let server = healthy();
     let folder = tempfile::tempdir().unwrap();
     let got = folder.path().join("got");
@@ -318,7 +318,7 @@ fn what_a_sigterm_left_of_the_group_has_time_to_clean_up() {
 }
 
 #[test]
-fn a_signal_without_a_handler_ends_the_group_even_if_stopped() {
+fn lock_ends_a_stopped_group_after_a_signal() {
     for (signal, is_stopped) in [
         (Signal::SIGTERM, false),
         (Signal::SIGTERM, true),
@@ -338,7 +338,7 @@ fn a_signal_without_a_handler_ends_the_group_even_if_stopped() {
 }
 
 #[test]
-fn the_command_ignores_the_signals_that_palisade_ignores() {
+fn lock_ignores_the_same_signals_as_its_command() {
     let server = healthy();
     let script = format!(
         "trap '' HUP; exec {} lock a -- sh -c 'kill -HUP $$; echo survived'",
@@ -351,7 +351,7 @@ fn the_command_ignores_the_signals_that_palisade_ignores() {
 }
 
 #[test]
-fn a_signal_while_waiting_cancels_the_wait() {
+fn lock_cancels_its_wait_after_a_signal() {
     let server = cluster_with(queued, |_| renewed(15_000));
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         let before = server.requests("/v1/cancel").len();

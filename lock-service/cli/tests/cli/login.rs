@@ -1,4 +1,4 @@
-//! `palisade login`: which cluster other commands then use, and with which token.
+//! `palisade login`: which cluster other commands then use, and with which access token.
 
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 use crate::fake_server::{FakeServer, cancelled, granted, problem, released, renewed};
 use crate::support::{assert_ends, palisade_of};
 
-/// A cluster that knows the token `good`, which may lock but not see the cluster.
+/// A cluster that knows the access token `good`, which may lock but not see the cluster.
 fn cluster() -> FakeServer {
     FakeServer::start(|request| match request.path.as_str() {
         _ if request.authorization.as_deref() != Some("Bearer good") => problem("unauthenticated"),
@@ -28,14 +28,13 @@ fn login(home: &Path, server: &FakeServer, name: &str, token: impl AsRef<[u8]>) 
     login.stdin(File::open(input).unwrap()).output().unwrap()
 }
 
-/// Acquires a lock.
 fn lock(mut palisade: Command) -> Output {
     palisade.args(["lock", "a", "--wait", "5s", "--", "true"]);
     palisade.output().unwrap()
 }
 
 #[test]
-fn after_a_login_commands_need_no_options() {
+fn login_makes_options_unnecessary() {
     let (home, server, other) = (tempfile::tempdir().unwrap(), cluster(), cluster());
     let home = home.path();
     for (server, name) in [(&other, "other"), (&server, "main")] {
@@ -52,7 +51,7 @@ fn after_a_login_commands_need_no_options() {
     named.env("PALISADE_CLUSTER", "other");
     assert_ends(&lock(named), 0, &[]);
     assert_eq!(other.requests("/v1/acquire").len(), 1);
-    // As `palisade lock` gives them to its command.
+    // With the variables that `palisade lock` gives to its command.
     let mut inner = palisade_of(home);
     inner
         .env("PALISADE_CLUSTER", "other")
@@ -70,7 +69,7 @@ fn after_a_login_commands_need_no_options() {
 }
 
 #[test]
-fn a_stored_token_is_sent_to_no_other_cluster() {
+fn login_sends_its_access_token_to_no_other_cluster() {
     let (home, server, stranger) = (tempfile::tempdir().unwrap(), cluster(), cluster());
     assert!(login(home.path(), &server, "main", "good").status.success());
     let mut other = palisade_of(home.path());
@@ -82,9 +81,9 @@ fn a_stored_token_is_sent_to_no_other_cluster() {
 }
 
 #[test]
-fn a_token_that_the_cluster_does_not_accept_is_not_stored() {
+fn login_stores_no_rejected_access_token() {
     let (home, server) = (tempfile::tempdir().unwrap(), cluster());
-    for (token, expected) in [("bad", "does not accept"), ("", "requires a token")] {
+    for (token, expected) in [("bad", "does not accept"), ("", "requires an access token")] {
         assert_ends(&login(home.path(), &server, "main", token), 2, &[expected]);
         assert!(!home.path().join(".config").exists());
     }

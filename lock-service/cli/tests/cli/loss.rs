@@ -19,8 +19,9 @@ use crate::support::{
 const TTL_MS: u64 = 5_000;
 const OPTIONS: [&str; 4] = ["--ttl", "5s", "--grace", "500ms"];
 
-/// A cluster that grants at once, never answers a renewal, and notes when the acquire came. It came
-/// after it was sent, so the cluster keeps the lock at least until a TTL after the *sending*.
+/// A cluster that grants at once, never answers a renewal, and notes when the acquire came. The
+/// acquire comes after it was sent, so the cluster keeps the lock at least until a TTL after the
+/// *sending*.
 fn deaf_cluster() -> (FakeServer, Arc<Mutex<u128>>) {
     let came = Arc::new(Mutex::new(0));
     let note = Arc::clone(&came);
@@ -35,12 +36,12 @@ fn deaf_cluster() -> (FakeServer, Arc<Mutex<u128>>) {
 }
 
 #[test]
-fn a_stubborn_group_is_killed_before_the_ttl() {
+fn loss_kills_a_stubborn_group_before_the_ttl() {
     for is_palisade_stopped in [false, true] {
         let (server, came) = deaf_cluster();
         let (family, child, pids) = Family::start(&server, &OPTIONS, true);
         if is_palisade_stopped {
-            // Then the watchdog does it.
+            // Then the watchdog kills the group.
             send(Signal::SIGSTOP, child.id());
             wait_until("the group is dead", || pids.map(is_alive) == [false, false]);
             send(Signal::SIGCONT, child.id());
@@ -54,7 +55,7 @@ fn a_stubborn_group_is_killed_before_the_ttl() {
 }
 
 #[test]
-fn a_command_that_obeys_sigterm_is_not_killed() {
+fn loss_does_not_kill_a_command_that_obeys_sigterm() {
     let (server, _) = deaf_cluster();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("cleaned");
@@ -68,7 +69,7 @@ fn a_command_that_obeys_sigterm_is_not_killed() {
 }
 
 #[test]
-fn the_command_of_on_lost_is_started_at_a_loss_and_only_then() {
+fn on_lost_runs_only_after_a_loss() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("lost");
     let on_lost = format!(
@@ -84,14 +85,14 @@ fn the_command_of_on_lost_is_started_at_a_loss_and_only_then() {
     let (_family, child, pids) = Family::start(&ended, &options, true);
     assert_ends(&child.wait_with_output(), 70, &["lease_ended"]);
     assert_eq!(pids.map(is_alive), [false, false]);
-    // It is not waited for.
+    // Palisade does not wait for the command of --on-lost.
     wait_until("--on-lost has run", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text == format!("a {TOKEN}\n"))
     });
 }
 
 #[test]
-fn a_command_that_cannot_be_stopped_is_reported() {
+fn loss_reports_a_command_that_cannot_be_stopped() {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("skipped: only root can start a command as another user");
         return;
@@ -120,7 +121,7 @@ fn a_command_that_cannot_be_stopped_is_reported() {
 }
 
 #[test]
-fn a_replaced_watchdog_kills_the_group_if_palisade_is_killed() {
+fn watchdog_kills_the_group_if_palisade_is_killed() {
     let server = healthy();
     let (_family, child, pids) = Family::start(&server, &[], true);
     let watchdogs = |palisade: u32| -> Vec<u32> {
@@ -140,7 +141,7 @@ fn a_replaced_watchdog_kills_the_group_if_palisade_is_killed() {
 }
 
 #[test]
-fn without_job_control_a_stopped_command_keeps_its_lock() {
+fn stopped_command_keeps_its_lock_without_job_control() {
     let renewals = Arc::new(AtomicBool::new(false));
     let seen = Arc::clone(&renewals);
     let server = cluster(move |_| {

@@ -16,7 +16,7 @@ use crate::fake_server::FakeServer;
 /// How long a condition may take to come true before the test gives up. No promise of the product.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
-/// Started to ignore no signal, also where these tests were (by `nohup`, or by a script with `&`).
+/// Runs `palisade` so that it ignores no signal, even if `nohup` has started these tests.
 pub fn palisade(endpoint: &str) -> Command {
     let mut command = Command::new("env");
     command
@@ -27,7 +27,7 @@ pub fn palisade(endpoint: &str) -> Command {
     command
 }
 
-/// For a user with this home and no variables.
+/// `palisade` for a user with this home directory and no variables.
 pub fn palisade_of(home: &Path) -> Command {
     let mut palisade = palisade("");
     palisade.env_remove("PALISADE_ENDPOINTS").env("HOME", home);
@@ -41,7 +41,7 @@ pub fn run(server: &FakeServer, line: &str) -> Output {
     palisade.args(line.split_whitespace()).output().unwrap()
 }
 
-/// The lock `a`, which these hold under token 7, as `GET /v1/locks` shows it.
+/// The lock `a` as `GET /v1/locks` shows it, held by these owners under fencing token 7.
 pub fn held_by(owners: &[&str]) -> Value {
     let holders = owners.iter().enumerate().map(|(number, owner)| {
         json!({"owner": owner, "lease_id": format!("{number:032x}"), "mode": "shared", "token": 7,
@@ -117,7 +117,7 @@ pub fn http_get(address: &str) -> String {
 }
 
 /// The exit status as a shell shows it.
-pub fn shown(status: ExitStatus) -> Option<i32> {
+pub fn exit_status(status: ExitStatus) -> Option<i32> {
     status.code().or_else(|| Some(128 + status.signal()?))
 }
 
@@ -125,7 +125,7 @@ pub fn shown(status: ExitStatus) -> Option<i32> {
 #[track_caller]
 pub fn assert_ends(output: &Output, status: i32, words: &[&str]) {
     let said = stderr(output);
-    assert_eq!(shown(output.status), Some(status), "{said}");
+    assert_eq!(exit_status(output.status), Some(status), "{said}");
     for words in words {
         assert!(said.contains(words), "{words}: {said}");
     }
@@ -163,7 +163,6 @@ pub fn command_line(pid: u32) -> String {
     String::from_utf8_lossy(&line).replace('\0', " ")
 }
 
-/// Waits for something to come true.
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition() {
@@ -172,14 +171,14 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A command that writes the process ids of itself and of a grandchild, and then beats into files,
-/// both ignoring SIGTERM if told so.
+/// A command that writes the process ids of itself and of a grandchild. Then both write the time
+/// into files again and again. Both can ignore SIGTERM.
 pub struct Family {
     folder: tempfile::TempDir,
 }
 
 impl Family {
-    /// Starts it under a lock. Returns `palisade` and the two process ids once both run.
+    /// Starts the command under a lock. Returns `palisade` and the two process ids once both run.
     pub fn start(
         server: &FakeServer,
         options: &[&str],
@@ -228,7 +227,7 @@ impl Family {
 }
 
 impl Drop for Family {
-    /// They do not outlive a test that fails.
+    /// The two processes do not outlive a test that fails.
     fn drop(&mut self) {
         for name in ["child", "grandchild"] {
             let Ok(pid) = std::fs::read_to_string(self.file(name)) else {

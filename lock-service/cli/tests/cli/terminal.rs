@@ -12,7 +12,7 @@ use nix::unistd::{Pid, getsid};
 use serde_json::json;
 
 use crate::fake_server::{FakeServer, answer, cancelled, healthy, queued};
-use crate::support::{cluster_of, held_by, shown, wait_until};
+use crate::support::{cluster_of, exit_status, held_by, wait_until};
 
 /// `palisade` as the leader of a session with a terminal of its own, and what appears on it.
 struct OnTerminal {
@@ -70,7 +70,7 @@ impl OnTerminal {
     }
 
     /// The exit status, as a shell shows it, and what is on the screen.
-    fn end(&mut self) -> (Option<i32>, String) {
+    fn wait_for_end(&mut self) -> (Option<i32>, String) {
         let mut status = None;
         wait_until("the session's leader ends", || {
             status = self.child.try_wait().unwrap();
@@ -79,7 +79,7 @@ impl OnTerminal {
         wait_until("the screen is complete", || self.reader.is_finished());
         let status = status.unwrap();
         let screen = self.screen.lock().unwrap().clone();
-        (shown(status), screen)
+        (exit_status(status), screen)
     }
 }
 
@@ -101,7 +101,7 @@ impl Drop for OnTerminal {
 }
 
 #[test]
-fn the_command_is_in_the_foreground_and_control_c_is_its_own() {
+fn lock_runs_its_command_in_the_foreground() {
     // Fields of /proc/PID/stat after the name: state, parent, group, session, terminal, foreground.
     let script = r#"exec palisade lock a -- bash -c '
         trap "echo caught; exit 5" INT
@@ -113,7 +113,7 @@ fn the_command_is_in_the_foreground_and_control_c_is_its_own() {
     terminal.wait_for("foreground");
     terminal.type_in("\u{3}");
     terminal.wait_for("caught");
-    let (status, screen) = terminal.end();
+    let (status, screen) = terminal.wait_for_end();
     assert_eq!(status, Some(5), "{screen}");
     assert_eq!(server.requests("/v1/release").len(), 1);
 }
@@ -127,16 +127,16 @@ fn tables_have_colour_on_a_terminal_and_nowhere_else() {
     let script = "palisade locks; palisade locks | cat; NO_COLOR=1 palisade locks; \
                   palisade locks --json; exit 7";
     let mut terminal = OnTerminal::start(&server, script);
-    let (status, screen) = terminal.end();
+    let (status, screen) = terminal.wait_for_end();
     assert_eq!(status, Some(7));
     assert_eq!(screen.matches("alice").count(), 4, "{screen}");
-    // On and off, once.
+    // One escape begins the bold header, and one ends it.
     assert_eq!(screen.matches('\u{1b}').count(), 2, "{screen}");
     assert!(screen.starts_with("\u{1b}[1mLOCK"), "{screen}");
 }
 
 #[test]
-fn a_voter_that_works_is_removed_only_after_a_question() {
+fn remove_asks_before_it_removes_a_live_voter() {
     let mut cluster = cluster_of(&["a", "b", "c"]);
     cluster["members"][2]["reachable"] = json!(false);
     let server = FakeServer::start(move |request| match request.path.as_str() {
@@ -146,7 +146,7 @@ fn a_voter_that_works_is_removed_only_after_a_question() {
     let mut asked = OnTerminal::start(&server, "palisade members remove b");
     asked.wait_for("Remove it? [y/N]");
     asked.type_in("n\r");
-    let (status, screen) = asked.end();
+    let (status, screen) = asked.wait_for_end();
     assert_eq!(status, Some(75));
     assert!(screen.contains("one of 3 voters"), "{screen}");
     assert!(server.requests(lock_api::path::REMOVE).is_empty());
@@ -154,7 +154,7 @@ fn a_voter_that_works_is_removed_only_after_a_question() {
         "palisade members remove b --yes",
         "palisade members remove c",
     ] {
-        let (status, screen) = OnTerminal::start(&server, command).end();
+        let (status, screen) = OnTerminal::start(&server, command).wait_for_end();
         assert_eq!(status, Some(0), "{command}: {screen}");
     }
     assert_eq!(server.requests(lock_api::path::REMOVE).len(), 2);
@@ -171,7 +171,7 @@ fn control_c_leaves_the_queue() {
     let mut terminal = OnTerminal::start(&server, "exec palisade lock a --wait 1h -- true");
     terminal.wait_for("waiting for \"a\", for at most 1h: held by alice");
     terminal.type_in("\u{3}");
-    let (status, screen) = terminal.end();
+    let (status, screen) = terminal.wait_for_end();
     assert_eq!(status, Some(130), "{screen}");
     assert_eq!(server.requests("/v1/cancel").len(), 1);
 }
@@ -189,7 +189,7 @@ fn control_c_ends_the_script_that_runs_palisade() {
         let mut terminal = OnTerminal::start(&server, &script);
         terminal.wait_for("round");
         terminal.type_in("\u{3}");
-        let (status, screen) = terminal.end();
+        let (status, screen) = terminal.wait_for_end();
         assert_eq!(status, Some(130), "{screen}");
         assert_eq!(screen.matches("round").count(), 1, "{screen}");
         assert!(!screen.contains("after"), "{screen}");
@@ -198,7 +198,7 @@ fn control_c_ends_the_script_that_runs_palisade() {
 }
 
 #[test]
-fn the_terminal_is_taken_back_so_that_the_shell_can_go_on() {
+fn lock_takes_the_terminal_back() {
     let script = r#"palisade lock a -- bash -c 'read -r word; echo "got $word"'
         echo "status $?"; read -r word; echo "then $word""#;
     let mut terminal = OnTerminal::start(&healthy(), script);
@@ -206,7 +206,7 @@ fn the_terminal_is_taken_back_so_that_the_shell_can_go_on() {
     terminal.wait_for("status 0");
     terminal.type_in("two\n");
     terminal.wait_for("then two");
-    let (status, screen) = terminal.end();
+    let (status, screen) = terminal.wait_for_end();
     assert_eq!(status, Some(0), "{screen}");
     assert!(screen.contains("got one"), "{screen}");
 }
@@ -224,6 +224,6 @@ fn control_z_stops_the_job_and_the_shell_continues_it() {
     terminal.wait_for("stopped with 147");
     terminal.type_in("again\n");
     terminal.wait_for("got again");
-    let (_, screen) = terminal.end();
+    let (_, screen) = terminal.wait_for_end();
     assert!(screen.contains("ended with 0"), "{screen}");
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::fake_server::{FakeServer, Reaction, Request, answer, problem, queued};
 use crate::support::{
-    Running, assert_ends, cluster_of, held_by, http_get, palisade, run, send, shown, stderr,
+    Running, assert_ends, cluster_of, exit_status, held_by, http_get, palisade, run, send, stderr,
     stdout, wait_until,
 };
 
@@ -47,7 +47,7 @@ fn status_warns_of_endpoints_of_different_clusters() {
 }
 
 #[test]
-fn only_output_to_a_closed_pipe_may_be_lost() {
+fn output_is_lost_only_for_a_closed_pipe() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/locks?prefix=" => answer(json!({"locks": [], "position": "1.0"})),
         "/v1/cluster" => answer(cluster_of(&["a"])),
@@ -69,7 +69,7 @@ fn only_output_to_a_closed_pipe_may_be_lost() {
 }
 
 #[test]
-fn every_command_has_a_manual_page() {
+fn manual_has_a_page_for_each_command() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("share/man1");
     let said = print(&["man", "--out", out.to_str().unwrap()]);
@@ -188,7 +188,7 @@ fn wrong_arguments_are_2_and_are_told_what_is_right() {
 }
 
 #[test]
-fn an_unreachable_cluster_is_69_with_advice() {
+fn unreachable_cluster_has_exit_status_69() {
     for shell in ["bash", "zsh", "fish"] {
         assert!(print(&["completions", shell]).contains("fence-check"));
     }
@@ -243,7 +243,7 @@ fn force_release_ends_the_chosen_lease_or_says_why_not() {
         (restored, "--now", 75, &["end-restore-hold"], None),
         (waited_for.clone(), "", 75, &waits[..], None),
         (waited_for, by_lease.as_str(), 0, &[], Some(&second)),
-        // Whoever names the token means this holder and no other.
+        // With a fencing token, the command means this holder and no other.
         (held_by(&["alice"]), "--token 6", 75, &["token 7"], None),
         (held_by(&["alice"]), "--token 7", 0, &[], Some(&first)),
         (shared.clone(), "", 75, &[&choose], None),
@@ -271,7 +271,7 @@ fn force_release_ends_the_chosen_lease_or_says_why_not() {
         requests.extend(server.requests(path::REVOKE_LEASE));
         let ids: Vec<_> = requests
             .iter()
-            .map(|it| it.body["lease_id"].as_str())
+            .map(|request| request.body["lease_id"].as_str())
             .collect();
         assert_eq!(ids, Vec::from_iter(ended.map(|id| Some(id.as_str()))));
         let is_told = stdout(&output).contains("free in 59m58s at the latest");
@@ -340,7 +340,7 @@ fn files_with_secrets_are_private() {
             tokens.insert(std::fs::read_to_string(path).unwrap());
         }
     }
-    // As a shell makes it for `> FILE`.
+    // The file as a shell creates it for `> FILE`.
     let file = File::create(&printed).unwrap();
     file.set_permissions(Permissions::from_mode(0o644)).unwrap();
     // Not every file system knows when a file was created.
@@ -360,7 +360,7 @@ fn files_with_secrets_are_private() {
 }
 
 #[test]
-fn a_backup_that_is_interrupted_or_killed_leaves_no_file() {
+fn backup_leaves_no_file_if_it_is_interrupted() {
     let server = FakeServer::start(|_| Reaction::Hang);
     let folder = tempfile::tempdir().unwrap();
     for (before, signal, status) in [(0, Signal::SIGTERM, 143), (1, Signal::SIGKILL, 137)] {
@@ -370,7 +370,7 @@ fn a_backup_that_is_interrupted_or_killed_leaves_no_file() {
         server.wait_for(lock_api::path::BACKUP, before + 1);
         send(signal, backup.id());
         let ended = backup.wait_with_output().status;
-        assert_eq!(shown(ended), Some(status));
+        assert_eq!(exit_status(ended), Some(status));
         let files = std::fs::read_dir(folder.path()).unwrap().count();
         assert_eq!(files, 0, "after {signal}");
     }
@@ -418,7 +418,7 @@ fn sidecar_logs(server: &FakeServer, options: &[&str], expected: &str) -> String
 }
 
 #[test]
-fn a_sidecar_answers_from_a_recent_read_only_if_it_may() {
+fn sidecar_answers_from_a_recent_read_only_if_allowed() {
     for (options, status) in [(&["--max-age", "1m"][..], "200"), (&[], "503")] {
         let reads = AtomicUsize::new(0);
         // The cluster answers the first read only.
@@ -430,7 +430,7 @@ fn a_sidecar_answers_from_a_recent_read_only_if_it_may() {
                 election_answer("two", request)
             }
         });
-        let answer = sidecar_logs(&server, options, "\"two\" leads, token 7");
+        let answer = sidecar_logs(&server, options, "\"two\" leads, fencing token 7");
         let names_the_leader = answer.ends_with("{\"name\":\"two\"}");
         assert_eq!(names_the_leader, status == "200", "{answer}");
         assert!(answer.contains(status), "{answer}");
@@ -438,7 +438,7 @@ fn a_sidecar_answers_from_a_recent_read_only_if_it_may() {
 }
 
 #[test]
-fn a_sidecar_does_not_name_a_leader_that_has_its_own_id() {
+fn sidecar_does_not_name_a_leader_with_its_own_id() {
     let server = FakeServer::start(|request| election_answer("one", request));
     let answer = sidecar_logs(&server, &[], "two candidates have the id \"one\"");
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");

@@ -1,5 +1,6 @@
-//! One user of the client, for the judge that compares the clients of all languages: lines of JSON on standard input and
-//! output. `PLANTED_BUG` makes it behave wrongly, to show that the judge finds that.
+//! A program that uses the client, for the judge that compares the clients of all languages. It reads requests as lines
+//! of JSON from standard input, and writes the answers to standard output. `PLANTED_BUG` makes it behave wrongly, to
+//! show that the judge finds that.
 #![allow(clippy::print_stdout, reason = "what it prints is what it is for")]
 
 mod outages;
@@ -99,7 +100,6 @@ fn failed(error: &Error) -> (&'static str, String) {
 
 struct Held {
     guard: LockGuard,
-    /// Reports the loss.
     reporter: JoinHandle<()>,
     /// Until when a planted bug believes in the lock.
     believed: Arc<Mutex<Option<BootTime>>>,
@@ -110,7 +110,6 @@ struct User {
     bug: String,
     client: Mutex<Option<Client>>,
     held: Mutex<Option<Held>>,
-    /// What `take` took.
     taken: Mutex<Vec<LockGuard>>,
     /// Interrupts the request for a lock that is under way.
     interrupt: Mutex<CancellationToken>,

@@ -33,7 +33,6 @@ pub struct Take {
     ttl_ms: u64,
 }
 
-/// What became of the calls.
 #[derive(Default)]
 struct Calls {
     count: u64,
@@ -70,7 +69,6 @@ fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Waits for the end of a call. Returns its result with the time that it took.
 async fn timed<T>(call: impl Future<Output = T>) -> (T, Duration) {
     let begin = BootTime::now();
     let result = call.await;
@@ -130,7 +128,6 @@ pub async fn take(client: &Client, take: &Take) -> (Vec<LockGuard>, Value) {
     (taken, calls.answer())
 }
 
-/// Releases locks at the same time.
 pub async fn give_back(taken: Vec<LockGuard>) -> Value {
     let releases = taken.into_iter().map(|guard| timed(guard.release()));
     let mut calls = Calls::default();

@@ -69,7 +69,7 @@ fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
 }
 
 #[tokio::test]
-async fn a_certificate_of_another_authority_is_an_error_at_once() {
+async fn connect_rejects_certificates_of_another_authority() {
     let ours = authority("ours");
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(["localhost".to_owned()]).unwrap();
@@ -86,7 +86,7 @@ async fn a_certificate_of_another_authority_is_an_error_at_once() {
 }
 
 #[tokio::test]
-async fn a_valid_self_signed_certificate_is_its_own_authority() {
+async fn connect_accepts_a_given_self_signed_certificate() {
     let key = KeyPair::generate().unwrap();
     let certificate = |name: &str, is_ca, last_year| {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();

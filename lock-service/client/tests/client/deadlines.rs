@@ -1,6 +1,6 @@
 //! Two guards never both pass their own deadline check: hundreds of randomised runs under a paused
 //! clock, with a simulated server, clocks of different rates, lost, late and repeated messages,
-//! partitions, and clients that are frozen for longer than their TTL.
+//! partitions, and clients that are paused for longer than their TTL.
 //!
 //! `PALISADE_SEED=N` runs one seed alone. (The client's own jitter is not derived from the seed, so a
 //! replay is close, not exact.)
@@ -19,7 +19,6 @@ const CLIENTS: usize = 3;
 const RUN: Duration = Duration::from_secs(40);
 const CHECK_INTERVAL: Duration = Duration::from_millis(7);
 
-/// What happened in some runs.
 #[derive(Debug, Default)]
 struct Seen {
     grants: usize,
@@ -107,7 +106,7 @@ async fn hold_repeatedly(
     }
 }
 
-/// Freezes the machine, or cuts it off, now and then.
+/// Now and then, pauses the machine or cuts its network.
 async fn disturb(machine: Machine, seen: Arc<Mutex<Seen>>, mut random: StdRng) {
     loop {
         sleep(Duration::from_millis(random.random_range(500..6_000))).await;
@@ -122,7 +121,7 @@ async fn disturb(machine: Machine, seen: Arc<Mutex<Seen>>, mut random: StdRng) {
 }
 
 #[test]
-fn two_guards_never_both_pass_their_own_deadline_check() {
+fn check_succeeds_for_one_of_two_guards() {
     let seeds: Vec<u64> = match std::env::var("PALISADE_SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
         Err(_) => (0..400).collect(),

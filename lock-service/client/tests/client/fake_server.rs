@@ -18,7 +18,6 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-/// What to do about a request.
 pub enum Reaction {
     /// Answer with this status and body.
     Answer(u16, Value),
@@ -30,7 +29,6 @@ pub enum Reaction {
     Hang,
 }
 
-/// A request that came.
 #[derive(Debug, Clone)]
 pub struct Request {
     pub path: String,
@@ -96,7 +94,8 @@ impl FakeServer {
     }
 }
 
-/// A cluster whose acquires and renewals are scripted. It does the rest as it should.
+/// A cluster whose acquires and renewals are scripted. It answers all other requests like a healthy
+/// cluster.
 pub fn cluster_with(
     acquire: impl Fn(&Request) -> Reaction + Send + Sync + 'static,
     renew: impl Fn(&Request) -> Reaction + Send + Sync + 'static,
@@ -224,12 +223,10 @@ pub fn cancelled() -> Reaction {
     answer(json!({"result": "cancelled", "position": "11.0"}))
 }
 
-/// A problem with this code.
 pub fn problem(code: &str) -> Reaction {
     problem_with(code, json!({}))
 }
 
-/// A problem with this code and these fields.
 pub fn problem_with(code: &str, fields: Value) -> Reaction {
     let problem = lock_api::Problem::new(code.into(), "scripted by the test");
     let status = problem.status;

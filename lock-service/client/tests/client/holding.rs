@@ -35,7 +35,7 @@ async fn take(server: &FakeServer) -> LockGuard {
 }
 
 #[tokio::test]
-async fn a_lock_is_lost_and_released_after_its_maximum_hold() {
+async fn maximum_hold_ends_a_lock() {
     let server = server(|_| renewed(3_000));
     let hold = Duration::from_millis(1_200);
     let held = request(&server).maximum_hold(hold).acquire().await.unwrap();
@@ -47,7 +47,7 @@ async fn a_lock_is_lost_and_released_after_its_maximum_hold() {
     assert!(deadline.is_reached());
     assert_eq!(held.token(), Err(Loss::HeldTooLong));
     while let HoldState::Held { .. } = watch.next().await {}
-    // The holder does not do it.
+    // The client releases the lock, not its holder.
     while server.requests("/v1/release").is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -55,7 +55,7 @@ async fn a_lock_is_lost_and_released_after_its_maximum_hold() {
 }
 
 #[tokio::test]
-async fn without_a_renewal_in_time_the_lock_is_lost_before_its_ttl() {
+async fn lost_returns_before_the_ttl_without_renewals() {
     let late: fn() -> Reaction = || Reaction::Later(TTL, Box::new(renewed(3_000)));
     for renewal in [late, || Reaction::Hang] {
         let server = server(move |_| renewal());
@@ -73,7 +73,7 @@ async fn without_a_renewal_in_time_the_lock_is_lost_before_its_ttl() {
 }
 
 #[tokio::test]
-async fn a_blocked_runtime_does_not_keep_a_lock_believed() {
+async fn check_fails_in_time_if_the_runtime_is_blocked() {
     let server = server(|_| Reaction::Hang);
     let held = take(&server).await;
     assert!(held.is_held());
@@ -84,7 +84,7 @@ async fn a_blocked_runtime_does_not_keep_a_lock_believed() {
 }
 
 #[tokio::test]
-async fn a_lease_that_no_longer_holds_the_lock_is_a_loss() {
+async fn lost_returns_if_the_lease_no_longer_holds_the_lock() {
     let server = server(|_| {
         answer(json!({
             "lease_id": "0".repeat(32), "ttl_ms": 3_000, "renew_after_ms": 300,
@@ -111,7 +111,7 @@ async fn failed_renewals_are_tried_again_until_one_is_confirmed() {
 }
 
 #[tokio::test]
-async fn a_ttl_shorter_than_the_stop_time_is_refused_locally() {
+async fn acquire_refuses_a_ttl_without_room_for_the_stop_time() {
     let server = server(|_| renewed(3_000));
     let request = request(&server).stop_time(Duration::from_secs(3));
     match request.acquire().await.unwrap_err() {
@@ -140,7 +140,7 @@ async fn work_under_a_guard_is_dropped_when_the_lock_is_lost() {
 }
 
 #[tokio::test]
-async fn the_guards_of_a_session_share_its_renewals_and_end_with_it() {
+async fn session_renews_all_its_guards_together() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/leases" => answer(json!({
             "lease": request.body["lease"], "lease_id": "0".repeat(32), "ttl_ms": 3_000,

@@ -55,7 +55,7 @@ async fn hundreds_of_tasks_do_not_notice_a_node_that_hangs() {
 }
 
 #[tokio::test]
-async fn a_wait_leaves_a_node_that_hangs() {
+async fn acquire_leaves_a_node_that_hangs() {
     // Each node first puts the request into its queue, and then does not answer. Once `grants` is set, it grants the
     // lock.
     let grants = Arc::new(AtomicBool::new(false));
@@ -74,7 +74,7 @@ async fn a_wait_leaves_a_node_that_hangs() {
     };
     let nodes = [node(), node()];
     let client = client(&[&nodes[0].endpoint, &nodes[1].endpoint]);
-    // With such a long TTL, the client leaves the frozen node in time only because it notices that the node gives no
+    // With such a long TTL, the client leaves the paused node in time only because it notices that the node gives no
     // sign of life.
     let lock = client.lock("a").ttl(Duration::from_secs(120));
     let wait = lock.wait(Duration::from_secs(600)).acquire();
@@ -94,7 +94,7 @@ async fn a_wait_leaves_a_node_that_hangs() {
 }
 
 #[tokio::test]
-async fn a_release_goes_on_in_the_background_until_a_node_confirms_it() {
+async fn release_continues_until_a_node_confirms_it() {
     // Longer than the caller waits.
     let outage = Duration::from_secs(4);
     let begun = OnceLock::new();

@@ -73,7 +73,7 @@ async fn acquire_repeats_with_the_same_ids_and_renews_old_grants() {
 }
 
 #[tokio::test]
-async fn a_wait_that_ended_early_begins_again_with_new_ids() {
+async fn acquire_repeats_a_wait_that_ended_early() {
     let server = server(|n, request| match n {
         0 => problem("lease_ended"),
         _ => granted(request, false),
@@ -90,7 +90,7 @@ async fn a_wait_that_ended_early_begins_again_with_new_ids() {
 }
 
 #[tokio::test]
-async fn a_wait_that_an_administrator_ended_does_not_begin_again() {
+async fn acquire_does_not_repeat_a_wait_that_was_revoked() {
     let ended = json!({"lease_end": "lease_revoked_by_id"});
     let server = server(move |_, _| problem_with("lease_ended", ended.clone()));
     let client = client(&[&server]);
@@ -101,7 +101,7 @@ async fn a_wait_that_an_administrator_ended_does_not_begin_again() {
 }
 
 #[tokio::test]
-async fn no_answer_until_the_deadline_is_unknown_and_carries_the_ids() {
+async fn unknown_outcome_carries_the_ids() {
     let server = server(|_, _| Reaction::Hang);
     let client = client(&[&server]).with_timeout(Duration::from_millis(1_200));
     let error = take(&client).await.unwrap_err();
@@ -123,7 +123,7 @@ async fn no_answer_until_the_deadline_is_unknown_and_carries_the_ids() {
 }
 
 #[tokio::test]
-async fn only_a_decision_settles_a_lost_answer() {
+async fn acquire_repeats_until_a_lost_answer_is_decided() {
     for (is_lost, code, expected) in [
         (true, "no_leader", "Unknown"),
         (true, "invalid_request", "Unknown"),
@@ -144,7 +144,7 @@ async fn only_a_decision_settles_a_lost_answer() {
 }
 
 #[tokio::test]
-async fn a_dropped_lock_is_released_in_the_background() {
+async fn drop_releases_a_lock_in_the_background() {
     let server = server(|_, request| granted(request, true));
     let client = client(&[&server]);
     drop(take(&client).await.unwrap());
@@ -167,7 +167,7 @@ async fn superseded_and_unknown_tokens_are_answers() {
 }
 
 #[tokio::test]
-async fn one_request_takes_several_locks_with_their_tokens() {
+async fn acquire_takes_several_locks_at_once() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/acquire" => {
             let expected = json!([
@@ -203,7 +203,7 @@ async fn one_request_takes_several_locks_with_their_tokens() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_never_serves_is_left_alone_while_others_do() {
+async fn client_avoids_endpoints_that_never_serve() {
     let bad = server(|_, _| problem("no_leader"));
     let good = server(|_, request| granted(request, true));
     let client = client(&[&bad, &good]);
@@ -215,7 +215,7 @@ async fn an_endpoint_that_never_serves_is_left_alone_while_others_do() {
 }
 
 #[tokio::test]
-async fn a_bearer_token_goes_with_every_request_and_is_not_shown() {
+async fn bearer_token_is_sent_and_not_shown() {
     let server = server(|_, request| granted(request, true));
     let builder = Client::builder().endpoints([&server.endpoint]);
     let builder = builder.bearer_token("sesame-7");
@@ -230,7 +230,7 @@ async fn a_bearer_token_goes_with_every_request_and_is_not_shown() {
 }
 
 #[tokio::test]
-async fn a_replaced_token_file_is_read_again_after_a_rejection() {
+async fn bearer_token_file_is_read_again_after_a_rejection() {
     let server = FakeServer::start(|request| match request.authorization.as_deref() {
         Some("Bearer new") if request.path == "/v1/acquire" => granted(request, true),
         Some("Bearer new") => released(),
@@ -252,7 +252,7 @@ async fn a_replaced_token_file_is_read_again_after_a_rejection() {
 }
 
 #[tokio::test]
-async fn a_wait_survives_the_replacement_of_its_access_token() {
+async fn acquire_survives_a_new_access_token() {
     let rejected_later: Answer = |_| {
         let rejection = Box::new(problem("unauthenticated"));
         Reaction::Later(Duration::from_millis(400), rejection)
@@ -285,7 +285,7 @@ async fn a_wait_survives_the_replacement_of_its_access_token() {
 }
 
 #[tokio::test]
-async fn a_token_that_one_node_does_not_know_yet_is_tried_on_the_next() {
+async fn client_tries_its_access_token_on_the_next_node() {
     let old = server(|_, _| problem("unauthenticated"));
     let new = server(|_, request| granted(request, true));
     for _ in 0..5 {

@@ -1,4 +1,5 @@
-//! A server, and machines with clocks, a network and misfortunes of their own, all under tokio's paused clock.
+//! A simulated server, and simulated machines whose clocks and networks have faults. All run on
+//! tokio's paused clock.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -18,7 +19,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Where a client runs. While it is frozen nothing of it runs, though its clock does.
+/// The machine on which a client runs. While it is paused, only its clock runs on.
 #[derive(Debug, Clone)]
 pub struct Machine(Arc<Mutex<[Instant; 2]>>);
 
@@ -37,7 +38,7 @@ impl Machine {
         self.0.lock().unwrap()[1] = Instant::now() + length;
     }
 
-    async fn thawed(&self) {
+    async fn wait_while_paused(&self) {
         loop {
             let until = self.0.lock().unwrap()[0];
             if until <= Instant::now() {
@@ -90,7 +91,7 @@ impl Timer for SimulatedClock {
             // Rounded up, or it would end early and be asked again at the same instant.
             let wait = local.div_f64(self.rate) + Duration::from_millis(1);
             sleep_until(self.origin + wait).await;
-            self.machine.thawed().await;
+            self.machine.wait_while_paused().await;
         })
     }
 }
@@ -126,7 +127,7 @@ impl SimulatedNetwork {
 impl Exchange for SimulatedNetwork {
     fn check<'a>(&'a self, _endpoint: &'a Endpoint, _check: Check) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            self.machine.thawed().await;
+            self.machine.wait_while_paused().await;
             !self.machine.is_cut_off()
         })
     }
@@ -137,7 +138,7 @@ impl Exchange for SimulatedNetwork {
         request: &'a WireRequest,
     ) -> BoxFuture<'a, Result<WireReply, NoReply>> {
         Box::pin(async move {
-            self.machine.thawed().await;
+            self.machine.wait_while_paused().await;
             let (there, back) = (self.delay(), self.delay());
             let (Some(there), false) = (there, self.machine.is_cut_off()) else {
                 return std::future::pending().await;
@@ -166,7 +167,7 @@ impl Exchange for SimulatedNetwork {
                 });
             };
             sleep(back).await;
-            self.machine.thawed().await;
+            self.machine.wait_while_paused().await;
             Ok(WireReply::complete(status, body.to_string()))
         })
     }

@@ -20,7 +20,6 @@ use crate::{
 /// own only: other leases live for their TTL.
 pub const WAIT_WITHOUT_CLIENT_MS: u64 = 30_000;
 
-/// What to do with a new request.
 enum AcquireAction {
     Grant,
     Queue,
@@ -107,7 +106,8 @@ impl Transition<'_> {
                 None => Refusal::LeaseEnded { how: tombstone.how },
             });
         };
-        // Before the holds: a grant of several locks has ended once one of them is released.
+        // Checked before the holds, because a grant of several locks ends as soon as one of them is
+        // released.
         if let Some(decided) = lease.decided.get(&acquire.request) {
             return Err(answer_decided(acquire, decided.body, decided.refusal()));
         }
@@ -254,7 +254,7 @@ impl Transition<'_> {
         if given_ms > max_ms {
             return Err(Refusal::MinimumHoldTooLong { given_ms, max_ms });
         }
-        let shared = locks.iter().find(|it| it.mode != Mode::Exclusive);
+        let shared = locks.iter().find(|request| request.mode != Mode::Exclusive);
         match shared {
             Some(request) if given_ms > 0 => {
                 let lock = request.lock.clone();

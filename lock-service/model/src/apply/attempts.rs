@@ -6,7 +6,6 @@ use crate::attempts::Attempts;
 use crate::{Acquire, Attempt, AttemptState, ModelVersion, Position, ReleasedBy, Response};
 
 impl Transition<'_> {
-    /// The attempts of a new request.
     pub(super) fn first_attempt(&self, position: Position) -> Attempts {
         if self.table.model_version() >= Some(ModelVersion::V7) {
             Attempts::first(position)

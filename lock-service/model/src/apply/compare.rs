@@ -21,7 +21,7 @@ impl Transition<'_> {
         position: Position,
     ) -> Result<Response, Refusal> {
         self.check_compared(locks)?;
-        let holders = locks.iter().map(|it| self.check_change(it));
+        let holders = locks.iter().map(|compared| self.check_change(compared));
         let holders: Vec<Option<LeaseId>> = holders.collect::<Result<_, _>>()?;
         self.check_grants(owner, locks)?;
         for (compared, holder) in locks.iter().zip(holders) {
@@ -46,18 +46,17 @@ impl Transition<'_> {
         Ok(Response::LocksChanged)
     }
 
-    /// Checks that all locks are as expected.
     fn check_compared(&self, locks: &[ComparedLock]) -> Result<(), Refusal> {
         let (given, max) = (locks.len() as u64, self.table.settings.locks_per_lease_max);
         if given == 0 || given > max {
             return Err(Refusal::LockCount { given, max });
         }
         let mut names = BTreeSet::new();
-        if let Some(twice) = locks.iter().find(|it| !names.insert(&it.lock)) {
+        if let Some(twice) = locks.iter().find(|compared| !names.insert(&compared.lock)) {
             let lock = twice.lock.clone();
             return Err(Refusal::LockNamedTwice { lock });
         }
-        match locks.iter().find(|it| !self.is_as_expected(it)) {
+        match locks.iter().find(|compared| !self.is_as_expected(compared)) {
             None => Ok(()),
             Some(other) => {
                 let lock = other.lock.clone();

@@ -1,9 +1,9 @@
 //! Step 1 of an entry: ending what is overdue.
 //!
-//! First, without a limit, everything that the command could meet: the leases that it names, the holders
-//! and delays of the locks that it names, and the overdue requests at the front of their queues. Then the
-//! rest, earliest deadline first, up to the setting `expiry_cap`. What remains is left to the next
-//! entry, also if this one has further commands.
+//! First, it ends everything that the command may use, without a limit: the leases that it names, the holders and
+//! delays of the locks that it names, and the overdue requests at the front of their queues. Then it ends the rest,
+//! earliest deadline first, up to the setting `expiry_cap`. The next entry continues, even if this one has further
+//! commands.
 
 use std::collections::BTreeSet;
 
@@ -49,7 +49,7 @@ impl Transition<'_> {
     }
 
     fn end(&mut self, deadline: Deadline) {
-        // Ending something else may have ended this.
+        // A wait, for example, may have ended together with its lease.
         if !self.table.deadlines.contains(&deadline) {
             return;
         }
@@ -72,13 +72,12 @@ impl Transition<'_> {
     fn freed_by(&self, deadline: &Deadline) -> u64 {
         let freed = match &deadline.1 {
             Due::Wait(place) => self.table.waits.get(place).map(|it| it.locks.len() as u64),
-            Due::Lease(id) => self.table.leases.get(id).map(|it| it.lock_count()),
+            Due::Lease(id) => self.table.leases.get(id).map(|lease| lease.lock_count()),
             Due::Delay(_) | Due::Tombstone(_) | Due::RestoreHold | Due::OldToken(_) => None,
         };
         freed.unwrap_or(1).max(1)
     }
 
-    /// Returns everything overdue that the command uses.
     fn overdue_items_used_by(&self, command: &Command) -> BTreeSet<Deadline> {
         let mut overdue = BTreeSet::new();
         match command {

@@ -59,7 +59,7 @@ impl Transition<'_> {
             };
             self.grant(&Request::of(&wait), queued_position);
             let changed = wait.locks.iter();
-            candidates.extend(changed.filter_map(|it| self.first_lock_of_head(&it.lock)));
+            candidates.extend(changed.filter_map(|request| self.first_lock_of_head(&request.lock)));
         }
     }
 

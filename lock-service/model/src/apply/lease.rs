@@ -224,7 +224,6 @@ impl Transition<'_> {
         }
     }
 
-    /// The refusal for a lease that has ended or never existed.
     pub(super) fn missing_lease(&self, id: LeaseId) -> Refusal {
         match self.table.tombstones.get(&id) {
             Some(tombstone) => Refusal::LeaseEnded { how: tombstone.how },

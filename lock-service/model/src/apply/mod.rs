@@ -238,7 +238,7 @@ impl<'a> Transition<'a> {
         let refusal = match reason {
             WaitEnd::TimedOut => Some(Refusal::WaitTimedOut),
             WaitEnd::Cancelled => Some(Refusal::Cancelled),
-            // Of an ended lease only the tombstone remembers anything.
+            // If the lease has ended, its tombstone remembers the request.
             WaitEnd::LeaseEnded { .. } => None,
         };
         let (lease, request) = (wait.lease, wait.request);
@@ -282,7 +282,7 @@ impl<'a> Transition<'a> {
         }
         let is_refused = |decided: &&Decided| matches!(decided.verdict, Verdict::Refused(_));
         let last_refused = lease.decided.iter().rev().find(is_refused).cloned();
-        // So the holder learns from its next renewal who ended its lease.
+        // Long enough for the holder to learn from its next renewal who ended its lease.
         let least_ms = match how {
             LeaseEnd::Forced | LeaseEnd::RevokedById => {
                 lease.ttl_ms.min(self.table.settings.ttl_max_ms)

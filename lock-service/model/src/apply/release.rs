@@ -18,7 +18,7 @@ impl Transition<'_> {
             return Err(Refusal::TokenCount { given, max });
         }
         let Some(lease) = self.table.leases.get(&id) else {
-            return self.release_after_the_end(id, tokens);
+            return self.release_after_lease_end(id, tokens);
         };
         let mut wanted = Cow::Borrowed(tokens);
         if !wanted.is_sorted() {
@@ -45,7 +45,7 @@ impl Transition<'_> {
     }
 
     /// A release after the lease has ended, most often a repeat of the release that ended it.
-    fn release_after_the_end(&self, id: LeaseId, tokens: &[Token]) -> Result<Response, Refusal> {
+    fn release_after_lease_end(&self, id: LeaseId, tokens: &[Token]) -> Result<Response, Refusal> {
         let last_grant = self
             .table
             .tombstones
@@ -55,7 +55,7 @@ impl Transition<'_> {
             Some(grant)
                 if tokens
                     .iter()
-                    .all(|token| grant.tokens().any(|it| it == *token)) =>
+                    .all(|token| grant.tokens().any(|granted| granted == *token)) =>
             {
                 let not_held = |token: &Token| Released {
                     token: *token,

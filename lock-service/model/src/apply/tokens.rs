@@ -38,6 +38,7 @@ impl LockTable {
                     hash: *hash,
                     old: Vec::new(),
                 };
+                // The same change again is a retry. Another access token with this name is not.
                 if let Some(known) = tokens.get(name) {
                     let is_repeat = (known.role, &known.prefixes, known.hash)
                         == (new.role, &new.prefixes, new.hash);
@@ -73,6 +74,7 @@ impl LockTable {
                     let (given_ms, max_ms) = (*overlap_ms, OVERLAP_MAX_MS);
                     return Err(TokenRefusal::OverlapTooLong { given_ms, max_ms });
                 }
+                // The hash so far becomes an old one, which is valid until the overlap ends.
                 let mut token = AccessToken::clone(known);
                 let end = self.clock.plus_ms(*overlap_ms);
                 token.old.push((token.hash, end));
@@ -95,7 +97,7 @@ impl LockTable {
                 };
                 let has_another = tokens
                     .iter()
-                    .any(|(other, it)| other != name && it.is_administrators());
+                    .any(|(other, token)| other != name && token.is_administrators());
                 if known.is_administrators() && !has_another {
                     return Err(TokenRefusal::LastAdministrator { name: name.clone() });
                 }
@@ -112,7 +114,6 @@ impl LockTable {
         }
     }
 
-    /// Adds an access token, or replaces the one with this name.
     fn put_token(&mut self, name: &Principal, token: AccessToken) {
         self.take_token(name);
         self.index_token(name, &token);

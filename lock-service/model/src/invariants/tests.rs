@@ -18,7 +18,7 @@ fn permits(permits: u32) -> Mode {
     Mode::Permits { permits, limit: 3 }
 }
 
-/// G has released what it held. H was ended by an administrator, and its lock is held back.
+/// G has released what it held. H was ended by an administrator, and its lock is still blocked.
 const BUSY: &str = "
     bootstrap
     acquire A alone as=r
@@ -33,7 +33,7 @@ const BUSY: &str = "
     revoke-by-id H
     token-add ops 1 admin";
 
-fn busy() -> LockTable {
+fn busy_table() -> LockTable {
     let mut table = LockTable::new();
     for line in BUSY.trim().lines() {
         let command = command(&mut Words::of(line)).unwrap();
@@ -185,10 +185,10 @@ const WRONG: &[(&str, Break)] = &[
 ];
 
 #[test]
-fn every_mistake_in_a_state_is_found() {
-    assert_eq!(busy().check(), Ok(()));
+fn check_finds_every_mistake() {
+    assert_eq!(busy_table().check(), Ok(()));
     for (number, (words, change)) in WRONG.iter().enumerate() {
-        let mut table = busy();
+        let mut table = busy_table();
         change(&mut table);
         let found = table.check().expect_err(words);
         assert!(found.contains(words), "{number}: {found}, not {words}");

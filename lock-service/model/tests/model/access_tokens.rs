@@ -12,7 +12,7 @@ fn hash(number: u32) -> TokenHash {
 }
 
 #[test]
-fn the_numbers_of_tokens_prefixes_and_old_tokens_are_limited() {
+fn change_tokens_enforces_its_limits() {
     let mut table = LockTable::new();
     let mut apply = |command: &Command| table.apply(next_entry(&table, 0), command).response;
     apply(&command(&mut Words::of("bootstrap")).unwrap());

@@ -290,7 +290,7 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
         ["end-restore-hold"] => Command::EndRestoreHold,
         ["attempts", state, ref attempts @ ..] => Command::ReportAttempts {
             attempts: {
-                let attempts = attempts.split(|it| *it == "+");
+                let attempts = attempts.split(|word| *word == "+");
                 attempts.filter(|it| !it.is_empty()).map(attempt).collect()
             },
             state: match state {
@@ -301,7 +301,7 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             },
         },
         ["token-add", name, token, role, ref prefixes @ ..] => {
-            let is_it = |it: &Role| it.as_str() == role;
+            let is_it = |known: &Role| known.as_str() == role;
             Command::ChangeTokens(TokenChange::Add {
                 name: principal(name),
                 hash: hash(token),

@@ -1,5 +1,6 @@
-//! The formats that outlive a build: commands in logs, states in snapshots. What an older build
-//! wrote must be read for ever, so these bytes never change; a new format gets new bytes beside them.
+//! The formats that outlive a build: commands in logs, states in snapshots. Later builds must read
+//! what an older one wrote. So these bytes never change, and a new format gets new bytes beside
+//! them.
 
 use lock_model::{Command, ModelVersion};
 
@@ -61,7 +62,7 @@ fn written(words: &str) -> String {
 }
 
 #[test]
-fn commands_are_encoded_as_they_always_were() {
+fn encoding_of_commands_does_not_change() {
     let mut variants = 0;
     for row in COMMANDS.trim().lines() {
         let (line, expected) = row.split_once(" | ").unwrap();
@@ -78,7 +79,7 @@ fn commands_are_encoded_as_they_always_were() {
 }
 
 #[test]
-fn an_unknown_model_version_is_an_error() {
+fn model_version_rejects_an_unknown_number() {
     let version = postcard::from_bytes::<ModelVersion>(&[3]).unwrap();
     assert_eq!(version, ModelVersion::V3);
     assert!(postcard::from_bytes::<ModelVersion>(&[8]).is_err());
@@ -88,7 +89,7 @@ fn an_unknown_model_version_is_an_error() {
 const SNAPSHOTS: &str = include_str!("../snapshots.hex");
 
 #[test]
-fn snapshots_are_written_as_they_always_were() {
+fn encoding_of_snapshots_does_not_change() {
     let mut runner = Runner::default();
     let mut snapshot_after = |lines: &[&str]| {
         for line in lines {

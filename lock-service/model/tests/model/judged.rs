@@ -24,13 +24,11 @@ impl Judged {
     }
 }
 
-/// The entry after those that a table has applied.
 pub fn next_entry(table: &LockTable, now: u64) -> Entry {
     let (index, now) = (table.last_position().index + 1, Timestamp(now));
     Entry { index, now }
 }
 
-/// The bytes of a snapshot.
 pub fn encode(table: &LockTable) -> Vec<u8> {
     let mut bytes = Vec::new();
     table.freeze().write(&mut bytes).unwrap();

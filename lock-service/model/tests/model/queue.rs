@@ -16,7 +16,7 @@ static ACQUIRE: LazyLock<Acquire> =
         },
     );
 
-/// Without the specification, which looks at everything to find something.
+/// Applies a command without the specification, which would be slow with so many waiters.
 fn apply(table: &mut LockTable, command: &Command) -> Response {
     table.apply(next_entry(table, 0), command).response
 }
@@ -54,13 +54,13 @@ fn fastest_poll(waiters: u64) -> Duration {
 }
 
 #[test]
-fn the_place_in_a_long_queue_is_found_quickly() {
+fn ahead_of_is_fast_in_a_long_queue() {
     let (short, long) = (fastest_poll(50), fastest_poll(10_000));
     assert!(long < short * 8, "{long:?} instead of {short:?}");
 }
 
 #[test]
-fn a_long_queue_shows_its_first_waiters_and_its_length() {
+fn lock_shows_the_first_waiters_and_their_number() {
     let table = with_waiters(50);
     for (most, shown) in [(10, 10), (50, 50), (100, 50)] {
         let view = table.lock(&lock("job"), most).unwrap();

@@ -58,7 +58,6 @@ const ALL: &str = "
     Restored RestoreHoldEnded DelayEnded QuotaChanged LocksChanged TokensChanged AttemptsNoted Queued WaitEnded Expired Forced
     Updated";
 
-/// All refusals.
 const REFUSALS: &str = "
     NotBootstrapped InvalidSettings(SettingsError TooLong LockCount TokenCount TtlOutOfBounds TtlDiffers
     LeaseExists RequestMismatch LimitReached LockHeld AlreadyHeld AlreadyWaiting GrantEnded WaitTimedOut
@@ -84,7 +83,7 @@ fn run(
     // Ending a lease can grant locks to the next, at most once for each request.
     for _ in 0..10_000 {
         let table = &judged.table;
-        let endless = table.leases(None).next().map(|it| it.lease);
+        let endless = table.leases(None).next().map(|lease| lease.lease);
         let (now, command) = match (table.next_deadline(), endless) {
             (Some(now), _) => (now.max(table.clock()), Command::Tick),
             (None, Some(lease)) => (table.clock(), Command::RevokeById { lease, now: false }),
@@ -99,7 +98,7 @@ fn run(
 }
 
 #[test]
-fn a_long_random_log_is_answered_as_specified() {
+fn apply_answers_random_logs_as_specified() {
     let (seed, mut coverage) = (seed(), Coverage::default());
     for log in 0..steps().div_ceil(STEPS_PER_LOG) {
         // A second state, which is restored from its own snapshot now and then.
@@ -144,7 +143,7 @@ fn a_long_random_log_is_answered_as_specified() {
 }
 
 #[test]
-fn a_repeated_request_is_granted_at_most_once() {
+fn apply_grants_a_repeated_request_once() {
     let seed = seed();
     for log in 0..steps() / 500 {
         let mut workload = Workload::new(seed.wrapping_add(log));
@@ -168,7 +167,7 @@ fn a_repeated_request_is_granted_at_most_once() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_an_error_or_a_valid_state() {
+fn read_accepts_only_valid_states() {
     let seed = seed();
     for log in 0..steps() / 500 {
         let mut workload = Workload::new(seed.wrapping_add(log));

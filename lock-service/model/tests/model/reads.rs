@@ -1,4 +1,4 @@
-//! Whether looking at a state shows what the specification says that there is.
+//! Checks that reads of a state return what the specification contains.
 
 use lock_model::{LeaseId, LockName, LockTable, Position, Timestamp};
 use lock_specification::Specification;
@@ -60,7 +60,7 @@ fn check_locks(table: &LockTable, expected: &Specification) -> Result<(), String
         let (holders, queue) = (expected.live_holders(&lock), expected.queue(&lock));
         let away = expected.passed_over(&lock);
         let waits = queue.iter().chain(&away);
-        let waits: Vec<_> = waits.filter(|it| expected.is_live(it)).collect();
+        let waits: Vec<_> = waits.filter(|wait| expected.is_live(wait)).collect();
         let delay = expected.delays.get(&lock);
         let is_delayed = delay.is_some_and(|delay| delay.until > expected.clock);
         let exists = !holders.is_empty() || !waits.is_empty() || is_delayed;
@@ -68,11 +68,11 @@ fn check_locks(table: &LockTable, expected: &Specification) -> Result<(), String
         ensure(view.is_some() == exists, "lock")?;
         let Some(view) = view else { continue };
         let shown = view.holders.iter().map(|it| (it.token, &it.value));
-        let held = holders.iter().map(|it| (it.token, &it.acquire.value));
+        let held = holders.iter().map(|hold| (hold.token, &hold.acquire.value));
         ensure(shown.eq(held), "holders")?;
         let shown = view.queue.iter();
-        let shown = shown.map(|it| (it.queued_position, it.is_client_away));
-        let waits = waits.iter().map(|it| (it.place, it.is_passed_over()));
+        let shown = shown.map(|waiter| (waiter.queued_position, waiter.is_client_away));
+        let waits = waits.iter().map(|wait| (wait.place, wait.is_passed_over()));
         ensure(shown.eq(waits), "queue")?;
         for (ahead, wait) in queue.iter().enumerate() {
             let shown = table.place_in_queue(&lock, wait.place);
@@ -86,7 +86,7 @@ fn check_locks(table: &LockTable, expected: &Specification) -> Result<(), String
     for after in after.chain(seen.iter().map(Some)) {
         for prefix in ["", "l", "lock-1", "lock-2", "z"] {
             let is_in = |lock: &&LockName| lock.as_str().starts_with(prefix) && Some(*lock) > after;
-            let listed = table.locks(prefix, after, 1).map(|it| it.lock);
+            let listed = table.locks(prefix, after, 1).map(|lock| lock.lock);
             ensure(listed.eq(seen.iter().filter(is_in).cloned()), "listing")?;
         }
     }
@@ -94,7 +94,7 @@ fn check_locks(table: &LockTable, expected: &Specification) -> Result<(), String
 }
 
 #[test]
-fn holds_and_waits_have_an_age_until_they_end() {
+fn held_ms_and_longest_wait_ms_count_until_the_end() {
     let mut runner = Runner::default();
     for line in [
         "bootstrap",
@@ -110,7 +110,7 @@ fn holds_and_waits_have_an_age_until_they_end() {
     let oldest = runner.judged.table.oldest_holds(2);
     let ages = |runner: &Runner| {
         let table = &runner.judged.table;
-        let held_ms = oldest.iter().map(|it| table.held_ms(it));
+        let held_ms = oldest.iter().map(|lock| table.held_ms(lock));
         (held_ms.collect::<Vec<_>>(), table.longest_wait_ms())
     };
     assert_eq!(ages(&runner), (vec![Some(6_000), Some(5_000)], Some(3_000)));

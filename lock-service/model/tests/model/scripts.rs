@@ -76,9 +76,9 @@ impl Runner {
             ["locks", prefix @ ..] => {
                 let prefix = prefix.first().copied().unwrap_or_default();
                 let locks = table.locks(prefix, None, usize::MAX);
-                locks.flat_map(|it| show_lock(&it)).collect()
+                locks.flat_map(|lock| show_lock(&lock)).collect()
             }
-            ["leases"] => table.leases(None).map(|it| words(&it)).collect(),
+            ["leases"] => table.leases(None).map(|lease| words(&lease)).collect(),
             ["fence", name, token] => {
                 let token = Token(token.parse().unwrap());
                 vec![format!("{:?}", table.fence(&lock(name), token))]
@@ -119,12 +119,12 @@ fn event(event: &Event) -> String {
 
 fn show_lock(lock: &LockView) -> Vec<String> {
     let mut lines = vec![words(&json!({ "lock": lock.lock, "permits": lock.limit }))];
-    let delay = |it: DelayView| format!("  {:?} until {}", it.reason, it.until);
+    let delay = |delay: DelayView| format!("  {:?} until {}", delay.reason, delay.until);
     lines.extend(lock.delay.map(delay));
     let holders = lock.holders.iter();
-    lines.extend(holders.map(|it| format!("  held: {}", words(it))));
+    lines.extend(holders.map(|holder| format!("  held: {}", words(holder))));
     let queue = lock.queue.iter();
-    lines.extend(queue.map(|it| format!("  waits: {}", words(it))));
+    lines.extend(queue.map(|waiter| format!("  waits: {}", words(waiter))));
     let obstacle = |it: &ObstacleView| format!("  because of {}: {}", it.lock, words(&it.reason));
     lines.extend(lock.first_waits_for.iter().map(obstacle));
     lines
@@ -198,7 +198,7 @@ fn run(script: &str) -> String {
 }
 
 #[test]
-fn every_script_leads_to_what_is_written() {
+fn scripts_have_the_results_written_in_them() {
     let scripts = fs::read_dir("tests/scripts").unwrap();
     let mut paths: Vec<PathBuf> = scripts.map(|entry| entry.unwrap().path()).collect();
     paths.sort();

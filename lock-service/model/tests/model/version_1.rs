@@ -11,7 +11,7 @@ fn bytes(hex: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_log_of_version_1_gives_the_state_that_its_own_build_had() {
+fn log_of_version_1_gives_the_state_of_its_own_build() {
     let mut judged = Judged::default();
     let written = include_str!("../version_1.txt").trim_end();
     let (log, snapshot) = written.rsplit_once('\n').unwrap();
@@ -28,7 +28,7 @@ fn a_log_of_version_1_gives_the_state_that_its_own_build_had() {
     let restarted = through_a_snapshot(&judged.table);
     assert_eq!(restarted.model_version(), Some(ModelVersion::V1));
 
-    // It ends with the first command that it did not have.
+    // A cluster leaves version 1 with the first command that version 1 did not have.
     let now = judged.table.clock().0;
     judged.apply(next_entry(&judged.table, now), &Command::Tick);
     assert_eq!(judged.table.model_version(), Some(ModelVersion::V1));

@@ -239,7 +239,7 @@ impl Workload {
         let mut locks: Vec<String> = Vec::new();
         for _ in 0..count {
             let lock = self.lock();
-            let is_new = locks.iter().all(|it| !it.starts_with(&lock));
+            let is_new = locks.iter().all(|other| !other.starts_with(&lock));
             if is_new || self.random.one_in(30) {
                 locks.push(self.requested(&lock));
             }
@@ -393,7 +393,7 @@ impl Workload {
     fn change(&mut self, table: &LockTable) -> String {
         let lock = self.lock();
         let view = table.lock(&LockName::new(&lock).unwrap(), 1);
-        let holders = view.map_or(Vec::new(), |it| it.holders);
+        let holders = view.map_or(Vec::new(), |lock| lock.holders);
         let holder = holders.first().filter(|_| !self.random.one_in(12));
         let ttl = self.random.from(&["never", "0", "1", "500", "50000"]);
         let change = match (holder, self.random.below(10)) {
@@ -402,7 +402,7 @@ impl Workload {
             (Some(_), 5..) | (None, 1) => format!("ttl {ttl}"),
             (None, _) => format!("grant {} {} {ttl}", self.lease(), self.value()),
         };
-        let seen = holder.map(|it| format!("{}@{}", it.token, it.deadline));
+        let seen = holder.map(|holder| format!("{}@{}", holder.token, holder.deadline));
         format!("{lock} {} {change}", seen.unwrap_or("free".to_owned()))
     }
 }

@@ -40,7 +40,6 @@ const TURN_BYTES: usize = 16 << 10;
 /// How often the position of heartbeats advances while there are no events.
 const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The events that a watch wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Filter {
     Lock(LockName),

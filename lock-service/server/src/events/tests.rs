@@ -114,7 +114,7 @@ fn prefix(prefix: &str) -> Filter {
 }
 
 #[tokio::test]
-async fn a_watch_gets_the_events_of_its_lock_or_prefix_and_no_others() {
+async fn watch_gets_only_the_events_of_its_filter() {
     let mut node = Node::new(1_000);
     let filters = ["", "a", "a/b", "a/c", "a/é", "a/é/x", "a/è", "b", "a/b/c/d"];
     let locks = ["a", "a/b", "a/b/c", "a/é", "a/é/x/y", "a/ê", "b", "c"];
@@ -149,7 +149,7 @@ async fn watch_that_is_far_behind_misses_no_stored_event() {
     locks.iter().for_each(|lock| node.grant(lock));
     node.broadcast();
     let oldest = node.table.lock().oldest_event_position();
-    // It queues for a turn, which it gets.
+    // The watch queues for a turn, and gets one.
     assert!(futures::poll!(std::pin::pin!(too_slow.next())).is_pending());
     node.broadcaster.give_turns(&mut Turns::default());
     assert_eq!(too_slow.next().await, Some(Update::PositionGone { oldest }));
@@ -157,7 +157,7 @@ async fn watch_that_is_far_behind_misses_no_stored_event() {
 }
 
 #[tokio::test]
-async fn many_watches_share_each_event_and_a_limited_number_of_turns() {
+async fn give_turns_limits_watches_with_the_same_filter() {
     const WATCHES: usize = 10_000;
     let mut node = Node::new(10_000);
     let mut watches = Vec::new();

@@ -21,7 +21,6 @@ const STORED_BYTES: usize = TURN_BYTES / 4;
 
 pub type CopyTable = Arc<dyn Fn() -> LockTable + Send + Sync>;
 
-/// What a watch yields.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Update {
     /// The next events, encoded.

@@ -55,7 +55,6 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|(name, ..)| *name)
 }
 
-/// Checks the number of a command's arguments.
 pub fn check_count(command: &str, arguments: &[Vec<u8>]) -> Result<(), String> {
     let takes = |(name, _, min, max): &(&str, bool, usize, usize)| {
         *name == command && (*min..=*max).contains(&arguments.len())
@@ -72,7 +71,6 @@ pub fn wrong_count(command: &str) -> String {
     format!("wrong number of arguments for '{command}' command")
 }
 
-/// The keys in a command's arguments.
 pub fn keys_of<'a>(command: &str, arguments: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
     match command {
         "DEL" | "UNLINK" | "EXISTS" | "MGET" => arguments,
@@ -81,7 +79,6 @@ pub fn keys_of<'a>(command: &str, arguments: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
     }
 }
 
-/// The lock with this key.
 pub fn lock_name(key: &[u8]) -> Result<LockName, String> {
     let name = std::str::from_utf8(key).map_err(|error| error.to_string());
     let name = name.and_then(|text| LockName::new(text).map_err(|error| error.to_string()));
@@ -93,13 +90,12 @@ pub struct Keys<'a> {
     /// Sorted by name.
     seen: &'a [SeenLock],
     /// For each lock.
-    changes: Vec<Option<LockChange>>,
+    pub changes: Vec<Option<LockChange>>,
     /// The places of the locks that the current operation may use, in order.
     usable: Vec<usize>,
     /// Leases that an earlier run of the same command got without an answer. This run can get them again, so their
     /// locks look free.
     repeated: &'a [LeaseId],
-    /// Whether each key must expire.
     must_expire: bool,
 }
 
@@ -139,11 +135,6 @@ impl<'a> Keys<'a> {
         reply
     }
 
-    /// What to do with each lock.
-    pub fn into_changes(self) -> Vec<Option<LockChange>> {
-        self.changes
-    }
-
     /// Runs a command. `name` is in capital letters.
     pub fn run(&mut self, name: &str, arguments: &[Vec<u8>]) -> Reply {
         self.command(name, arguments).unwrap_or_else(Reply::error)
@@ -164,8 +155,8 @@ impl<'a> Keys<'a> {
                 Ok(Reply::Integer(match entry.map(|it| it.remaining_ms) {
                     None => -2,
                     Some(NEVER_MS) => -1,
-                    Some(ms) if name == "TTL" => signed((ms + 500) / 1_000),
-                    Some(ms) => signed(ms),
+                    Some(ms) if name == "TTL" => to_signed((ms + 500) / 1_000),
+                    Some(ms) => to_signed(ms),
                 }))
             }
             ("TYPE", [key]) => {
@@ -180,7 +171,7 @@ impl<'a> Keys<'a> {
                 let is_meant = entry.is_some_and(|entry| value.iter().all(|it| *it == entry.value));
                 let holder = self.seen[at].holder.as_ref().filter(|_| is_meant);
                 Ok(holder.map_or(Reply::Nil, |holder| {
-                    Reply::Integer(signed(holder.seen.token.0))
+                    Reply::Integer(to_signed(holder.seen.token.0))
                 }))
             }
             // Scripts tell others that a lock is free. Here `subscriptions` does that.
@@ -284,7 +275,7 @@ impl<'a> Keys<'a> {
     }
 
     fn place(&self, key: &[u8]) -> Option<usize> {
-        let by_key = |it: &SeenLock| it.lock.as_str().as_bytes().cmp(key);
+        let by_key = |lock: &SeenLock| lock.lock.as_str().as_bytes().cmp(key);
         self.seen.binary_search_by(by_key).ok()
     }
 
@@ -307,7 +298,7 @@ impl<'a> Keys<'a> {
     /// What the key is after the changes so far.
     fn entry(&self, at: usize) -> Option<Entry> {
         let holder = self.seen[at].holder.as_ref();
-        let value = holder.and_then(|it| it.value.as_ref());
+        let value = holder.and_then(|holder| holder.value.as_ref());
         let value = || value.map_or(Vec::new(), decode);
         match &self.changes[at] {
             None if self.repeated_value(at).is_some() => None,
@@ -405,7 +396,6 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Checks the TTL of a key that is set.
     fn check_expiry(&self, ttl_ms: Option<u64>) -> Result<(), String> {
         if self.must_expire && ttl_ms.is_none() {
             let why = "this node only accepts locks that expire: set a timeout, or start the node without \
@@ -488,7 +478,7 @@ impl<'a> SetOptions<'a> {
 /// [`NEVER_MS`] left.
 fn may_expire(conditions: &[Vec<u8>], remaining_ms: u64, new_ms: i64) -> bool {
     let expires = remaining_ms != NEVER_MS;
-    let remaining_ms = signed(remaining_ms);
+    let remaining_ms = to_signed(remaining_ms);
     conditions
         .iter()
         .all(|condition| match condition.as_slice() {
@@ -501,13 +491,13 @@ fn may_expire(conditions: &[Vec<u8>], remaining_ms: u64, new_ms: i64) -> bool {
 
 /// Checks the conditions for [`may_expire`].
 fn expire_conditions(words: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
-    let conditions: Vec<_> = words.iter().map(|it| it.to_ascii_uppercase()).collect();
-    let has = |condition: &[u8]| conditions.iter().any(|it| it == condition);
+    let conditions: Vec<_> = words.iter().map(|word| word.to_ascii_uppercase()).collect();
+    let has = |condition: &[u8]| conditions.iter().any(|word| word == condition);
     let known: [&[u8]; 4] = [b"NX", b"XX", b"GT", b"LT"];
     let count = known.iter().filter(|condition| has(condition)).count();
     if let Some(at) = conditions
         .iter()
-        .position(|it| !known.contains(&it.as_slice()))
+        .position(|word| !known.contains(&word.as_slice()))
     {
         let word = String::from_utf8_lossy(&words[at]);
         return Err(format!("Unsupported option {word}"));
@@ -535,7 +525,7 @@ fn milliseconds(unit: &[u8], number: &[u8]) -> Result<i64, String> {
 fn from_now(unit: &[u8], number: &[u8]) -> Result<i64, String> {
     let ms = milliseconds(unit, number)?;
     if unit.ends_with(b"AT") {
-        Ok(ms - signed(unix_ms()))
+        Ok(ms - to_signed(unix_ms()))
     } else {
         Ok(ms)
     }
@@ -550,7 +540,7 @@ fn new_ttl(unit: &[u8], number: &[u8]) -> Result<u64, String> {
 }
 
 /// Fencing tokens and times are below 2^53.
-fn signed(number: u64) -> i64 {
+fn to_signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
@@ -568,7 +558,7 @@ fn decode(value: &LockValue) -> Vec<u8> {
     let text = value.as_str();
     let binary = text
         .strip_prefix(BINARY)
-        .and_then(|it| BASE64.decode(it).ok());
+        .and_then(|text| BASE64.decode(text).ok());
     binary.unwrap_or_else(|| text.as_bytes().to_vec())
 }
 

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn transactions_have_the_replies_that_they_have_in_redis() {
+    async fn exec_replies_like_redis() {
         let folder = tempfile::tempdir().unwrap();
         let service = cluster(folder.path(), ModelVersion::LATEST).await;
         let address = serve(&service, Auth::default()).await;
@@ -249,7 +249,7 @@ mod tests {
             let mut codes = Vec::new();
             while let Some(word) = words.next() {
                 codes.push(word);
-                let is_text = |it: &&str| !it.starts_with(['+', '-', ':', '*', '$']);
+                let is_text = |line: &&str| !line.starts_with(['+', '-', ':', '*', '$']);
                 while word.starts_with('-') && words.next_if(is_text).is_some() {}
             }
             assert_eq!(codes.join(" "), expected, "{commands}: {replies}");
@@ -324,7 +324,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let service = cluster(folder.path(), ModelVersion::LATEST).await;
         let address = serve(&service, Auth::default()).await;
-        tokio::spawn(service.events().clone().run(service.shared_node()));
+        tokio::spawn(service.events.clone().run(service.node().clone()));
         assert_eq!(replies(address, "SET job me NX PX 60000\r\n").await, "+OK");
         let mut subscriber = TcpStream::connect(address).await.unwrap();
         let subscribe = "SUBSCRIBE free\r\nPSUBSCRIBE free:*\r\nGET job\r\n";
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_can_send_long_commands_once_it_has_authenticated() {
+    async fn long_commands_need_authentication() {
         let folder = tempfile::tempdir().unwrap();
         let service = cluster(folder.path(), ModelVersion::LATEST).await;
         let (token, entry) = make_token("ci", Role::Lock, &[]);

@@ -41,7 +41,7 @@ impl Operation {
         arguments: &[Vec<u8>],
     ) -> Result<Self, String> {
         let keys = arguments.first().map(Vec::as_slice);
-        let keys = keys.and_then(|it| std::str::from_utf8(it).ok()?.parse().ok());
+        let keys = keys.and_then(|number| std::str::from_utf8(number).ok()?.parse().ok());
         match keys.filter(|keys| *keys < arguments.len()) {
             Some(keys) => Ok(Self {
                 name: hash,

@@ -7,7 +7,6 @@ use std::io::Write;
 
 use bytes::{Buf, BytesMut};
 
-/// How large a command can be.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandLimits {
     strings: usize,
@@ -68,7 +67,7 @@ fn parse_command(
     };
     let Some(count) = line.strip_prefix(b"*") else {
         let words = split_words(line).ok_or(ProtocolError("unbalanced quotes in request"))?;
-        let name = words.first().map(|it| it.to_ascii_uppercase());
+        let name = words.first().map(|word| word.to_ascii_uppercase());
         // Every web page can make a browser send HTTP to this port. Its body must not be executed.
         if matches!(name.as_deref(), Some(b"POST" | b"HOST:")) {
             return Err(ProtocolError("this port is for clients of Redis, not HTTP"));
@@ -169,7 +168,7 @@ fn unescape(text: &[u8], quote: u8) -> Option<(Vec<u8>, &[u8])> {
 fn length(digits: &[u8], max: usize, exceeded: &'static str) -> Result<usize, ProtocolError> {
     let length = std::str::from_utf8(digits)
         .ok()
-        .and_then(|it| it.parse::<i64>().ok());
+        .and_then(|number| number.parse::<i64>().ok());
     match length.map(usize::try_from) {
         Some(Ok(length)) if length <= max => Ok(length),
         Some(Ok(_)) => Err(ProtocolError(exceeded)),
@@ -179,7 +178,6 @@ fn length(digits: &[u8], max: usize, exceeded: &'static str) -> Result<usize, Pr
     }
 }
 
-/// An answer to a command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     Nil,
@@ -212,7 +210,6 @@ impl Reply {
         Self::Bulk(text.into().into_bytes())
     }
 
-    /// Appends the reply in this version of the protocol.
     pub fn write(&self, version: Version, to: &mut Vec<u8>) {
         let mut line = |kind: char, text: &dyn std::fmt::Display| {
             // Writing to a vector cannot fail.
@@ -277,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_read_however_they_are_cut() {
+    fn read_command_joins_the_pieces_of_a_command() {
         let sent =
             b"*2\r\n$3\r\nGET\r\n$3\r\na\nb\r\n*0\r\nPING  now\r\n\r\n*-1\r\n*1\r\n$0\r\n\r\n";
         let expected = vec![vec!["GET", "a\nb"], vec!["PING", "now"], vec![""]];
@@ -304,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_rejected_before_it_arrives() {
+    fn read_command_rejects_long_commands() {
         for (sent, problem) in [
             ("*99999999\r\n", "too long"),
             ("*1\r\n$2147483647\r\n", "too long"),

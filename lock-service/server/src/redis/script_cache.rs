@@ -48,7 +48,6 @@ impl ScriptCache {
         Ok((script, hash))
     }
 
-    /// The script with this SHA-1, if it is known.
     pub fn get(&self, user: &str, hash: &str) -> Option<Arc<Script>> {
         let users = self.0.lock();
         let scripts = &users.get(user)?.scripts;

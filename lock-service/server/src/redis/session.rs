@@ -36,7 +36,6 @@ const CHANNEL_COMMANDS: [&str; 4] = ["PSUBSCRIBE", "PUNSUBSCRIBE", "SUBSCRIBE", 
 /// A reply, or the error instead of it.
 type Answer = Result<Reply, Reply>;
 
-/// What all clients share.
 pub struct Shared {
     pub service: Arc<Service>,
     pub auth: Arc<Auth>,
@@ -77,7 +76,6 @@ impl Session {
         }
     }
 
-    /// How large the next command can be.
     pub fn command_limits(&self) -> CommandLimits {
         if self.has_authenticated || self.shared.auth.requires_token() == Some(false) {
             CommandLimits::DEFAULT
@@ -152,7 +150,7 @@ impl Session {
         self.has_authenticated = caller.is_some();
         let problem = "WRONGPASS invalid token: the password must be an access token";
         let caller = caller.ok_or_else(|| Reply::Error(problem.to_owned()))?;
-        self.activity.belongs_to(caller.name());
+        self.activity.set_user(caller.name());
         Ok(Reply::ok())
     }
 
@@ -328,8 +326,8 @@ impl Session {
     async fn watch(&mut self, caller: &Caller, keys: &[Vec<u8>]) -> Result<(), Reply> {
         let names = allowed_locks(caller, Role::Read, keys)?;
         let see = |seen: &[SeenLock]| {
-            let holder = |it: &SeenLock| it.holder.as_ref().map(|it| it.seen);
-            let watched = seen.iter().map(|it| (it.lock.clone(), holder(it)));
+            let holder = |lock: &SeenLock| lock.holder.as_ref().map(|holder| holder.seen);
+            let watched = seen.iter().map(|lock| (lock.lock.clone(), holder(lock)));
             (watched.collect::<Watched>(), vec![None; seen.len()])
         };
         let deadline = Instant::now() + CHANGE_TIMEOUT;
@@ -416,7 +414,7 @@ impl Session {
             let mut steps = 0;
             let run = |operation: &Operation| operation.run(&mut keys, &mut steps);
             let replies: Vec<Reply> = operations.iter().map(run).collect();
-            let changes = keys.into_changes();
+            let changes = keys.changes;
             for change in changes.iter().flatten() {
                 if let LockChange::Grant { lease, .. } = change {
                     attempt.add_lease(*lease);
@@ -457,7 +455,7 @@ fn allowed_locks(caller: &Caller, role: Role, keys: &[Vec<u8>]) -> Result<Vec<Lo
     match names.iter().find(|name| !caller.may(role, name.as_str())) {
         None => Ok(names),
         Some(name) => Err(Reply::Error(format!(
-            "NOPERM the token of '{}' does not have the role `{}` on '{name}'",
+            "NOPERM the access token of '{}' does not have the role `{}` on '{name}'",
             caller.name(),
             role.as_str()
         ))),

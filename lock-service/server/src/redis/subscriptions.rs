@@ -15,7 +15,6 @@ use crate::service::Service;
 /// A client rarely has more than one.
 const MAX_CHANNELS: usize = 100;
 
-/// What one client has subscribed to.
 #[derive(Default)]
 pub struct Subscriptions {
     channels: Vec<Channel>,
@@ -43,7 +42,7 @@ impl Subscriptions {
         let ends = command.ends_with("UNSUBSCRIBE");
         let names: Vec<Vec<u8>> = if ends && names.is_empty() {
             let alike = self.channels.iter();
-            let alike = alike.filter(|it| it.is_pattern == is_pattern);
+            let alike = alike.filter(|channel| channel.is_pattern == is_pattern);
             alike.map(|channel| channel.name.clone()).collect()
         } else {
             names.to_vec()

@@ -25,7 +25,6 @@ pub enum Queued {
     Done(Reply),
 }
 
-/// What one client has watched and queued.
 #[derive(Default)]
 pub struct Transaction {
     watched: Watched,
@@ -107,8 +106,8 @@ impl Transaction {
 /// Whether the locks have the holders and deadlines that they had when they were watched. `seen` is sorted by name.
 pub fn are_unchanged(watched: &Watched, seen: &[SeenLock]) -> bool {
     watched.iter().all(|(lock, holder)| {
-        let now = seen.binary_search_by(|it| it.lock.cmp(lock));
-        let now = now.map(|at| seen[at].holder.as_ref().map(|it| it.seen));
+        let now = seen.binary_search_by(|seen| seen.lock.cmp(lock));
+        let now = now.map(|at| seen[at].holder.as_ref().map(|holder| holder.seen));
         now == Ok(*holder)
     })
 }

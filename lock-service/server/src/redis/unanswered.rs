@@ -31,7 +31,6 @@ pub struct LeasingCommand<'a> {
 }
 
 impl UnansweredLeases {
-    /// Begins a command.
     pub fn begin(&self, command: impl Hash) -> LeasingCommand<'_> {
         LeasingCommand {
             unanswered: self,
@@ -82,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_repeat_gets_an_unanswered_lease() {
+    fn take_unanswered_leases_gives_them_to_one_repeat() {
         let unanswered = UnansweredLeases::default();
         let repeat = |command: &str| unanswered.begin(command).take_unanswered_leases();
         let first = unanswered.begin("SET a v NX");
@@ -93,7 +92,7 @@ mod tests {
         let second = unanswered.begin("SET a v NX");
         assert_eq!(second.take_unanswered_leases(), [LeaseId([1; 16])]);
         assert!(repeat("SET a v NX").is_empty());
-        // It gets no answer either.
+        // The second command gets no answer either.
         drop(second);
         let third = unanswered.begin("SET a v NX");
         assert_eq!(third.take_unanswered_leases(), [LeaseId([1; 16])]);
@@ -102,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_commands_are_forgotten_first() {
+    fn begin_forgets_the_oldest_commands_first() {
         let unanswered = UnansweredLeases::default();
         for number in 0..=MAX_COMMANDS {
             unanswered.begin(number).add_lease(LeaseId([0; 16]));

@@ -37,7 +37,8 @@ impl Shared {
         }
     }
 
-    /// The caller with what its access token allows now, for a response that takes long.
+    /// Looks up again what the access token of a caller allows. For responses that take long, because the access token
+    /// may have changed meanwhile.
     pub(super) fn recheck(&self, caller: &Caller) -> Result<Caller, Failure> {
         self.auth.recheck(caller).ok_or_else(|| match caller {
             Caller::Anyone => no_token(),
@@ -54,7 +55,7 @@ pub async fn admit_caller(
 ) -> Result<Response, Failure> {
     let caller = app.caller(bearer_token(request.headers())).await?;
     if let Some(connection) = request.extensions().get::<Arc<Activity>>() {
-        connection.belongs_to(caller.name());
+        connection.set_user(caller.name());
     }
     request.extensions_mut().insert(caller);
     Ok(next.run(request).await)
@@ -105,7 +106,7 @@ impl FromRequestParts<App> for Caller {
 impl Caller {
     /// The sender of an admitted request.
     pub(super) fn of(parts: &Parts) -> Result<Self, Failure> {
-        // Only missing on public routes: a handler that asks for it there rejects every request.
+        // Public routes have no caller. If one of their handlers asks for it by mistake, it rejects every request.
         parts.extensions.get::<Self>().cloned().ok_or_else(no_token)
     }
 
@@ -141,7 +142,7 @@ impl Caller {
         Failure::new(
             ErrorCode::Forbidden,
             format!(
-                "this requires the role `{}` {reach}, which the token of `{}` does not have{own}; \
+                "this requires the role `{}` {reach}, which the access token of `{}` does not have{own}; \
                  `palisade token add` makes one that has it",
                 role.as_str(),
                 self.name()

@@ -18,7 +18,6 @@ use crate::json::Json;
 use crate::problem::{Failure, blocked, invalid_field};
 use crate::service::{Service, cancel_command, unexpected};
 
-/// `POST /v1/acquire`
 pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
     let (app, caller, options, request) = (call.app, call.caller, call.options, call.request);
     let targets = request.targets()?;
@@ -96,11 +95,11 @@ fn explain(
     Failure(problem)
 }
 
-/// `POST /v1/release`
 pub async fn release(call: Call<ReleaseRequest>) -> Reply<ReleaseResponse> {
     call.caller.check_somewhere(Role::Lock)?;
     let tokens = call.request.targets().ok_or_else(|| {
-        let expected = format!("send either `token`, or `tokens` with 1 to {MAX_BATCH} tokens");
+        let expected =
+            format!("send either `token`, or `tokens` with 1 to {MAX_BATCH} fencing tokens");
         invalid_field("token", expected)
     })?;
     let command = Command::Release {
@@ -110,9 +109,9 @@ pub async fn release(call: Call<ReleaseRequest>) -> Reply<ReleaseResponse> {
     let (Response::Released(released), position) = call.propose(&command).await? else {
         return Err(unexpected(&command));
     };
-    let tokens = released.into_iter().map(|it| ReleasedToken {
-        token: it.token,
-        was_held: it.was_held,
+    let tokens = released.into_iter().map(|released| ReleasedToken {
+        token: released.token,
+        was_held: released.was_held,
     });
     let tokens: Vec<_> = tokens.collect();
     let body = ReleaseResponse {
@@ -123,7 +122,6 @@ pub async fn release(call: Call<ReleaseRequest>) -> Reply<ReleaseResponse> {
     Ok(Json::at(position, &body))
 }
 
-/// `POST /v1/update`
 pub async fn update(call: Call<UpdateRequest>) -> Reply<UpdateResponse> {
     call.caller.check_somewhere(Role::Lock)?;
     let command = Command::Update {
@@ -137,7 +135,6 @@ pub async fn update(call: Call<UpdateRequest>) -> Reply<UpdateResponse> {
     Ok(Json::at(position, &UpdateResponse { lock, position }))
 }
 
-/// `POST /v1/cancel`
 pub async fn cancel(call: Call<CancelRequest>) -> Reply<CancelResponse> {
     call.caller.check_somewhere(Role::Lock)?;
     let (lease, request) = (call.request.lease.id(), call.request.request_id);

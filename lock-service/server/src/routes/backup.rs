@@ -59,7 +59,7 @@ pub async fn backup(
         return Err(caller.forbidden(Role::Admin, "on all lock names"));
     }
     let service = app.service()?;
-    let permit = service.backups().try_acquire_owned().map_err(|_| {
+    let permit = service.backups.clone().try_acquire_owned().map_err(|_| {
         unavailable(
             ErrorCode::Overloaded,
             "this node is already writing other backups; retry later, or on another node",
@@ -70,7 +70,7 @@ pub async fn backup(
         sender: sender.clone(),
         runtime: Handle::current(),
     };
-    let (node, deadline) = (service.shared_node(), options.deadline());
+    let (node, deadline) = (service.node().clone(), options.deadline());
     tokio::spawn(async move {
         let written = node.backup(out, unix_ms(), deadline).await;
         drop(permit);

@@ -18,7 +18,6 @@ use crate::json::Json;
 use crate::member_reports::Report;
 use crate::problem::{Failure, unavailable};
 
-/// `GET /v1/cluster`
 pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
@@ -26,6 +25,7 @@ pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterRes
     let status = node.status();
     let leads = status.progress.role == raft_core::Role::Leader;
     let leaders_last_index = status.progress.last_log_index.filter(|_| leads);
+    // This node knows its own progress. The others report theirs from time to time.
     let members = status.members.iter().map(|member| {
         let report = if member.node == status.node {
             Some(Report {
@@ -43,7 +43,7 @@ pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterRes
             http_address: member.member.service_address.clone(),
             peer_address: member.member.peer_address.clone(),
             reachable: report.is_some(),
-            reported_ms_ago: report.as_ref().map(|it| whole_ms(it.at.elapsed())),
+            reported_ms_ago: report.as_ref().map(|report| whole_ms(report.at.elapsed())),
             heard_by_leader: member.heard,
             lag_entries: progress
                 .and_then(|progress| leaders_last_index?.checked_sub(progress.last_log_index?)),
@@ -128,7 +128,6 @@ pub async fn readyz(State(app): State<App>, options: RequestOptions) -> Reply<Re
     Ok(Json::at(position, &ready))
 }
 
-/// `GET /version`
 pub async fn version() -> Json<VersionResponse> {
     Json::new(&VersionResponse {
         program: "palisaded".to_owned(),

@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_ignores_case_and_finds_everything_without_text() {
+    fn contains_ignores_case() {
         assert!(contains("jobs/Billing", "bill"));
         assert!(contains("jobs/billing", "S/BILL"));
         assert!(contains("", ""));

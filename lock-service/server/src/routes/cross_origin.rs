@@ -28,7 +28,6 @@ pub fn member_addresses(app: &App) -> Vec<String> {
     addresses.filter(is_address).collect()
 }
 
-/// Lets the pages of members read responses.
 pub fn allow_member_pages(app: App) -> CorsLayer {
     let is_member_page = move |origin: &HeaderValue, _: &Parts| {
         let origin = origin.to_str();
@@ -62,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_addresses_of_members_are_their_origins() {
+    fn is_member_accepts_only_addresses_of_members() {
         let members = ["127.0.0.1:7101", "n2.example:443"].map(str::to_owned);
         for (origin, expected) in [
             ("http://127.0.0.1:7101", true),

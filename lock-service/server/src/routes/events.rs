@@ -19,7 +19,6 @@ use crate::events::{Filter, Update, Watch, encode};
 use crate::json::set_position;
 use crate::problem::{Failure, invalid_field};
 
-/// `GET /v1/events`
 pub async fn events(headers: HeaderMap, call: Call<EventsQuery>) -> Result<Response, Failure> {
     let (app, caller, options, query) = (call.app, call.caller, call.options, call.request);
     let filter = match (query.lock, query.prefix) {

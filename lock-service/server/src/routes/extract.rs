@@ -197,7 +197,6 @@ pub struct RequestOptions {
 }
 
 impl RequestOptions {
-    /// When the request must be answered.
     pub fn deadline(&self) -> Instant {
         self.began + self.timeout
     }
@@ -245,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_error_says_that_a_whole_number_is_expected() {
+    fn query_error_asks_for_a_whole_number() {
         let uri = "/v1/fence?lock=a&token=7.0".parse().unwrap();
         let Failure(problem) = read_query::<FenceQuery>(&uri).unwrap_err();
         assert!(problem.detail.contains("a whole number"), "{problem}");

@@ -26,7 +26,6 @@ const PAGE_ENTRIES: usize = 5_000;
 /// page can have a little more.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 
-/// `POST /v1/renew`
 pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     call.caller.check_somewhere(Role::Lock)?;
     let secrets = call.request.targets().ok_or_else(|| {
@@ -50,7 +49,7 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     };
     let mut answers = renewals
         .into_iter()
-        .map(|it| (it.lease, answer_renewal(it)));
+        .map(|renewal| (renewal.lease, answer_renewal(renewal)));
     if call.request.lease.is_some()
         && let Some((lease_id, renewal)) = answers.next()
     {
@@ -148,7 +147,6 @@ pub async fn create(call: Call<CreateLeaseRequest>) -> Reply<LeaseCreatedRespons
     Ok(Json::at(position, &body))
 }
 
-/// `POST /v1/leases/revoke`
 pub async fn revoke(call: Call<RevokeLeaseRequest>) -> Reply<RevokeLeaseResponse> {
     let request = &call.request;
     match (&request.lease, request.lease_id) {
@@ -242,7 +240,7 @@ fn check_lease(caller: &Caller, role: Role, lease: &lock_model::LeaseView) -> Re
     let is_own = lease.principal.is_some() && lease.principal == caller.principal();
     if locks.peek().is_none() && !is_own {
         return caller.check(role, "").map_err(|mut failure| {
-            let why = "the lease has no lock and was not created with your token, so ";
+            let why = "the lease has no lock and was not created with your access token, so ";
             failure.0.detail.insert_str(0, why);
             failure
         });

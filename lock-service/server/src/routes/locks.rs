@@ -26,6 +26,7 @@ const MAX_INLINE_ENTRIES: usize = 16;
 /// `GET /v1/locks?name=` and `GET /v1/locks?prefix=`
 pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
     let (app, caller, options, query) = (call.app, call.caller, call.options, call.request);
+    // Check the query, and whether the caller may see these locks.
     let size = page_size(query.page_size)?;
     if query.name.is_some() && (query.prefix.is_some() || query.cursor.is_some()) {
         let why = "cannot be combined with `prefix` or `cursor`";
@@ -38,6 +39,7 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
     let after = query.cursor.map(LockName::new).transpose();
     let after = after.map_err(|error| invalid_field("cursor", error))?;
     let (service, stale_by_ms) = service_for_read(&app, &options, query.consistency).await?;
+    // With a name: one lock. A free lock is shown without holders.
     if let Some(name) = query.name {
         let table = service.table();
         let has_few = table.holders_and_waiters(&name) <= MAX_INLINE_ENTRIES;
@@ -69,6 +71,7 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
             list(&app, service, options.deadline(), build).await
         };
     }
+    // With a prefix: a page of locks. It ends earlier if they have many holders or long values.
     list(&app, service, options.deadline(), move |table| {
         let locks = table.locks(&prefix, after.as_ref(), MAX_SHOWN_ENTRIES);
         let locks = locks.map(|lock| view_lock(lock, table, &caller));
@@ -89,7 +92,6 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
     .await
 }
 
-/// `POST /v1/locks/force-release`
 pub async fn force_release(call: Call<ForceReleaseRequest>) -> Reply<RevokeLeaseResponse> {
     let request = &call.request;
     call.caller.check(Role::Admin, request.lock.as_str())?;
@@ -100,11 +102,13 @@ pub async fn force_release(call: Call<ForceReleaseRequest>) -> Reply<RevokeLease
         lease,
         now,
     };
-    let what = format!("force release of {}, token {}", request.lock, request.token);
+    let what = format!(
+        "force release of {}, fencing token {}",
+        request.lock, request.token
+    );
     end_by_id(&call, &command, &what, lease, now).await
 }
 
-/// `POST /v1/locks/end-delay`
 pub async fn end_delay(call: Call<EndDelayRequest>) -> Reply<EndDelayResponse> {
     let (by, lock) = (call.caller.name(), &call.request.lock);
     call.caller.check(Role::Admin, lock.as_str())?;
@@ -162,7 +166,7 @@ fn view_lock(lock: lock_model::LockView, table: &LockTable, caller: &Caller) -> 
     // The first waiter may wait for another lock.
     let may_see = |obstacle: &ObstacleView| caller.may(Role::Read, obstacle.lock.as_str());
     let first_waits_for = lock.first_waits_for.filter(may_see);
-    let first_waits_for = first_waits_for.map(|it| obstacle(it, table));
+    let first_waits_for = first_waits_for.map(|found| obstacle(found, table));
     let blocked_by = match (&first_waits_for, holders.is_empty(), &delay) {
         (Some(obstacle), _, _) => Some(obstacle.reason.clone()),
         (None, false, _) => Some(BlockReason::Held),

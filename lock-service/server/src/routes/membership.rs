@@ -22,21 +22,18 @@ pub(super) fn version(version: raft_core::MembershipVersion) -> MembershipVersio
     MembershipVersion { term, index }
 }
 
-/// `POST /v1/cluster/promote`
 pub async fn promote(call: Call<MemberRequest>) -> Reply<MembershipResponse> {
     let node = node(call.request.node_id);
     let change = MembershipChange::Promote { node };
     change_membership(&call, change, call.request.if_membership).await
 }
 
-/// `POST /v1/cluster/remove`
 pub async fn remove(call: Call<MemberRequest>) -> Reply<MembershipResponse> {
     let node = node(call.request.node_id);
     let change = MembershipChange::Remove { node };
     change_membership(&call, change, call.request.if_membership).await
 }
 
-/// `POST /v1/cluster/replace`
 pub async fn replace(call: Call<ReplaceRequest>) -> Reply<MembershipResponse> {
     let change = MembershipChange::Replace {
         old: node(call.request.old_node_id),
@@ -45,7 +42,6 @@ pub async fn replace(call: Call<ReplaceRequest>) -> Reply<MembershipResponse> {
     change_membership(&call, change, call.request.if_membership).await
 }
 
-/// `POST /v1/cluster/address`
 pub async fn address(call: Call<AddressRequest>) -> Reply<MembershipResponse> {
     let request = &call.request;
     if (&request.name, &request.peer_address, &request.http_address) == (&None, &None, &None) {
@@ -72,12 +68,10 @@ pub async fn address(call: Call<AddressRequest>) -> Reply<MembershipResponse> {
     change_membership(&call, MembershipChange::Update { node, member }, based_on).await
 }
 
-/// `POST /v1/cluster/finish-change`
 pub async fn finish_change(call: Call<FinishChangeRequest>) -> Reply<MembershipResponse> {
     change_membership(&call, MembershipChange::Finish, call.request.if_membership).await
 }
 
-/// `POST /v1/cluster/transfer`
 pub async fn transfer(call: Call<TransferRequest>) -> Reply<TransferResponse> {
     let raft = call.service()?.node();
     let to = call.request.to_node_id.map(node);
@@ -92,7 +86,6 @@ pub async fn transfer(call: Call<TransferRequest>) -> Reply<TransferResponse> {
     Ok(Json::new(&TransferResponse { leader }))
 }
 
-/// `POST /v1/cluster/snapshot`
 pub async fn snapshot(call: Call<SnapshotRequest>) -> Reply<SnapshotResponse> {
     let raft = call.service()?.node();
     let snapshot_index = raft.status().progress.snapshot_index;

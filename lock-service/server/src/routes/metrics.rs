@@ -20,7 +20,7 @@ pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl Into
         let oldest_lock_ms = app.oldest_lock.held_ms(node).await;
         let table = service.table();
         set_table_gauges(&table, &quota_usage(&table), oldest_lock_ms);
-        set_request_gauges(service.waiting_requests(), service.events().watches());
+        set_request_gauges(service.waiters.len(), service.events.watches());
     }
     let headers = [(header::CONTENT_TYPE, CONTENT_TYPE)];
     Ok((headers, app.exposition.render()))

@@ -2,7 +2,7 @@
 //! the response. It decides nothing about locks.
 //!
 //! To add a route, write a handler from [`extract::Call`] to [`Reply`], and name it in [`administrators_api`],
-//! [`authenticated_api`] or [`public_api`]. Reads can have any extractor of axum.
+//! [`locking_api`], [`authenticated_api`] or [`public_api`]. Reads can have any extractor of axum.
 
 mod access;
 mod acquire;
@@ -29,13 +29,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::Router;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
 use lock_api::*;
 use lock_model::LockTable;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout_at;
-use tower::ServiceBuilder;
+use tracing::{Instrument, Span};
 
 use self::api::Api;
 use self::extract::RequestOptions;
@@ -45,12 +47,12 @@ use crate::auth::Auth;
 use crate::json::Json;
 use crate::last_hour::LastHour;
 use crate::member_reports::MemberReports;
-use crate::metrics::{Exposition, measure_request};
+use crate::metrics::{Exposition, measure_response};
 use crate::node_details::NodeDetails;
 use crate::oldest_lock::OldestLock;
 use crate::problem::{Failure, unavailable};
 use crate::service::Service;
-use crate::traces::trace_request;
+use crate::traces::{record_response, request_span};
 
 /// What the routes share.
 pub type App = Arc<Shared>;
@@ -189,6 +191,16 @@ fn administrators_api() -> Api {
         .post(path::REMOVE_TOKEN, tokens::remove_token)
 }
 
+/// What programs with locks call all the time. For callers like those of [`authenticated_api`], but not for web pages.
+fn locking_api() -> Api {
+    Api::new()
+        .post(path::ACQUIRE, acquire::acquire)
+        .post(path::RELEASE, acquire::release)
+        .post(path::CANCEL, acquire::cancel)
+        .post(path::UPDATE, acquire::update)
+        .post(path::RENEW, leases::renew)
+}
+
 /// For callers with an access token, if the cluster has some. The handlers check their roles.
 fn authenticated_api() -> Api {
     let lease = read::<LeaseResponse>().with::<PathOfLease>();
@@ -204,11 +216,6 @@ fn authenticated_api() -> Api {
     let locks = read::<Locks>().with::<LocksQuery>();
     let fence = fence_check().with::<FenceQuery>();
     Api::new()
-        .post(path::ACQUIRE, acquire::acquire)
-        .post(path::RELEASE, acquire::release)
-        .post(path::CANCEL, acquire::cancel)
-        .post(path::UPDATE, acquire::update)
-        .post(path::RENEW, leases::renew)
         .post(path::LEASES, leases::create)
         .get(path::LEASES, leases::list, leases)
         .post(path::REVOKE_LEASE, leases::revoke)
@@ -237,39 +244,56 @@ fn public_api() -> Api {
         .get(path::OPENAPI, openapi::openapi, document)
 }
 
-/// All routes. `trace_ratio` is for [`trace_request`].
+/// All routes. `trace_ratio` is for [`request_span`].
 pub fn router(app: App, trace_ratio: Option<f64>) -> Router {
+    let admit_caller = from_fn_with_state(app.clone(), access::admit_caller);
+    let require_administrator = from_fn_with_state(app.clone(), access::require_administrator);
     let administrators = administrators_api()
         .router
         .method_not_allowed_fallback(method_not_allowed)
-        .route_layer(from_fn_with_state(
-            app.clone(),
-            access::require_administrator,
-        ))
-        .route_layer(from_fn_with_state(app.clone(), access::admit_caller));
+        .route_layer(require_administrator)
+        .route_layer(admit_caller.clone());
     let authenticated = authenticated_api()
         .router
         .merge(console::data())
         .method_not_allowed_fallback(method_not_allowed)
-        .route_layer(from_fn_with_state(app.clone(), access::admit_caller));
+        .route_layer(admit_caller.clone());
+    let locking = locking_api()
+        .router
+        .method_not_allowed_fallback(method_not_allowed)
+        .route_layer(admit_caller);
     let public = public_api().router.merge(console::files());
+    // Each layer costs every request memory and copies, so those of `locking` are few.
     Router::new()
         .merge(administrators)
         .merge(authenticated)
         .merge(public)
         .method_not_allowed_fallback(method_not_allowed)
         .fallback(not_found)
-        .layer(
-            ServiceBuilder::new()
-                .layer(cross_origin::allow_member_pages(app.clone()))
-                .layer(from_fn(measure_request))
-                .layer(from_fn_with_state(trace_ratio, trace_request)),
-        )
+        .layer(cross_origin::allow_member_pages(app.clone()))
+        .merge(locking)
+        .layer(from_fn_with_state(trace_ratio, observe_request))
         .with_state(app)
+}
+
+/// Measures a request, and traces it if it is to be traced.
+async fn observe_request(
+    State(trace_ratio): State<Option<f64>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let began = Instant::now();
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let span = trace_ratio.map_or_else(Span::none, |ratio| request_span(&request, ratio));
+    let response = next.run(request).instrument(span.clone()).await;
+    record_response(&span, &response);
+    measure_response(route.as_ref(), began.elapsed(), &response);
+    response
 }
 
 fn document() -> utoipa::openapi::OpenApi {
     let document = administrators_api().document;
+    let document = document.merge_from(locking_api().document);
     let document = document.merge_from(authenticated_api().document);
     document.merge_from(public_api().document)
 }

@@ -132,7 +132,6 @@ impl Operation {
     }
 }
 
-/// `GET /openapi.json`
 pub async fn openapi() -> Response {
     encoded(super::document().to_json())
 }
@@ -158,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn every_reference_in_the_document_leads_somewhere() {
+    fn document_has_the_target_of_each_reference() {
         let document = serde_json::to_value(document()).unwrap();
         let text = document.to_string();
         for reference in text.split("\"$ref\":\"#").skip(1) {

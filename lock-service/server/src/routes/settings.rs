@@ -96,7 +96,6 @@ pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse
     Ok(Json::at(changed.position, &changed))
 }
 
-/// The quota and its use in a lock table.
 pub(super) fn quota_usage(table: &LockTable) -> QuotaResponse {
     let usage = table.usage().map(|(name, usage)| QuotaUsage {
         name: name.clone(),
@@ -144,7 +143,6 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
     Ok(Json::at(position, &body))
 }
 
-/// `POST /v1/cluster/end-restore-hold`
 pub async fn end_restore_hold(call: Call<EndRestoreHoldRequest>) -> Reply<EndDelayResponse> {
     call.require(ModelVersion::V6).await?;
     let command = Command::EndRestoreHold;

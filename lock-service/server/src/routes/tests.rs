@@ -126,7 +126,7 @@ async fn lock_with_many_holders_waits_for_its_turn() {
 }
 
 #[tokio::test]
-async fn long_values_shorten_a_page_but_all_holders_count() {
+async fn locks_ends_a_page_early_if_its_values_are_long() {
     let folder = tempfile::tempdir().unwrap();
     let served = serve(folder.path()).await;
     let value = LockValue::new("v".repeat(4_096)).unwrap();
@@ -157,7 +157,7 @@ async fn long_values_shorten_a_page_but_all_holders_count() {
 }
 
 #[tokio::test]
-async fn who_does_not_get_a_lock_learns_what_blocks_it() {
+async fn acquire_explains_what_blocks_a_lock() {
     let folder = tempfile::tempdir().unwrap();
     let served = serve(folder.path()).await;
     let busy = served.share("busy", None).await.lease_id.to_string();

@@ -57,7 +57,6 @@ pub async fn add(call: Call<AddTokenRequest>) -> Reply<TokensChangedResponse> {
     change_tokens(&call, change).await
 }
 
-/// `POST /v1/tokens/rotate`
 pub async fn rotate(call: Call<RotateTokenRequest>) -> Reply<TokensChangedResponse> {
     let change = TokenChange::Rotate {
         name: call.request.name.clone(),
@@ -109,7 +108,7 @@ async fn change_and_confirm<T>(
     let tokens = node.read(|machine| machine.table.access_tokens().len());
     let unconfirmed = match change {
         TokenChange::Add { .. } if tokens > 1 => Vec::new(),
-        _ => without_entry(node, position.index).await,
+        _ => find_late_members(node, position.index).await,
     };
     Ok(TokensChangedResponse {
         repeated,
@@ -119,7 +118,7 @@ async fn change_and_confirm<T>(
 }
 
 /// Waits until the members have applied an entry. Returns the names of those that have not.
-async fn without_entry(node: &Node<LockMachine>, index: u64) -> Vec<String> {
+async fn find_late_members(node: &Node<LockMachine>, index: u64) -> Vec<String> {
     let status = node.status();
     let others = status.members.iter().filter(|it| it.node != status.node);
     let asked = others.map(async |member| {

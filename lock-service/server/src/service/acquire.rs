@@ -206,7 +206,6 @@ impl Service {
         }
     }
 
-    /// Cancels a request in the background.
     pub fn cancel_abandoned(self: &Arc<Self>, cancel: Command) {
         let service = self.clone();
         tokio::spawn(async move {
@@ -376,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_may_write_defaults_out_and_change_nothing_else() {
+    fn body_hash_ignores_explicit_defaults() {
         let plain = hash(r#"{"lock":"a"}"#);
         for same in [
             r#"{"lock":"a","mode":"exclusive","wait_ms":0,"lock_delay_ms":0,"minimum_hold_ms":0}"#,

@@ -77,7 +77,8 @@ impl Service {
         deadline: Instant,
         decide: impl Fn(&[SeenLock]) -> (T, Vec<Option<LockChange>>),
     ) -> Result<T, Failure> {
-        // This node can be behind. That is noticed when a change is applied, and otherwise must be ruled out.
+        // This node can be behind. If there is a change, the lock table refuses it then. If there
+        // is none, a linearizable read has to confirm what was seen.
         let mut is_fresh = false;
         loop {
             let see = |table: &LockTable| {

@@ -50,12 +50,14 @@ pub fn unexpected(what: &dyn std::fmt::Debug) -> Failure {
 
 pub struct Service {
     node: Arc<Node<LockMachine>>,
-    waiters: Waiters,
+    /// HTTP requests that wait on this node for their grant.
+    pub waiters: Waiters,
     ended_attempts: EndedAttempts,
-    events: EventBroadcaster,
+    pub events: EventBroadcaster,
     /// When the last successful linearizable read began.
     confirmed_at: Mutex<Option<Instant>>,
-    backups: Arc<Semaphore>,
+    /// A permit for each backup that this node can write at the same time.
+    pub backups: Arc<Semaphore>,
     stopping: CancellationToken,
     leader_losses: watch::Sender<()>,
 }
@@ -82,16 +84,7 @@ impl Service {
         }
     }
 
-    pub fn shared_node(&self) -> Arc<Node<LockMachine>> {
-        self.node.clone()
-    }
-
-    /// A permit for each backup that this node can write at the same time.
-    pub fn backups(&self) -> Arc<Semaphore> {
-        self.backups.clone()
-    }
-
-    pub fn node(&self) -> &Node<LockMachine> {
+    pub fn node(&self) -> &Arc<Node<LockMachine>> {
         &self.node
     }
 
@@ -112,19 +105,10 @@ impl Service {
         Watch::new(self.events.clone(), copy, filter, after)
     }
 
-    pub fn events(&self) -> &EventBroadcaster {
-        &self.events
-    }
-
     /// For how long this node's state grants no lock because the cluster was restored from a backup, in
     /// milliseconds.
     pub fn restore_hold_ms(&self) -> Option<u64> {
         self.read(|table| Some(table.clock().ms_until(table.restore_hold_until()?)))
-    }
-
-    /// HTTP requests that wait on this node for their grant.
-    pub fn waiting_requests(&self) -> usize {
-        self.waiters.len()
     }
 
     /// Has the command replicated and applied. A refusal by the lock table is a failure.
@@ -227,7 +211,6 @@ pub mod tests {
 
     pub const PATIENCE: Duration = Duration::from_secs(30);
 
-    /// A cluster of one node.
     pub async fn cluster(folder: &std::path::Path, model_version: ModelVersion) -> Arc<Service> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let member = Member::new("n1", listener.local_addr().unwrap().to_string());

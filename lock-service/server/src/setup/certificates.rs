@@ -167,7 +167,6 @@ impl Ca {
     }
 }
 
-/// Reads CA certificates in PEM format.
 pub fn read_roots(pem: &str) -> Result<RootCertStore, Box<dyn Error>> {
     let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(pem.as_bytes()) {

@@ -202,7 +202,7 @@ fn check_addresses(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<
     let member = &config.node.member;
     for address in [&member.service_address, &member.peer_address] {
         let own = resolve(address).and_then(|found| {
-            if found.iter().any(|it| is_local(it.ip())) {
+            if found.iter().any(|address| is_local(address.ip())) {
                 return Ok(None);
             }
             let why = "this machine does not have this address. Is the folder that of another node? Ignore this if a \
@@ -272,7 +272,7 @@ fn check_clock_rate(etc: &Path) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn printed<T>(check: impl FnOnce(&mut Report<'_>) -> io::Result<T>) -> String {
+    fn run_check<T>(check: impl FnOnce(&mut Report<'_>) -> io::Result<T>) -> String {
         let mut out = Vec::new();
         let mut report = Report {
             out: &mut out,
@@ -296,10 +296,10 @@ mod tests {
         // An address for documentation, which no machine has.
         let settings = format!("listen_http = '{taken}'\nlisten_peer = '127.0.0.1:0'");
         let config = config(&[&settings, "advertise_peer = '192.0.2.1:7201'"]);
-        let ports = printed(|report| check_ports(&config, report));
+        let ports = run_check(|report| check_ports(&config, report));
         let expected = format!("FAILED   listen on {taken}: another process");
         assert!(ports.contains(&expected), "{ports}");
-        let names = printed(|report| check_addresses(&config, report));
+        let names = run_check(|report| check_addresses(&config, report));
         let expected = "FAILED   advertise 192.0.2.1:7201: this machine";
         assert!(names.contains(expected), "{names}");
         let expected = format!("ok       advertise {taken}");
@@ -313,7 +313,7 @@ mod tests {
         let peers = "initial_peers = ['127.0.0.1:7201', '127.0.0.2:7201']";
         for (more, is_warned) in [("", true), ("bootstrap_until = '9999-01-01'", false)] {
             let config = config(&[&data, peers, more]);
-            let printed = printed(|report| check_first_start(&config, report));
+            let printed = run_check(|report| check_first_start(&config, report));
             assert!(printed.starts_with("ok       start"), "{printed}");
             let warns = printed.contains("WARNING  new cluster");
             assert_eq!(warns, is_warned, "{printed}");

@@ -81,7 +81,6 @@ fn parse_host(text: &str) -> Result<String, String> {
     }
 }
 
-/// The nodes, and where they keep their files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
@@ -156,7 +155,6 @@ impl Cluster {
         }
     }
 
-    /// The addresses of all nodes for their peers, or for clients.
     pub fn addresses(&self, of: Purpose) -> Vec<String> {
         let port = port(of);
         let hosts = self.nodes.values().filter_map(|hosts| hosts.first());

@@ -91,6 +91,7 @@ fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
             return Err(why.to_owned());
         }
     }
+    // Check the nodes and the folder first, so that a mistake leaves no files.
     let mut cluster = Cluster {
         config_dir: args.config_dir.clone(),
         data_dir: args.data_dir.clone(),
@@ -115,6 +116,7 @@ fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
             UNIX_EPOCH + Duration::from_millis(unix_ms()) + BOOTSTRAP_TIME,
         )
     };
+    // Make the access tokens and the CAs. The nodes get only the hash of the administrator's access token.
     let (token, _) = auth::make_token("admin", Role::Admin, &[]);
     cluster.initial_admin = Some(TokenHash::of(&token));
     let (backup_token, backup_entry) = auth::make_token("backup", FileRole::Backup, &[]);
@@ -123,6 +125,7 @@ fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
         clients: Ca::generate(Purpose::Http)?,
         tokens: format!("{TOKENS_HEADER}\n{backup_entry}"),
     };
+    // Write the folder of the operator, and then one for each node. They get their names only when all are complete.
     let folder = NewFolder::create(&args.out)?;
     let operator = folder.path().join(OPERATOR);
     create_folder(&operator, 0o700)?;
@@ -214,7 +217,7 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
                  loss of one.\n\n";
     }
     text += &format!(
-        "{folder}/{OPERATOR} has the keys of the CAs and an administrator's token. Keep it safe, and copy it to no \
+        "{folder}/{OPERATOR} has the keys of the CAs and an administrator's access token. Keep it safe, and copy it to no \
          node: with these keys, anybody can join the cluster or pose as it.\n\n\
          Copy each node's folder to its machine:\n"
     );
@@ -240,7 +243,6 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
     text
 }
 
-/// The host as `scp` expects it.
 fn scp_target(host: &str) -> String {
     if host.contains(':') {
         format!("root@[{host}]")

@@ -49,7 +49,7 @@ pub fn renew(args: &RenewArgs) -> Result<String, String> {
         let new = read_file(&path.join("http.crt"))?;
         let ca = read_file(&operator.join("http-ca.crt"))?;
         let address = address(host, port(Purpose::Http));
-        let used = presented(&address, &ca)
+        let used = http_certificate(&address, &ca)
             .map_err(|why| format!("cannot see the certificate of {address}: {why}"))?;
         let new = CertificateDer::from_pem_slice(new.as_bytes());
         return if new.is_ok_and(|new| new == used) {
@@ -91,7 +91,7 @@ pub fn renew(args: &RenewArgs) -> Result<String, String> {
 }
 
 /// The certificate that a node shows to clients, if they accept it.
-fn presented(
+fn http_certificate(
     address: &str,
     ca: &str,
 ) -> Result<CertificateDer<'static>, Box<dyn std::error::Error>> {

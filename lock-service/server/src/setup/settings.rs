@@ -40,7 +40,7 @@ pub fn all_settings(cluster: &Cluster, node: &NodeHosts, first_start: &str) -> S
     let listen = |of| Value::String(SocketAddr::new(listen_ip(&node.hosts), port(of)).to_string());
     let advertise = |of| Value::String(address(&node.hosts[0], port(of)));
     let initial_admin = cluster.initial_admin.map(|hash| {
-        format!("# The hash of the first administrator's token. `palisade token` manages tokens.\ninitial_admin = \"{hash}\"\n")
+        format!("# The hash of the first administrator's access token. `palisade token` manages access tokens.\ninitial_admin = \"{hash}\"\n")
     });
     format!(
         "# Settings of this node, made by `palisaded setup`. `palisaded serve --help` explains all that there are.\n\

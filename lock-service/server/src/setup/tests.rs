@@ -100,7 +100,7 @@ fn add_node_copies_the_tokens_of_an_older_folder() {
 }
 
 #[test]
-fn what_is_wrong_is_named_and_nothing_changes() {
+fn setup_names_mistakes_and_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("cluster");
     setup(&out, "a=10.0.0.1 b=10.0.0.2 c=10.0.0.3").unwrap();
@@ -136,7 +136,7 @@ fn what_is_wrong_is_named_and_nothing_changes() {
 }
 
 #[test]
-fn a_ca_that_has_expired_or_was_mixed_up_issues_nothing() {
+fn issue_refuses_an_expired_or_mixed_up_ca() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("cluster");
     setup(&out, "a=10.0.0.1 --single").unwrap();
@@ -160,7 +160,7 @@ fn a_ca_that_has_expired_or_was_mixed_up_issues_nothing() {
 }
 
 #[test]
-fn the_service_can_read_copied_files_and_nothing_else_changes() {
+fn grant_read_changes_only_copied_files() {
     use std::os::unix::fs::{MetadataExt, chown, symlink};
     let folder = tempfile::tempdir().unwrap();
     if !rustix::process::geteuid().is_root() {
@@ -197,7 +197,7 @@ fn the_service_can_read_copied_files_and_nothing_else_changes() {
 }
 
 #[test]
-fn renewed_certificates_come_in_a_folder_of_their_own() {
+fn renew_writes_a_new_folder() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("cluster");
     setup(&out, "a=10.0.0.1 --single").unwrap();

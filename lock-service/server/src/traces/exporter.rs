@@ -44,7 +44,6 @@ const PATH: &str = "/v1/traces";
 /// Where collectors speak gRPC instead.
 const GRPC_PORT: u16 = 4317;
 
-/// Where to send traces, and of what.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TraceConfig {
     /// Where a collector accepts them over HTTP.
@@ -327,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_is_encoded_as_the_specification_says() {
+    fn encode_span_follows_the_specification() {
         let now = Instant::now();
         let unix_time = UNIX_EPOCH + Duration::from_secs(1_544_712_661);
         let began = now - Duration::from_secs(1);
@@ -421,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_collector_says_when_it_wants_a_batch_again() {
+    fn retry_after_reads_the_answer_of_a_collector() {
         for (status, after, expected) in [
             (429, "7", Some(Duration::from_secs(7))),
             (503, "86400", Some(MAX_RETRY_AFTER)),

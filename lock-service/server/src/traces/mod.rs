@@ -1,50 +1,30 @@
 //! Traces of requests for OpenTelemetry: which part of a request took how long, on this node and on the leader.
 //!
-//! The parts are spans of `tracing`, here and in `raft-core`. [`trace_request`] decides which requests are traced, and
+//! The parts are spans of `tracing`, here and in `raft-core`. [`request_span`] decides which requests are traced, and
 //! gives these a span. A [`SpanRecorder`] records it and all spans within it, and the [`Exporter`] sends them. Other
 //! requests have no span, so the spans within them are disabled.
 
 mod exporter;
 mod recorder;
 
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request};
 use axum::http::Method;
-use axum::middleware::Next;
 use axum::response::Response;
 use lock_api::{TRACE_PARENT_HEADER, TraceParent};
 use tracing::field::Empty;
-use tracing::{Instrument, Span, info_span};
+use tracing::{Span, info_span};
 
 pub use self::exporter::{Exporter, TraceConfig, parse_collector};
 pub use self::recorder::{SpanRecorder, current_context, is_ours};
 use crate::metrics::AnsweredCode;
 
-/// Answers a request, and traces it if it is to be traced: if its header `traceparent` asks for it, or, without one, if
-/// it is a change and chance selects it. `ratio` is the share of these, from 0 to 1; `None` if nothing is traced.
-pub async fn trace_request(
-    State(ratio): State<Option<f64>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let span = ratio.and_then(|ratio| request_span(&request, ratio));
-    let Some(span) = span else {
-        return next.run(request).await;
+/// The span of a request that is to be traced: its header `traceparent` asks for it or, without one, it is a change and
+/// chance selects it. `ratio` is the share of these, from 0 to 1. Other requests get a span that is disabled.
+pub fn request_span(request: &Request, ratio: f64) -> Span {
+    let Some(route) = request.extensions().get::<MatchedPath>() else {
+        return Span::none();
     };
-    let response = next.run(request).instrument(span.clone()).await;
-    let status = response.status();
-    span.record("http.response.status_code", status.as_u16());
-    if let Some(AnsweredCode(code)) = response.extensions().get() {
-        span.record("error.type", code.as_str());
-    }
-    if status.is_server_error() {
-        span.record("otel.status_code", "ERROR");
-    }
-    response
-}
-
-/// `None` if the request is not traced.
-fn request_span(request: &Request, ratio: f64) -> Option<Span> {
-    let route = request.extensions().get::<MatchedPath>()?.as_str();
+    let route = route.as_str();
     let parent = request.headers().get(TRACE_PARENT_HEADER);
     let parent = parent.and_then(|value| value.to_str().ok()?.parse::<TraceParent>().ok());
     let method = request.method();
@@ -53,19 +33,32 @@ fn request_span(request: &Request, ratio: f64) -> Option<Span> {
         (&Method::POST, None) => rand::random::<f64>() < ratio,
         _ => false,
     };
+    if !is_traced {
+        return Span::none();
+    }
     // Names that begin with `otel` mean the same as in the crate `tracing-opentelemetry`.
-    is_traced.then(|| {
-        info_span!(
-            "request",
-            traceparent = parent.map(tracing::field::display),
-            otel.name = %format_args!("{method} {route}"),
-            otel.kind = "server",
-            otel.status_code = Empty,
-            http.request.method = method.as_str(),
-            http.route = route,
-            http.response.status_code = Empty,
-            error.type = Empty,
-            palisade.locks = Empty,
-        )
-    })
+    info_span!(
+        "request",
+        traceparent = parent.map(tracing::field::display),
+        otel.name = %format_args!("{method} {route}"),
+        otel.kind = "server",
+        otel.status_code = Empty,
+        http.request.method = method.as_str(),
+        http.route = route,
+        http.response.status_code = Empty,
+        error.type = Empty,
+        palisade.locks = Empty,
+    )
+}
+
+/// Adds the response to the span of its request.
+pub fn record_response(span: &Span, response: &Response) {
+    let status = response.status();
+    span.record("http.response.status_code", status.as_u16());
+    if let Some(AnsweredCode(code)) = response.extensions().get() {
+        span.record("error.type", code.as_str());
+    }
+    if status.is_server_error() {
+        span.record("otel.status_code", "ERROR");
+    }
 }

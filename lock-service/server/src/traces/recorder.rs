@@ -61,7 +61,6 @@ impl RecordedSpan {
     }
 }
 
-/// Reads the fields of a span.
 impl Visit for RecordedSpan {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         self.record_str(field, &format!("{value:?}"));
@@ -131,7 +130,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanRecorder {
         let Some(span) = context.span(id) else { return };
         let parent = span.parent().and_then(|parent| {
             let extensions = parent.extensions();
-            extensions.get::<RecordedSpan>().map(|it| it.context)
+            extensions.get::<RecordedSpan>().map(|span| span.context)
         });
         let mut recorded = RecordedSpan::begin(attributes.metadata().name(), parent);
         attributes.record(&mut recorded);
@@ -199,7 +198,7 @@ pub fn current_context() -> Option<TraceContext> {
     let context_of = |(id, subscriber): (&Id, &Dispatch)| {
         let span = subscriber.downcast_ref::<Registry>()?.span(id)?;
         let extensions = span.extensions();
-        extensions.get::<RecordedSpan>().map(|it| it.context)
+        extensions.get::<RecordedSpan>().map(|span| span.context)
     };
     Span::current().with_subscriber(context_of)?
 }
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recorder_follows_the_trace_and_skips_other_requests() {
+    fn layer_records_only_traced_requests() {
         let (recorder, mut spans, _) = recorder();
         with_default(Registry::default().with(recorder.layer()), || {
             let untraced = info_span!("propose");
@@ -231,7 +230,7 @@ mod tests {
             untraced.in_scope(|| assert_eq!(current_context(), None));
             let parent = "00-0000000000000000000000000000000a-000000000000000b-01";
             info_span!("request", traceparent = parent).in_scope(|| {
-                assert_eq!(current_context().map(|it| it.trace_id), Some(10));
+                assert_eq!(current_context().map(|context| context.trace_id), Some(10));
                 drop(info_span!("propose"));
             });
         });

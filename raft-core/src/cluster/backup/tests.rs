@@ -5,12 +5,12 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::config::{Config, Start, SyncPolicy};
 use crate::node::Node;
-use crate::node::tests::{Group, deadline, until_free};
+use crate::node::tests::{Group, deadline, retry_while_in_use};
 use crate::simulation::register::Register;
 
 const FIRST: u64 = 4242;
 
-fn restored(backup: &Path, directory: &Path) -> Result<Restored, StartError> {
+fn restore_backup(backup: &Path, directory: &Path) -> Result<Restored, StartError> {
     let machine = Register::default();
     restore(backup, directory, &machine, |state, entry, _, _| {
         let applied = state.apply(entry, FIRST);
@@ -67,7 +67,7 @@ async fn restore_can_be_repeated_after_an_interruption() {
 
     fs::create_dir_all(directory.join("restore.partial")).unwrap();
     fs::write(directory.join("restore.partial/0.partial"), "half a st").unwrap();
-    let made = restored(&backup, &directory).unwrap();
+    let made = restore_backup(&backup, &directory).unwrap();
     assert_eq!(made.backup, info);
     assert_ne!(made.cluster, info.cluster);
     let start = async || {
@@ -76,7 +76,7 @@ async fn restore_can_be_repeated_after_an_interruption() {
         let config = Config::new(&directory, member, Start::Existing);
         Node::start(config, listener, Register::default(), ()).await
     };
-    let new = until_free(start).await.unwrap();
+    let new = retry_while_in_use(start).await.unwrap();
     assert_eq!(new.cluster_id(), made.cluster);
     assert_ne!(new.id(), info.node);
     new.read_barrier(deadline()).await.unwrap();
@@ -85,6 +85,6 @@ async fn restore_can_be_repeated_after_an_interruption() {
     // The node has entered its own name.
     assert_eq!(new.membership().members[&new.id()].name, "alone");
     new.stop().await.unwrap();
-    let error = restored(&backup, &directory).unwrap_err().to_string();
+    let error = restore_backup(&backup, &directory).unwrap_err().to_string();
     assert!(error.contains("data directory already"), "{error}");
 }

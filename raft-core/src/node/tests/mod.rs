@@ -49,7 +49,9 @@ impl Group {
         for _ in 0..size {
             listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
         }
-        let listen = listeners.iter().map(|it| it.local_addr().unwrap());
+        let listen = listeners
+            .iter()
+            .map(|listener| listener.local_addr().unwrap());
         let listen: Vec<SocketAddr> = listen.collect();
         let group = Self {
             folder: tempfile::tempdir().unwrap(),
@@ -65,10 +67,14 @@ impl Group {
 
     async fn start_all(&mut self, listeners: Vec<TcpListener>) {
         let starting = listeners.into_iter().enumerate();
-        let starting = join_all(starting.map(|(number, it)| self.start_node(number, it)));
+        let starting =
+            join_all(starting.map(|(number, listener)| self.start_node(number, listener)));
         let started = timeout(LONG, starting).await;
         let started = started.expect("the group is bootstrapped in time");
-        self.nodes = started.into_iter().map(|it| Some(it.unwrap())).collect();
+        self.nodes = started
+            .into_iter()
+            .map(|node| Some(node.unwrap()))
+            .collect();
     }
 
     async fn start_node(
@@ -91,11 +97,12 @@ impl Group {
         Node::start(config, listener, machine, ()).await
     }
 
-    /// Starts a node that was stopped.
     pub async fn restart(&self, number: usize) -> Result<Node<Register>, StartError> {
         let listener = TcpListener::bind(self.listen[number]).await.unwrap();
         let starting = self.start_node(number, listener);
-        timeout(LONG, starting).await.expect("it starts in time")
+        timeout(LONG, starting)
+            .await
+            .expect("the node starts in time")
     }
 
     pub fn folder(&self, number: usize) -> PathBuf {
@@ -122,14 +129,13 @@ impl Group {
         }
     }
 
-    async fn caught_up(&self, number: usize) -> Vec<u64> {
+    async fn read_commands(&self, number: usize) -> Vec<u64> {
         self.node(number).read_barrier(deadline()).await.unwrap();
         self.node(number).read(Register::commands)
     }
 }
 
-/// Waits for a condition of the group.
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     let by = deadline();
     while !holds() {
         assert!(Instant::now() < by, "not in time: {what}");
@@ -137,8 +143,8 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Waits until the tasks of a node that was stopped here have let go of its directory.
-pub(crate) async fn until_free<T>(
+/// Repeats `work` until the tasks of a stopped node have released its directory.
+pub(crate) async fn retry_while_in_use<T>(
     mut work: impl AsyncFnMut() -> Result<T, StartError>,
 ) -> Result<T, StartError> {
     loop {
@@ -150,14 +156,14 @@ pub(crate) async fn until_free<T>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_full_refuses_what_others_forward() {
+async fn propose_fails_if_the_leader_is_full() {
     let mut group = Group::start_with(3, |config| config.max_in_flight_proposals = 4).await;
     let leader = group.leader().await;
     let follower = (leader + 1) % 3;
     group.node(follower).propose(&1, deadline()).await.unwrap();
     let taken = group.node(leader).router.admission.clone();
     let mut held = Vec::new();
-    until("the first proposal's share is free too", || {
+    wait_for("the first proposal's share is free too", || {
         held.extend(std::iter::from_fn(|| taken.admit(Priority::Critical, 8)));
         held.len() == 4
     })
@@ -167,11 +173,11 @@ async fn a_leader_that_is_full_refuses_what_others_forward() {
     drop(held);
     group.node(follower).propose(&3, deadline()).await.unwrap();
     group.stop(leader).await;
-    assert_eq!(group.caught_up(follower).await, vec![1, 3]);
+    assert_eq!(group.read_commands(follower).await, vec![1, 3]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_others_elect_a_leader_at_once_when_its_process_has_ended() {
+async fn replace_if_gone_elects_a_leader_without_delay() {
     let mut group = Group::start_with(3, |config| {
         config.election_timeout = (Duration::from_secs(3), Duration::from_secs(6));
     })
@@ -179,7 +185,7 @@ async fn the_others_elect_a_leader_at_once_when_its_process_has_ended() {
     let leader = group.leader().await;
     group.node(leader).propose(&1, deadline()).await.unwrap();
     for number in 0..3 {
-        group.caught_up(number).await;
+        group.read_commands(number).await;
     }
     // Not stopped, which would transfer the leadership.
     drop(group.nodes[leader].take());
@@ -188,5 +194,5 @@ async fn the_others_elect_a_leader_at_once_when_its_process_has_ended() {
     // If they only noticed the missing heartbeats, it would take the sum of both timeouts.
     assert!(ended.elapsed() < Duration::from_secs(8));
     group.node(next).propose(&2, deadline()).await.unwrap();
-    assert_eq!(group.caught_up(next).await, vec![1, 2]);
+    assert_eq!(group.read_commands(next).await, vec![1, 2]);
 }

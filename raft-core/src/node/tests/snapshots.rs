@@ -26,8 +26,8 @@ struct Proxy {
 const NEVER: u64 = u64::MAX;
 
 impl Proxy {
-    /// Opening a connection to the node takes as long as `delay`.
-    async fn before(node: SocketAddr, delay: Duration) -> Self {
+    /// Opens a connection to `node` for each caller, after `delay`.
+    async fn start(node: SocketAddr, delay: Duration) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let cut_after = Arc::new(AtomicU64::new(NEVER));
@@ -81,15 +81,15 @@ impl Lagging {
         let (mut group, listeners) = Group::prepare(3, |config| {
             config.snapshot_after_entries = 500;
             config.keep_entries = 10;
-            // They need thousands of entries, and no power is cut.
+            // The tests need thousands of entries, and no power is cut.
             config.sync = SyncPolicy::Never;
         })
         .await;
-        let proxy = Proxy::before(group.listen[ABSENT], Duration::ZERO).await;
+        let proxy = Proxy::start(group.listen[ABSENT], Duration::ZERO).await;
         group.advertised[ABSENT] = proxy.address.to_string();
         group.padding_bytes = PADDING_BYTES;
         group.start_all(listeners).await;
-        group.caught_up(ABSENT).await;
+        group.read_commands(ABSENT).await;
         group.stop(ABSENT).await;
         let lagging = Self { group, proxy };
         lagging.propose_until_purged_to(1000).await;
@@ -119,14 +119,14 @@ impl Lagging {
         self.group.restart(ABSENT).await.unwrap()
     }
 
-    /// Waits until it has the leader's state, by one snapshot.
-    async fn same_as_leader(&self, absent: &Node<Register>) {
+    /// Waits until the absent node has the leader's state. It must have needed only one snapshot.
+    async fn assert_equals_leader(&self, absent: &Node<Register>) {
         absent.read_barrier(deadline()).await.unwrap();
         let leader = self.group.leader().await;
         let expected = self.group.node(leader).read(Register::commands);
         let is_same = || absent.read(Register::commands) == expected;
-        until("both nodes hold the same", is_same).await;
-        assert_eq!(restored(absent), 1, "one snapshot was enough");
+        wait_for("both nodes hold the same", is_same).await;
+        assert_eq!(count_restores(absent), 1, "one snapshot was enough");
     }
 
     fn snapshot_files(&self, number: usize) -> Vec<PathBuf> {
@@ -141,7 +141,7 @@ fn is_whole(path: &Path) -> bool {
         .is_some_and(|extension| extension == "snapshot")
 }
 
-fn restored(node: &Node<Register>) -> u64 {
+fn count_restores(node: &Node<Register>) -> u64 {
     node.read(|machine| machine.restored.load(Ordering::Relaxed))
 }
 
@@ -151,9 +151,9 @@ async fn interrupted_snapshot_transfer_begins_again() {
     let cut_after = &lagging.proxy.cut_after;
     cut_after.store(PADDING_BYTES as u64 / 2, Ordering::Relaxed);
     let absent = lagging.start_absent().await;
-    lagging.same_as_leader(&absent).await;
+    lagging.assert_equals_leader(&absent).await;
     assert_eq!(cut_after.load(Ordering::Relaxed), NEVER, "cut");
-    until("only the whole snapshot is left", || {
+    wait_for("only the whole snapshot is left", || {
         let files = lagging.snapshot_files(ABSENT);
         !files.is_empty() && files.iter().all(|path| is_whole(path))
     })
@@ -167,23 +167,23 @@ async fn log_is_kept_during_a_slow_snapshot_transfer() {
     restore_hangs.store(true, Ordering::Relaxed);
     let absent = lagging.start_absent().await;
     let arrives = || !lagging.snapshot_files(ABSENT).is_empty();
-    until("a snapshot arrives", arrives).await;
+    wait_for("a snapshot arrives", arrives).await;
     // Under continuous load there are new snapshots, which would allow to purge the log.
     let transferred = lagging.progress().await.snapshot_index.unwrap();
     while lagging.progress().await.snapshot_index <= Some(transferred + 1024) {
         lagging.propose().await;
     }
     restore_hangs.store(false, Ordering::Relaxed);
-    lagging.same_as_leader(&absent).await;
+    lagging.assert_equals_leader(&absent).await;
     // After the transfer, the log is purged.
     lagging.propose_until_purged_to(transferred + 1025).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_is_refused_by_the_follower_and_taken_anew() {
+async fn damaged_snapshot_is_replaced_by_a_new_one() {
     let lagging = Lagging::prepare().await;
     let leader = lagging.group.leader().await;
-    until("no snapshot is being built", || {
+    wait_for("no snapshot is being built", || {
         let files = lagging.snapshot_files(leader);
         files.len() == 1 && is_whole(&files[0])
     })
@@ -194,11 +194,11 @@ async fn a_damaged_snapshot_is_refused_by_the_follower_and_taken_anew() {
         .unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"damage", PADDING_BYTES as u64 / 2).unwrap();
     let absent = lagging.start_absent().await;
-    lagging.same_as_leader(&absent).await;
+    lagging.assert_equals_leader(&absent).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_is_taken_for_the_bytes_applied() {
+async fn snapshot_is_taken_after_enough_bytes() {
     // Each command has ten bytes.
     let group = Group::start_with(1, |config| config.snapshot_after_bytes = 45).await;
     let node = group.node(0);
@@ -208,7 +208,7 @@ async fn a_snapshot_is_taken_for_the_bytes_applied() {
         last = proposed.unwrap().index;
     }
     let is_taken = || node.status().progress.snapshot_index >= Some(last);
-    until("a snapshot of all five commands", is_taken).await;
+    wait_for("a snapshot of all five commands", is_taken).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -216,7 +216,7 @@ async fn election_succeeds_although_connecting_is_slow() {
     let (mut group, listeners) = Group::prepare(3, |_| {}).await;
     let mut proxies = Vec::new();
     for node in &group.listen {
-        proxies.push(Proxy::before(*node, Duration::from_millis(600)).await);
+        proxies.push(Proxy::start(*node, Duration::from_millis(600)).await);
     }
     let addresses = proxies.iter().map(|proxy| proxy.address.to_string());
     group.advertised = addresses.collect();

@@ -46,7 +46,6 @@ pub(super) fn storage_error(error: rocksdb::Error) -> io::Error {
     io::Error::new(kind, error)
 }
 
-/// The id of the last entry on disk.
 pub(super) fn last_entry(db: &DB) -> io::Result<Option<LogId>> {
     let end = entries_end();
     let mut backwards = db.iterator(IteratorMode::From(&end, Direction::Reverse));

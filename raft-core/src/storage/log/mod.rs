@@ -100,11 +100,8 @@ pub(crate) trait SyncLog: Send + Sync + 'static {
 }
 
 impl LogStore {
-    /// Opens or creates the log in `directory`. Blocking.
-    ///
-    /// # Errors
-    /// If the directory cannot be used, or data that was once synced is missing. The text says what
-    /// is missing and what to do.
+    /// Opens or creates the log in `directory`. Blocking. Fails if the directory cannot be used, or
+    /// if data that was once synced is missing. The error then says what is missing and what to do.
     pub fn open(directory: &Path, sync: SyncPolicy) -> io::Result<Self> {
         let (db, mark, found) = recovery::open(directory)?;
         let db = Arc::new(db);
@@ -170,8 +167,8 @@ impl SyncLog for LogStore {
 }
 
 impl Shared {
-    /// Entries from `start` on without a gap: at least one, and about [`MAX_READ_BYTES`] at most. None if `start` is
-    /// not before `end`, or the log does not have it.
+    /// Entries from `start` on without a gap: at least one, and about [`MAX_READ_BYTES`] at most.
+    /// Nothing if `start` is not before `end`, or the log does not have that entry.
     async fn read(self: &Arc<Self>, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         loop {
             let (end_on_disk, removals) = {
@@ -212,10 +209,8 @@ fn read_from_disk(db: &DB, start: u64, end: u64) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Checks that entry `next` follows `last` without a gap.
-///
-/// # Errors
-/// If not. A node that appended or applied it would differ from the others.
+/// Checks that entry `next` follows `last` without a gap. A node that appended or applied another
+/// entry would differ from the others.
 pub(crate) fn check_follows(last: Option<LogId>, next: LogId) -> io::Result<()> {
     match last {
         Some(last) if next.index != last.index + 1 => Err(corrupt_data(format!(
@@ -346,7 +341,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.last = state.last.max(Some(upto));
             state.tail.purge(upto.index);
         }
-        // Nobody waits for it: a repeated purge is harmless.
+        // Nobody waits for the purge, because it can be repeated.
         self.writer.send(Job::Purge(upto), IOFlushed::noop()).await
     }
 }

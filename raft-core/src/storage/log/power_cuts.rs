@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::types::Proposal;
 
-const SUBJECT: &str = "storage::log::power_cuts::a_log_that_is_worked_on_until_its_power_is_cut";
+const SUBJECT: &str = "storage::log::power_cuts::use_log_until_power_cut";
 const DIRECTORY: &str = "PALISADE_POWER_CUT_LOG";
 const SUBJECT_SEED: &str = "PALISADE_POWER_CUT_SEED";
 const CUTS: &str = "PALISADE_CUTS";
@@ -66,7 +66,7 @@ enum Line {
 }
 
 impl State {
-    fn last(&self) -> Option<(u64, u64)> {
+    fn last_entry(&self) -> Option<(u64, u64)> {
         let last = self.entries.iter().next_back();
         last.map(|(index, (term, _))| (*term, *index))
             .or(self.purged)
@@ -91,8 +91,8 @@ impl State {
     }
 
     /// A random next step that Raft could take.
-    fn draw(&self, random: &mut StdRng, commands: &mut Vec<bytes::Bytes>) -> Step {
-        let behind = self.last().map_or(0, |(_, index)| index + 1);
+    fn random_step(&self, random: &mut StdRng, commands: &mut Vec<bytes::Bytes>) -> Step {
+        let behind = self.last_entry().map_or(0, |(_, index)| index + 1);
         let kept = self.entries.len() as u64;
         match random.random_range(0..100) {
             0..5 => match self.vote {
@@ -109,7 +109,7 @@ impl State {
             }
             _ => {
                 let term = self.vote.0;
-                let term = term.max(self.last().map_or(0, |(term, _)| term));
+                let term = term.max(self.last_entry().map_or(0, |(term, _)| term));
                 let entries = (0..random.random_range(1..20)).map(|offset| {
                     // Mostly small, sometimes several blocks of the WAL.
                     let most = if random.random_bool(0.02) {
@@ -133,14 +133,14 @@ fn log_id((term, index): (u64, u64)) -> LogId {
     LogId::new(term.into(), index)
 }
 
-fn say(line: &Line) {
+fn print_line(line: &Line) {
     let text = serde_json::to_string(line).unwrap();
     let mut out = std::io::stdout().lock();
     writeln!(out, "\n{LINE}{text}").unwrap();
     out.flush().unwrap();
 }
 
-async fn found(log: &mut LogStore) -> State {
+async fn read_state(log: &mut LogStore) -> State {
     let state = log.get_log_state().await.unwrap();
     let mut reader = log.get_log_reader().await;
     let entries = reader.try_get_log_entries(..).await.unwrap();
@@ -163,21 +163,21 @@ async fn found(log: &mut LogStore) -> State {
 /// Not a test: the process that the tests below start and kill.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by the other tests of this file, in a process of its own"]
-async fn a_log_that_is_worked_on_until_its_power_is_cut() {
+async fn use_log_until_power_cut() {
     let Ok(directory) = std::env::var(DIRECTORY) else {
         return;
     };
     let seed = std::env::var(SUBJECT_SEED).unwrap().parse().unwrap();
     let mut random = StdRng::seed_from_u64(seed);
     let mut log = LogStore::open(Path::new(&directory), SyncPolicy::Always).unwrap();
-    let mut state = found(&mut log).await;
-    say(&Line::Found(state.clone()));
+    let mut state = read_state(&mut log).await;
+    print_line(&Line::Found(state.clone()));
     let room = Arc::new(tokio::sync::Semaphore::new(APPENDS_IN_FLIGHT));
     for done in 1.. {
         let mut commands = Vec::new();
-        let step = state.draw(&mut random, &mut commands);
+        let step = state.random_step(&mut random, &mut commands);
         state.take(&step);
-        say(&Line::Does(step.clone()));
+        print_line(&Line::Does(step.clone()));
         match step {
             Step::Append(entries) => {
                 let entries = entries.into_iter().zip(commands);
@@ -200,7 +200,7 @@ async fn a_log_that_is_worked_on_until_its_power_is_cut() {
                 tokio::spawn(async move {
                     // After an error, the log has stopped and acknowledges nothing more.
                     if let Ok(Ok(())) = wait.await {
-                        say(&Line::Acknowledged(done));
+                        print_line(&Line::Acknowledged(done));
                     }
                     drop(permit);
                 });
@@ -209,15 +209,15 @@ async fn a_log_that_is_worked_on_until_its_power_is_cut() {
                 let mut vote = Vote::new(term, 7.into());
                 vote.committed = committed;
                 log.save_vote(&vote).await.unwrap();
-                say(&Line::Acknowledged(done));
+                print_line(&Line::Acknowledged(done));
             }
             Step::Truncate { first_removed } => {
-                let term = state.last().map_or(0, |(term, _)| term);
+                let term = state.last_entry().map_or(0, |(term, _)| term);
                 let last = first_removed
                     .checked_sub(1)
                     .map(|index| log_id((term, index)));
                 log.truncate_after(last).await.unwrap();
-                say(&Line::Acknowledged(done));
+                print_line(&Line::Acknowledged(done));
             }
             // It becomes durable with the next step.
             Step::Purge { term, upto } => log.purge(log_id((term, upto))).await.unwrap(),
@@ -252,9 +252,9 @@ impl Expected {
                 return Ok(());
             }
         }
-        let shown = |state: &State| (state.vote, state.purged, state.last());
+        let shown = |state: &State| (state.vote, state.purged, state.last_entry());
         Err(format!(
-            "{} of {} steps were acknowledged, and what was found is the state after none from there on. Vote, purged \
+            "{} of {} steps were acknowledged, but the log is not in the state after any step from there on. Vote, purged \
              and last entry are {:?}, and {:?} after all steps",
             self.acknowledged,
             self.steps.len(),
@@ -368,7 +368,7 @@ fn power_cuts_lose_no_acknowledged_entry_or_vote() {
 
 /// Shows that the test above can fail: without syncs, entries are lost.
 #[test]
-fn with_a_disk_that_lies_about_syncs_the_loss_is_noticed() {
+fn run_notices_losses_if_the_disk_does_not_sync() {
     let lost = run(DEFAULT_CUTS, rand::random(), Fsync::Lie).unwrap_err();
     eprintln!("{lost}");
 }

@@ -97,7 +97,6 @@ fn options() -> Options {
     options
 }
 
-/// Opens or makes the log in `directory`.
 pub(super) fn open(directory: &Path) -> io::Result<(DB, Mark, Contents)> {
     create_durable(directory)?;
     let reject = |error| rejection(directory, error);
@@ -253,10 +252,8 @@ fn read(db: &DB, visit_entry: &mut dyn FnMut(&Entry) -> io::Result<()>) -> io::R
     Ok(contents)
 }
 
-/// Checks that a snapshot covers all entries that were purged.
-///
-/// # Errors
-/// If not. The state cannot be rebuilt then.
+/// Checks that a snapshot covers all entries that were purged. Otherwise the state cannot be
+/// rebuilt.
 pub(crate) fn check_snapshot(purged: Option<LogId>, covered: Option<u64>) -> io::Result<()> {
     match purged {
         Some(LogId { index, .. }) if covered < Some(index) => Err(corrupt_data(format!(

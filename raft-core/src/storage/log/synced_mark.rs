@@ -183,7 +183,7 @@ fn decode(slot: &[u8; SLOT_BYTES], path: &Path) -> io::Result<Option<(u64, Durab
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::flipped;
+    use crate::storage::flip_bits;
 
     fn durable(term: u64, synced_below: u64) -> Durable {
         Durable {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     /// A mark that was written twice.
-    fn written() -> (tempfile::TempDir, PathBuf, Mark) {
+    fn write_mark() -> (tempfile::TempDir, PathBuf, Mark) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("mark");
         let mut mark = Mark::create(&path).unwrap();
@@ -207,11 +207,11 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_never_makes_a_mark_that_was_not_written() {
-        let (_folder, path, _mark) = written();
+    fn read_never_returns_a_value_that_was_not_written() {
+        let (_folder, path, _mark) = write_mark();
         let is_in_slot = |at: usize| at % (SLOT_OFFSETS[1] as usize) < SLOT_BYTES;
         let whole = fs::read(&path).unwrap();
-        for (at, bytes) in flipped(&whole, 1).filter(|(at, _)| is_in_slot(*at)) {
+        for (at, bytes) in flip_bits(&whole, 1).filter(|(at, _)| is_in_slot(*at)) {
             fs::write(&path, &bytes).unwrap();
             let read = Mark::read(&path).unwrap();
             assert!(read.one_slot_spoiled, "byte {at}");
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn read_names_the_unknown_version_of_a_mark() {
-        let (_folder, path, mark) = written();
+        let (_folder, path, mark) = write_mark();
         let mut slot = encode(1, durable(1, 10));
         slot[8] = 7;
         let checksum = crc32fast::hash(&slot[..SLOT_BYTES - 4]);

@@ -1,12 +1,13 @@
 //! Checks RocksDB's table files before RocksDB opens them.
 //!
 //! RocksDB verifies every block of a table before it parses it, except the table's properties.
-//! Distributions build it with assertions on, so that a flipped bit there aborts the process, where an
-//! operator needs a sentence.
+//! Distributions build RocksDB with assertions, so a flipped bit in the properties would abort the
+//! process. This check returns an error instead, which tells the operator what is damaged.
 //!
-//! The format is RocksDB's (`table/format.h`): blocks, each followed by its compression type and a
-//! masked CRC-32C over both, and a footer that begins with the checksum type and the place of an index
-//! of the other blocks, and ends with the format version and a magic number.
+//! The format is that of RocksDB (`table/format.h`). A table consists of blocks, each followed by
+//! its compression type and a masked CRC-32C over both. The last part is a footer. It begins with
+//! the checksum type and the place of an index of the other blocks, and ends with the format
+//! version and a magic number.
 
 use std::fs::File;
 use std::io;
@@ -35,10 +36,8 @@ pub(super) fn options() -> BlockBasedOptions {
     options
 }
 
-/// Reads the properties of every table in a database that was written to its end.
-///
-/// # Errors
-/// `Unsupported` for a table of a newer RocksDB, `InvalidData` for a damaged one.
+/// Reads the properties of every table in a database that was written to its end. Fails with
+/// `Unsupported` for a table of a newer RocksDB, and with `InvalidData` for a damaged one.
 pub(super) fn check(database: &Path) -> io::Result<()> {
     for path in files(database, "sst")? {
         check_table(&File::open(&path)?).map_err(|error| with_context(path.display(), error))?;
@@ -48,8 +47,8 @@ pub(super) fn check(database: &Path) -> io::Result<()> {
 
 fn check_table(file: &File) -> io::Result<()> {
     let end = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
-    // A table without a footer remains of a power cut while it was written, and RocksDB deletes it. If it was
-    // complete before, RocksDB reports it.
+    // A power cut during the write can leave a table without a footer, which RocksDB deletes. If
+    // the table was complete before, RocksDB reports the damage.
     let Some(blocks_end) = end.checked_sub(FOOTER_BYTES) else {
         return Ok(());
     };
@@ -63,7 +62,7 @@ fn check_table(file: &File) -> io::Result<()> {
         return Err(unknown_version("the table", version, FORMAT_VERSION));
     }
     if footer[0] != CRC32C {
-        // Written before this check existed. RocksDB reports damage, if only by an abort.
+        // A table of an older build, with another checksum. Only RocksDB itself checks it.
         return Ok(());
     }
     let block = |mut place: &[u8]| -> io::Result<Vec<u8>> {
@@ -114,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_that_was_not_written_to_its_end_is_left_to_rocksdb() {
+    fn check_accepts_incomplete_tables() {
         let folder = tempfile::tempdir().unwrap();
         for bytes in [0, 1, FOOTER_BYTES, 10 * FOOTER_BYTES] {
             std::fs::write(folder.path().join("000001.sst"), vec![0; bytes]).unwrap();

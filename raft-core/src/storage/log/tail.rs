@@ -41,7 +41,6 @@ impl Tail {
         }
     }
 
-    /// Removes entries from `first_removed`.
     pub fn truncate(&mut self, first_removed: u64) {
         let is_removed = |last: &mut Entry| last.index() >= first_removed;
         while let Some(last) = self.entries.pop_back_if(is_removed) {

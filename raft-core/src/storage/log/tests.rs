@@ -11,12 +11,11 @@ use super::*;
 use crate::consensus::apply::Applier;
 use crate::simulation::register::Register;
 use crate::storage::durable_fs::files;
-use crate::storage::flipped;
+use crate::storage::flip_bits;
 use crate::storage::snapshots::SnapshotStore;
 use crate::types::{Proposal, SnapshotMeta};
 
-/// openraft's own test suite leaves out entries when it applies some, which [`Applier`] refuses. This applies blank ones
-/// in their place.
+/// Applies blank entries where openraft's test suite leaves gaps, because [`Applier`] refuses gaps.
 struct GapFiller<M>(M);
 
 impl<M: RaftStateMachine<TypeConfig>> RaftStateMachine<TypeConfig> for GapFiller<M> {
@@ -78,7 +77,7 @@ impl StoreBuilder<TypeConfig, LogStore, GapFiller<Applier>, tempfile::TempDir> f
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn openrafts_own_storage_suite_passes_on_the_rocksdb_log() {
+async fn log_store_passes_the_tests_of_openraft() {
     Suite::test_all(Builder).await.unwrap();
 }
 
@@ -216,7 +215,7 @@ async fn open_rejects_damaged_synced_records() {
     let wal = database_file(folder.path(), "log");
     let whole = std::fs::read(&wal).unwrap();
     let cuts = (0..whole.len()).step_by(37).map(|at| whole[..at].to_vec());
-    let damaged = flipped(&whole, 297).map(|(_, bytes)| bytes).chain(cuts);
+    let damaged = flip_bits(&whole, 297).map(|(_, bytes)| bytes).chain(cuts);
     for bytes in damaged {
         std::fs::write(&wal, &bytes).unwrap();
         let error = reopen_error(folder.path()).await;
@@ -229,9 +228,9 @@ async fn open_rejects_damaged_synced_records() {
 }
 
 #[tokio::test]
-async fn damage_that_is_younger_than_the_mark_is_refused() {
+async fn open_rejects_damage_that_is_newer_than_the_mark() {
     let folder = stopped_log().await;
-    // As it was in the beginning, when nothing was synced yet.
+    // A new mark, as if nothing had been synced yet.
     super::synced_mark::Mark::create(&folder.path().join("synced-mark")).unwrap();
     let wal = database_file(folder.path(), "log");
     let mut bytes = std::fs::read(&wal).unwrap();
@@ -254,7 +253,7 @@ async fn read_never_serves_a_damaged_table() {
     assert!(whole.windows(compression.len()).any(|at| at == compression));
     let expected = examine(folder.path(), &mut |_| Ok(())).contents.unwrap();
     let mut refused = 0;
-    for (at, bytes) in flipped(&whole, 25) {
+    for (at, bytes) in flip_bits(&whole, 25) {
         std::fs::write(&table, bytes).unwrap();
         let examined = examine(folder.path(), &mut |_| Ok(()));
         if examined.problems.is_empty() {
@@ -278,7 +277,7 @@ async fn read_never_serves_a_damaged_table() {
 
 /// Until version 8.7, RocksDB's scans skip a table whose first block is damaged, if it follows another.
 #[tokio::test]
-async fn damaged_tables_leave_no_gap_in_what_is_read() {
+async fn read_skips_no_entries_of_damaged_tables() {
     const ENTRIES: u64 = 10_000;
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SyncPolicy::Always).unwrap();
@@ -287,7 +286,7 @@ async fn damaged_tables_leave_no_gap_in_what_is_read() {
     drop(log);
     for table in &split_table(folder.path()) {
         let whole = std::fs::read(table).unwrap();
-        for (at, bytes) in flipped(&whole, 4 * whole.len()) {
+        for (at, bytes) in flip_bits(&whole, 4 * whole.len()) {
             let mut log = LogStore::open(folder.path(), SyncPolicy::Always).unwrap();
             std::fs::write(table, bytes).unwrap();
             let mut reader = log.get_log_reader().await;
@@ -341,7 +340,7 @@ async fn open_names_the_unknown_version_of_a_record() {
 }
 
 #[tokio::test]
-async fn read_older_than_the_tail_comes_from_disk() {
+async fn read_finds_entries_older_than_the_tail() {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SyncPolicy::Always).unwrap();
     let command = bytes::Bytes::from(vec![7; 64 << 10]);

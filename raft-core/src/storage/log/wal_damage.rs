@@ -22,9 +22,7 @@ use crate::storage::durable_fs::files;
 pub(super) const BLOCK_BYTES: usize = 32 * 1024;
 pub(super) const HEADER_BYTES: usize = 7;
 
-/// Whether the logs of a database have a torn record. Reads whole files, one at a time.
-///
-/// # Errors
+/// Whether the logs of a database have a torn record. Reads whole files, one at a time. Fails with
 /// `InvalidData` if a valid record follows the invalid one.
 pub(super) fn has_torn_record(database: &Path) -> io::Result<bool> {
     let mut is_torn = false;
@@ -109,7 +107,7 @@ mod tests {
 
     use super::super::tests::database_file;
     use super::*;
-    use crate::storage::flipped;
+    use crate::storage::flip_bits;
 
     /// A log that RocksDB wrote, of records of these sizes, and where each begins.
     fn written(sizes: &[usize]) -> (Vec<u8>, Vec<usize>) {
@@ -136,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_cut_or_lacks_a_page_of_its_last_record_is_torn() {
+    fn damage_in_accepts_a_torn_last_record() {
         let (log, begins) = written(&[10, 300, 70_000]);
         assert_eq!(find_record(&log, 0, false), Ok(None));
         for length in (0..log.len()).step_by(11) {
@@ -151,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn flipped_bit_before_the_last_record_is_damage() {
+    fn damage_in_finds_a_flipped_bit_before_the_last_record() {
         let (log, begins) = written(&[10, 300, 70_000, 20, 30, 40]);
         let last_block = log.len() / BLOCK_BYTES * BLOCK_BYTES;
         let last = *begins.last().unwrap();
@@ -161,7 +159,7 @@ mod tests {
                 .any(|begin| (begin + 4..begin + 6).contains(&at))
         };
         let mut missed = 0;
-        for (at, flipped) in flipped(&log, 41) {
+        for (at, flipped) in flip_bits(&log, 41) {
             match damage_in(&flipped) {
                 Some((bad, next)) => {
                     assert!(bad <= at && at < next, "bit at {at}: {bad}, {next}");

@@ -1,7 +1,7 @@
 //! The log's writer thread, which does group commits.
 //!
-//! Only this thread writes to RocksDB and to the mark. The first failed write ends it: all waiting
-//! callbacks and all later calls get an error.
+//! Only this thread writes to RocksDB and to the `synced_mark`. The first failed write ends it: all
+//! waiting callbacks and all later calls get an error.
 
 use std::io;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ const MARK_LAG: Duration = Duration::from_secs(1);
 
 /// The most queued jobs. openraft combines entries into few large appends, so this is plenty.
 const QUEUE: usize = 1024;
-/// The most queued bytes. If its followers are faster, a leader commits and applies entries that it has not written yet,
-/// so no other limit applies.
+/// The most queued bytes. If its followers are faster, a leader commits and applies entries before it has written them.
+/// So nothing else limits what it still has to write.
 const QUEUE_BYTES: usize = 32 << 20;
 const FULL_PAUSE: Duration = Duration::from_millis(1);
 
@@ -169,7 +169,7 @@ impl Writer {
     /// meanwhile. Not cancellation safe.
     pub async fn send(&self, job: Job, done: Callback) -> io::Result<()> {
         let bytes = job.bytes();
-        // A thread that has ended leaves the queue as full as it was.
+        // If the thread has ended, nobody empties the queue.
         while self.backlog.is_full(bytes) && !self.thread.has_ended() {
             tokio::time::sleep(FULL_PAUSE).await;
         }
@@ -211,7 +211,7 @@ struct Group {
     bytes: usize,
     /// Who waits for the group.
     waiting: Vec<Callback>,
-    /// Who waits for the end of the thread, which this group is the last of.
+    /// Who waits for the end of the thread. The thread ends after such a group.
     closing: Option<Callback>,
 }
 
@@ -301,7 +301,8 @@ impl WriterThread {
         if let Err(error) = &result {
             tracing::error!(%error, "a write to the log failed; the log stops");
         }
-        // Released before the answer, so that dropping the store closes the database, and later writes fail.
+        // Drop the database and the queue before the answer. Then later writes fail, and dropping the store closes the
+        // database.
         drop((self, queue));
         if let Some(done) = closing {
             done.io_completed(result);

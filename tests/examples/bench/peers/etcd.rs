@@ -43,7 +43,7 @@ impl Etcd {
         for (number, (client, peer)) in clients.iter().zip(peers).enumerate() {
             let name = format!("e{number}");
             let log = File::create(folder.join(format!("{name}.log")))?;
-            // So that it ends with this process, however that ends.
+            // `setpriv` ends etcd when this process ends, even if it is killed.
             let child = Command::new("setpriv")
                 .args(["--pdeathsig", "KILL"])
                 .arg(binary)
@@ -106,7 +106,7 @@ impl Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            // It may have ended by itself.
+            // The node may have ended by itself.
             let _ = node.kill();
             let _ = node.wait();
         }
@@ -128,7 +128,6 @@ fn put(key: &str, lease: u64) -> Message {
     Message::default().bytes(2, Message::default().bytes(1, key).number(3, lease))
 }
 
-/// What a client does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
     /// Takes and releases a lock of its own: a transaction and a deletion, as `concurrency.Mutex` does.
@@ -177,9 +176,9 @@ impl EtcdClient {
     async fn acquire(&mut self) -> io::Result<()> {
         let prefix = format!("{}/", self.lock);
         let key = format!("{prefix}{:x}", self.lease);
-        // `0` follows `/`.
+        // The end of all keys with the prefix, because `0` follows `/`.
         let end = format!("{}0", self.lock);
-        // The oldest by creation (2), ascending (1).
+        // Sorted by creation (2), ascending (1): the oldest key.
         let oldest = Message::default()
             .bytes(1, &prefix)
             .bytes(2, end)

@@ -19,12 +19,11 @@ impl Grpc {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         let (requests, connection) = handshake(socket).await.map_err(io::Error::other)?;
-        // It ends with the last request.
+        // The task ends after the last request.
         tokio::spawn(connection);
         Ok(Self { requests, address })
     }
 
-    /// Calls a method and returns the message of the answer.
     pub async fn call(&mut self, path: &str, message: &[u8]) -> io::Result<Vec<u8>> {
         let request = Request::post(format!("http://{}{path}", self.address))
             .header("content-type", "application/grpc")
@@ -88,7 +87,6 @@ impl AsRef<[u8]> for Message {
     }
 }
 
-/// A field's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
     Number(u64),

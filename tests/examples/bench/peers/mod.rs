@@ -24,19 +24,18 @@ const WARM_UP: Duration = Duration::from_millis(400);
 /// How much longer than planned a measurement may take.
 const RESERVE: Duration = Duration::from_secs(30);
 const ATTEMPTS: usize = 3;
-/// Locks that one request takes.
 const LOCKS_PER_REQUEST: usize = 1_000;
-/// Clients where their number is not what varies.
+/// The number of clients when something else varies.
 const CLIENTS: usize = 64;
 
 /// Palisade and etcd on this machine, in alternating rounds
 #[derive(Args)]
 pub struct Arguments {
-    /// How often each is measured
+    /// Number of measurements of each system
     #[arg(long, default_value_t = 5)]
     rounds: usize,
 
-    /// How long, in seconds
+    /// Length of each measurement, in seconds
     #[arg(long, default_value_t = 1.6)]
     seconds: f64,
 
@@ -138,7 +137,6 @@ pub async fn run(arguments: &Arguments) -> io::Result<()> {
     page::write(&arguments.docs, &machine, arguments.seconds, &results)
 }
 
-/// The two clusters.
 struct Both {
     palisade: Cluster,
     etcd: Etcd,
@@ -199,7 +197,7 @@ impl Both {
         let processors = Processors::of(nodes.collect(), leader);
         let (palisade, leader) = (tests::palisade(), self.palisade.http(leader));
         let (load, plan) = ((mode, clients), &self.plan);
-        let noticed = load::run(&palisade, load, leader.base(), plan.warm_up, plan.duration);
+        let noticed = load::run(&palisade, load, &leader.base, plan.warm_up, plan.duration);
         Ok(self.sample(processors, noticed.await?))
     }
 

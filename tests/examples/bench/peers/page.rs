@@ -75,7 +75,6 @@ fn sync_ms(folder: &Path) -> io::Result<f64> {
     Ok(median(times).y)
 }
 
-/// The median and the range.
 fn median(mut values: Vec<f64>) -> Point {
     values.sort_by(f64::total_cmp);
     let at = |place: usize| values.get(place).copied().unwrap_or(f64::NAN);
@@ -118,7 +117,6 @@ impl Comparison {
     }
 }
 
-/// Writes the page and its charts.
 pub fn write(docs: &Path, machine: &Machine, seconds: f64, results: &Results) -> io::Result<()> {
     for (name, chart) in charts(results) {
         let file = docs.join(format!("images/performance-{name}.svg"));
@@ -156,7 +154,7 @@ fn text(machine: &Machine, seconds: f64, results: &Results) -> String {
     });
     let mut facts = machine.facts.clone();
     facts.extend([
-        // A cycle has two changes.
+        // A cycle makes two changes: an acquire and a release.
         ("change_ms", number(alone.palisade.y / 2.0)),
         ("own_64", number(two_digits(speed.palisade.y))),
         ("own_64_ratio", number(speed.ratio.y)),
@@ -262,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_every_figure_and_no_placeholder() {
+    fn page_has_all_figures_and_no_placeholder() {
         let rounds = Rounds {
             palisade: samples(&[8_040.0]),
             etcd: samples(&[1_005.0]),

@@ -48,7 +48,7 @@ fn run_again(locks: &str, repeated: &[LeaseId], commands: &str) -> (String, Stri
         keys.run(&name, &words[1..]).write(Version::Two, &mut reply);
     }
     let ms = |ms: Option<u64>| ms.map_or("ever".to_owned(), |ms| ms.to_string());
-    let changes = seen.iter().zip(keys.into_changes());
+    let changes = seen.iter().zip(keys.changes);
     let changes = changes.filter_map(|(SeenLock { lock, .. }, change)| {
         Some(match change? {
             LockChange::Release => format!("release {lock}"),
@@ -64,7 +64,7 @@ fn run_again(locks: &str, repeated: &[LeaseId], commands: &str) -> (String, Stri
 }
 
 #[test]
-fn commands_have_the_replies_that_they_have_in_redis() {
+fn run_replies_like_redis() {
     let cases = "
         a                  | SET a v NX PX 5000                   | +OK      | take a=v 5000
         a                  | SET a v ex 5 nx                      | +OK      | take a=v 5000
@@ -136,7 +136,7 @@ fn commands_have_the_replies_that_they_have_in_redis() {
 }
 
 #[test]
-fn wrong_arguments_change_nothing_and_are_named() {
+fn run_rejects_wrong_arguments() {
     for (lock, command, words) in [
         ("a", "GET", "wrong number of arguments for 'get'"),
         ("a", "SET a v PX", "syntax error"),
@@ -170,7 +170,7 @@ fn wrong_arguments_change_nothing_and_are_named() {
 }
 
 #[test]
-fn values_may_be_any_bytes() {
+fn encode_accepts_any_bytes() {
     for value in [
         &b"\x80\x05K\x01."[..],
         b"base64:AA==",
@@ -183,7 +183,7 @@ fn values_may_be_any_bytes() {
 }
 
 #[test]
-fn a_lock_without_a_timeout_can_be_forbidden() {
+fn must_expire_rejects_locks_without_a_timeout() {
     let seen = [lock("a")];
     let mut keys = Keys::new(&seen, &[], true);
     let mut run = |name, words: &str| {
@@ -202,7 +202,7 @@ fn a_lock_without_a_timeout_can_be_forbidden() {
 }
 
 #[test]
-fn a_time_can_be_given_as_a_date() {
+fn run_accepts_times_as_dates() {
     let in_a_minute_ms = unix_ms() + 60_000;
     let in_a_minute = in_a_minute_ms / 1_000 + 1;
     for (lock, command) in [
@@ -218,7 +218,7 @@ fn a_time_can_be_given_as_a_date() {
 }
 
 #[test]
-fn a_repeated_command_gets_its_unanswered_lock() {
+fn run_gives_a_repeated_command_its_unanswered_lock() {
     let again = |lease, commands: &str| run_again("a=v b=v", &[LeaseId([lease; 16])], commands);
     for obtain in ["SET a v NX PX 5000", "SET a v PX 5000"] {
         let expected = ("+OK".to_owned(), "keep a 5000".to_owned());
@@ -233,7 +233,7 @@ fn a_repeated_command_gets_its_unanswered_lock() {
 }
 
 #[test]
-fn a_failed_operation_changes_nothing() {
+fn run_with_changes_nothing_after_an_error() {
     let seen = [lock("a=v"), lock("b=v")];
     let mut keys = Keys::new(&seen, &[], false);
     let key = |name: &str| name.as_bytes().to_vec();
@@ -244,5 +244,5 @@ fn a_failed_operation_changes_nothing() {
         keys.run("GET", &[key("a")])
     });
     assert!(matches!(&reply, Reply::Error(error) if error.contains("not in its KEYS")));
-    assert_eq!(keys.into_changes(), [Some(LockChange::Release), None]);
+    assert_eq!(keys.changes, [Some(LockChange::Release), None]);
 }

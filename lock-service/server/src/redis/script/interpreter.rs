@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use derive_more::From;
+
 use super::ScriptError;
 use super::parser::{Block, Expression, Statement};
 use super::value::Value;
@@ -16,16 +18,12 @@ const MAX_VARIABLES: usize = 200;
 const BYTES_PER_STEP: usize = 16;
 
 /// Why a block did not run to its end.
+#[derive(From)]
 enum Stop {
     Break,
     Return(Value),
+    #[from]
     Error(ScriptError),
-}
-
-impl From<ScriptError> for Stop {
-    fn from(error: ScriptError) -> Self {
-        Self::Error(error)
-    }
 }
 
 struct Interpreter<'a> {
@@ -75,12 +73,12 @@ impl Interpreter<'_> {
     }
 
     /// Counts the memory of a value that is copied or made.
-    fn pay(&mut self, value: &Value) -> Result<(), ScriptError> {
+    fn count_memory(&mut self, value: &Value) -> Result<(), ScriptError> {
         match value {
             Value::Text(text) => self.step(text.len() / BYTES_PER_STEP),
             Value::List(items) => {
                 self.step(items.len())?;
-                items.iter().try_for_each(|item| self.pay(item))
+                items.iter().try_for_each(|item| self.count_memory(item))
             }
             _ => Ok(()),
         }
@@ -230,7 +228,7 @@ impl Interpreter<'_> {
                 self.function(function, arguments)?
             }
         };
-        self.pay(&value)?;
+        self.count_memory(&value)?;
         Ok(value)
     }
 

@@ -52,7 +52,7 @@ pub fn tokens(script: &str) -> Result<Vec<(Token<'_>, usize)>, ScriptError> {
         } else if first == '"' || first == '\'' {
             let why = "a string has no end, or an escape that is not supported";
             text(rest, first).ok_or_else(|| ScriptError::at(line, why))?
-        } else if let Some(symbol) = SYMBOLS.iter().find(|it| rest.starts_with(**it)) {
+        } else if let Some(symbol) = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
             (Token::Word(symbol), symbol.len())
         } else {
             return Err(ScriptError::at(line, format!("`{first}` is not supported")));

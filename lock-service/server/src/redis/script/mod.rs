@@ -18,11 +18,9 @@ mod value;
 
 use super::protocol::Reply;
 
-/// A script that has been read.
 #[derive(Debug)]
 pub struct Script(parser::Block);
 
-/// Why a script cannot be run, or failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} of the script: {problem}")]
 pub struct ScriptError {

@@ -133,7 +133,6 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses one level deeper.
     fn nested<T>(
         &mut self,
         parse: impl FnOnce(&mut Self) -> Result<T, ScriptError>,
@@ -149,7 +148,7 @@ impl<'a> Parser<'a> {
     }
 
     fn is_end_of_block(&self) -> bool {
-        let ends = ["end", "else", "elseif"].iter().any(|it| self.is(it));
+        let ends = ["end", "else", "elseif"].iter().any(|word| self.is(word));
         ends || *self.peek() == Token::End
     }
 
@@ -212,7 +211,7 @@ impl<'a> Parser<'a> {
                 },
             ));
         }
-        match self.suffixed()? {
+        match self.value_with_suffixes()? {
             call @ Expression::Call(..) => Ok(Statement::Call(call)),
             Expression::Name(name) => {
                 self.expect("=")?;
@@ -285,7 +284,7 @@ impl<'a> Parser<'a> {
             return self.unary();
         };
         let mut left = self.binary(level + 1)?;
-        while let Some(operator) = operators.iter().find(|it| self.is(it)) {
+        while let Some(operator) = operators.iter().find(|operator| self.is(operator)) {
             self.at += 1;
             let (one, other) = (Box::new(left), Box::new(self.binary(level + 1)?));
             left = Expression::Binary(operator, one, other);
@@ -295,7 +294,7 @@ impl<'a> Parser<'a> {
 
     fn unary(&mut self) -> Result<Expression, ScriptError> {
         match ["not", "#", "-"].into_iter().find(|it| self.take(it)) {
-            None => self.suffixed(),
+            None => self.value_with_suffixes(),
             Some(operator) => {
                 let operand = self.nested(Self::unary)?;
                 Ok(Expression::Unary(operator, Box::new(operand)))
@@ -304,7 +303,7 @@ impl<'a> Parser<'a> {
     }
 
     /// A value, and what follows it in brackets or after a dot.
-    fn suffixed(&mut self) -> Result<Expression, ScriptError> {
+    fn value_with_suffixes(&mut self) -> Result<Expression, ScriptError> {
         let mut value = self.value()?;
         loop {
             if self.take("[") {

@@ -28,7 +28,7 @@ fn fails(text: &str, problem: &str) {
 }
 
 #[test]
-fn a_lock_is_deleted_by_its_value_only() {
+fn run_deletes_a_lock_only_by_its_value() {
     let script = r#"
         -- the recipe of Redis
         if redis.call("get", KEYS[1]) == ARGV[1] then
@@ -55,7 +55,7 @@ fn all_return(scripts: &str) {
 }
 
 #[test]
-fn expressions_have_the_values_that_they_have_in_lua() {
+fn run_evaluates_expressions_like_lua() {
     all_return(
         r#"return 1 + 2 * 3 - 4 / 2 -> :5
         return (1 + 2) * 3 -> :9
@@ -99,7 +99,7 @@ fn loops_and_blocks_have_variables_of_their_own() {
 }
 
 #[test]
-fn scripts_that_do_not_end_or_grow_are_stopped() {
+fn run_stops_scripts_that_do_not_end() {
     for endless in [
         "while true do end",
         "while true do local a, a, a, a, a, a, a, a, a, a, a, a end",
@@ -113,7 +113,7 @@ fn scripts_that_do_not_end_or_grow_are_stopped() {
 }
 
 #[test]
-fn a_script_cannot_exhaust_the_stack() {
+fn parse_limits_the_depth_of_a_script() {
     let deep = "(".repeat(500);
     fails(&format!("return {deep}"), "too deeply");
     fails(&format!("return {}1", "not ".repeat(500)), "too deeply");
@@ -128,7 +128,7 @@ fn a_script_cannot_exhaust_the_stack() {
 }
 
 #[test]
-fn what_is_wrong_or_not_supported_is_named_with_its_line() {
+fn errors_of_a_script_name_the_line() {
     fails(
         "\n\nreturn 1 +",
         "line 3 of the script: the end where a name is expected",
