@@ -1,4 +1,4 @@
-//! HTTP/1.1 on a bare stream: for benchmarks, and for tests of malformed requests and broken connections.
+//! A minimal HTTP/1.1 client, for benchmarks and for tests of malformed requests and broken connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use httparse::Status;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const LARGEST_HEAD: usize = 64 * 1024;
+const MAX_HEAD_BYTES: usize = 64 * 1024;
 
 /// One connection, kept alive over many requests.
 #[derive(Debug)]
@@ -52,29 +52,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RawConnection<S> {
         self.stream.flush().await
     }
 
-    /// Sends a request and reads the answer. Fails if the answer is not HTTP/1.1 with a content
-    /// length.
+    /// Sends a request and reads the answer. Fails if the answer is not HTTP/1.1 with a content length.
     pub async fn call(&mut self, request: &[u8]) -> io::Result<RawReply> {
         self.send(request).await?;
         self.receive().await
     }
 
-    /// Reads one answer, past `100 Continue`. Fails with `UnexpectedEof` if the server has closed
+    /// Reads one answer, and skips any `100 Continue` before it. Fails with `UnexpectedEof` if the server has closed
     /// the connection, and with `InvalidData` if the answer is not HTTP/1.1 with a content length.
     pub async fn receive(&mut self) -> io::Result<RawReply> {
         let head = loop {
             match parse_head(&self.buffer)? {
                 Some(head) if head.status >= 200 => break head,
                 Some(head) => drop(self.buffer.drain(..head.length)),
-                None if self.buffer.len() > LARGEST_HEAD => {
+                None if self.buffer.len() > MAX_HEAD_BYTES => {
                     return Err(invalid("the head has no end"));
                 }
-                None => self.fill().await?,
+                None => self.read_more().await?,
             }
         };
         let end = head.length + head.content_length;
         while self.buffer.len() < end {
-            self.fill().await?;
+            self.read_more().await?;
         }
         let body = self.buffer[head.length..end].to_vec();
         self.buffer.drain(..end);
@@ -85,7 +84,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RawConnection<S> {
         })
     }
 
-    async fn fill(&mut self) -> io::Result<()> {
+    async fn read_more(&mut self) -> io::Result<()> {
         match self.stream.read_buf(&mut self.buffer).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
@@ -93,7 +92,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RawConnection<S> {
     }
 }
 
-/// A POST of these bytes, ready to be sent. `headers` are whole lines, each with its `\r\n`.
+/// Returns the bytes of a POST request. `headers` are complete lines, each with its `\r\n`.
 pub fn post(path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
     let mut request = format!(
         "POST {path} HTTP/1.1\r\nhost: palisade\r\n{headers}content-length: {}\r\n\r\n",
@@ -104,25 +103,25 @@ pub fn post(path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
     request
 }
 
-/// A GET, ready to be sent. `headers` are whole lines, each with its `\r\n`.
+/// Returns the bytes of a GET request. `headers` are complete lines, each with its `\r\n`.
 pub fn get(path_and_query: &str, headers: &str) -> Vec<u8> {
     format!("GET {path_and_query} HTTP/1.1\r\nhost: palisade\r\n{headers}\r\n").into_bytes()
 }
 
-/// A POST of JSON, ready to be sent.
+/// Returns the bytes of a POST request with a JSON body.
 pub fn post_json(path: &str, body: &[u8]) -> Vec<u8> {
     post(path, "content-type: application/json\r\n", body)
 }
 
 struct Head {
-    /// Its own length, in bytes, with the empty line.
+    /// The length of the head in bytes, including the empty line at its end.
     length: usize,
     status: u16,
     content_length: usize,
     closes: bool,
 }
 
-/// Returns nothing if the end is missing.
+/// Returns `None` if `bytes` do not contain the complete head yet.
 fn parse_head(bytes: &[u8]) -> io::Result<Option<Head>> {
     let mut headers = [httparse::EMPTY_HEADER; 32];
     let mut response = httparse::Response::new(&mut headers);

@@ -1,12 +1,12 @@
-//! Latencies in constant memory.
+//! Records any number of latencies in a fixed amount of memory.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Longer latencies count as this long.
-const LONGEST: Duration = Duration::from_secs(600);
+/// A longer latency is recorded as this value.
+const MAX_LATENCY: Duration = Duration::from_secs(600);
 
 /// Latencies in microseconds, exact to three digits.
 #[derive(Clone, Debug)]
@@ -15,40 +15,40 @@ pub struct Latencies(Histogram<u64>);
 impl Default for Latencies {
     fn default() -> Self {
         #[expect(clippy::expect_used, reason = "the bounds are constant and valid")]
-        let histogram = Histogram::new_with_bounds(1, LONGEST.as_micros() as u64, 3)
+        let histogram = Histogram::new_with_bounds(1, MAX_LATENCY.as_micros() as u64, 3)
             .expect("a histogram from 1 us to 600 s");
         Self(histogram)
     }
 }
 
-/// What a table shows of [`Latencies`], in milliseconds.
+/// The quantiles of [`Latencies`] that a table of results shows, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Quantiles {
     /// The median.
     pub p50_ms: f64,
-    /// 90% were at most this long.
+    /// 90% of the latencies were at most this long.
     pub p90_ms: f64,
-    /// 99% were at most this long.
+    /// 99% of the latencies were at most this long.
     pub p99_ms: f64,
-    /// 99.9% were at most this long.
+    /// 99.9% of the latencies were at most this long.
     pub p999_ms: f64,
-    /// The longest.
+    /// The longest latency.
     pub max_ms: f64,
 }
 
 impl Latencies {
-    /// Adds one.
+    /// Records one latency.
     pub fn add(&mut self, took: Duration) {
         self.0
             .saturating_record(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// How many there are.
+    /// The number of recorded latencies.
     pub fn count(&self) -> u64 {
         self.0.len()
     }
 
-    /// The latency that this share of them did not exceed. Zero if there are none.
+    /// The latency at `quantile`, which is between 0 and 1. Zero if no latency was recorded.
     pub fn quantile(&self, quantile: f64) -> Duration {
         Duration::from_micros(self.0.value_at_quantile(quantile))
     }

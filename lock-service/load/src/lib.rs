@@ -1,7 +1,7 @@
 //! Puts load on a lock service and measures what its clients notice.
 //!
-//! [`run`] drives [`Client`]s of any service, each on its own connection. [`http`] is a connection that costs
-//! little, because a client often shares its CPUs with the nodes that it measures. [`plot`] draws results.
+//! [`run`] runs [`Client`]s of any service, each on its own connection. [`http`] offers a connection that needs little
+//! CPU time, because a client often shares its CPUs with the nodes that it measures. [`plot`] draws the results.
 
 #![forbid(unsafe_code)]
 

@@ -5,11 +5,11 @@ use std::fmt::Write;
 /// Panels side by side, with the same values on their x axes.
 #[derive(Clone, Debug)]
 pub struct Chart {
-    /// For those who cannot see the chart.
+    /// A description for readers who cannot see the chart.
     pub title: String,
-    /// What the values on the x axes are.
+    /// The label of the x axes.
     pub x_label: String,
-    /// The values, at equal distances.
+    /// The values on the x axes. They are drawn at equal distances.
     pub x: Vec<String>,
     /// The panels, from left to right.
     pub panels: Vec<Panel>,
@@ -27,7 +27,7 @@ pub struct Panel {
 /// A line with a point for each value on the x axis.
 #[derive(Clone, Debug)]
 pub struct Series {
-    /// Its name in the legend.
+    /// The name of the line in the legend.
     pub name: String,
     /// The points.
     pub points: Vec<Point>,
@@ -38,9 +38,9 @@ pub struct Series {
 pub struct Point {
     /// The value, usually a median.
     pub y: f64,
-    /// The lowest measured.
+    /// The lowest measured value.
     pub low: f64,
-    /// The highest measured.
+    /// The highest measured value.
     pub high: f64,
 }
 
@@ -53,7 +53,7 @@ impl Point {
 
 const PANEL_WIDTH: f64 = 410.0;
 const HEIGHT: f64 = 330.0;
-/// The corners of the plotted area in its panel.
+/// The edges of the plotted area within its panel.
 const LEFT: f64 = 66.0;
 const RIGHT: f64 = 390.0;
 const TOP: f64 = 74.0;
@@ -78,7 +78,7 @@ const COLOURS: usize = 4;
 const MIDDLE: &str = r#"text-anchor="middle""#;
 
 impl Chart {
-    /// Draws it.
+    /// Returns the chart as an SVG document.
     pub fn to_svg(&self) -> String {
         let width = PANEL_WIDTH * self.panels.len() as f64;
         let title = escape(&self.title);
@@ -100,7 +100,7 @@ impl Chart {
     fn draw_panel(&self, svg: &mut String, panel: &Panel, offset: f64) {
         // Choose the scale of the y axis, and compute where a value is on each axis.
         let points = panel.series.iter().flat_map(|series| &series.points);
-        let step = step(points.map(|point| point.high).fold(0.0, f64::max));
+        let step = axis_step(points.map(|point| point.high).fold(0.0, f64::max));
         let top = step * STEPS;
         let at_y = |y: f64| BOTTOM - (BOTTOM - TOP) * y / top;
         let distance = (RIGHT - LEFT) / self.x.len() as f64;
@@ -163,7 +163,7 @@ impl Chart {
 const STEPS: f64 = 4.0;
 
 /// The smallest round step with which an axis reaches `highest`.
-fn step(highest: f64) -> f64 {
+fn axis_step(highest: f64) -> f64 {
     let needed = highest / STEPS;
     if needed <= 0.0 {
         return 1.0;
@@ -176,7 +176,7 @@ fn step(highest: f64) -> f64 {
     factor.unwrap_or(10.0) * magnitude
 }
 
-/// A number with separators, and with digits after the point only if it needs them.
+/// Formats a number with thousands separators. Only numbers below 10 get decimals, and trailing zeros are left out.
 pub fn number(value: f64) -> String {
     let decimals = match value.abs() {
         0.0 | 10.0.. => 0,
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn step_is_a_round_number() {
         for (highest, expected) in [(0.0, 1.0), (4.0, 1.0), (4_100.0, 1_500.0), (0.9, 0.25)] {
-            let found = step(highest);
+            let found = axis_step(highest);
             assert!((found - expected).abs() < 1e-9, "{highest}: {found}");
         }
     }
@@ -257,7 +257,7 @@ mod tests {
         };
         let svg = chart.to_svg();
         assert!(svg.contains("a &lt; b"), "{svg}");
-        // From the bottom left to the top right, whose range goes half way down.
+        // The line goes from the bottom left to the top right. The range of the second point reaches half way down.
         let line = r#"d="M147.0 276.0L309.0 74.0M309.0 175.0V74.0""#;
         assert!(svg.contains(line), "{svg}");
     }

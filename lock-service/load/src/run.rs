@@ -1,4 +1,4 @@
-//! Clients that do one operation after another, and the record of what they notice.
+//! Runs clients that do one operation after another, and records their latencies and errors.
 
 use std::io;
 use std::sync::Arc;
@@ -15,14 +15,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Latencies;
 
-/// The pause after a failed operation.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// How long operations in flight may go on once the time is over. Then they are given up.
-const GRACE: Duration = Duration::from_secs(2);
-/// How long a client may take to give back what it holds.
+/// How long running operations may continue after the measurement has ended. Then they are cancelled.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// How long a client may take to release what it holds.
 const CLEAN_UP_LIMIT: Duration = Duration::from_secs(10);
 /// How many clients prepare at the same time.
-const PREPARING: usize = 256;
+const MAX_PREPARING: usize = 256;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One client of the measured service.
@@ -30,38 +29,38 @@ pub trait Client: Send + 'static {
     /// Names the steps of one operation, in order.
     fn steps(&self) -> &'static [&'static str];
 
-    /// Connects, and makes what its operations need. Called first and after each [`Client::clean_up`].
+    /// Connects, and creates what the operations need. Called at the start, and again after a failed operation.
     fn prepare(&mut self) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Does one step. It may be dropped at any point. Returns when its latency began: `due`, unless the client knows
-    /// better.
+    /// Does one step. The future may be dropped at any point. Returns the time from which the latency of the step
+    /// counts. This time is `due`, unless the client knows a more exact start.
     fn step(
         &mut self,
         step: usize,
         due: Instant,
     ) -> impl Future<Output = io::Result<Instant>> + Send;
 
-    /// Gives back everything that it may hold, also after a failed or dropped step.
+    /// Releases everything that the client may hold, also after a failed or dropped step.
     fn clean_up(&mut self) -> impl Future<Output = io::Result<()>> + Send;
 }
 
 /// How much load, and for how long.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// The load before the measurement begins.
+    /// How long the load runs before the measurement begins.
     pub warm_up: Duration,
     /// How long to measure.
     pub duration: Duration,
-    /// Operations a second of all clients together. A late operation counts from when it was due, so a service that
-    /// stalls is charged for the operations that it held up. If `None`, each client begins an operation when its last
-    /// one has ended.
+    /// Operations per second, of all clients together. The latency of a late operation counts from the time when it was
+    /// due. So a stall of the service shows in all operations that it delayed. If `None`, each client begins an
+    /// operation as soon as its previous operation has ended.
     pub rate: Option<f64>,
 }
 
 /// What happened since the last report.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    /// Since the load began.
+    /// The time since the load began.
     pub elapsed: Duration,
     /// Operations in the last second.
     pub operations: u64,
@@ -70,17 +69,17 @@ pub struct Progress {
 /// What the clients noticed. Only operations that ended within the measured time count.
 #[derive(Clone, Debug, Default)]
 pub struct Measured {
-    /// How long the measurement took; less than planned if it was interrupted.
+    /// How long the measurement took. This is less than planned if the measurement was interrupted.
     pub elapsed: Duration,
     /// The latencies of each step, and of whole operations if they have several steps.
     pub steps: Vec<(&'static str, Latencies)>,
-    /// Failed operations.
+    /// The number of failed operations.
     pub errors: u64,
-    /// The reason of one of these errors.
+    /// The error of the first failed operation.
     pub error: Option<String>,
-    /// Clients that could not give back what they held. It ends with their leases.
+    /// The number of clients that could not release what they held. Their locks become free when their leases expire.
     pub not_cleaned_up: u64,
-    /// The share of its time for which this thread, with all clients, was busy.
+    /// The share of the measured time in which the thread that runs all clients used the CPU.
     pub busy: f64,
 }
 
@@ -90,7 +89,7 @@ impl Measured {
         self.steps.last().map_or(0, |(_, whole)| whole.count())
     }
 
-    /// Operations a second.
+    /// Operations per second.
     pub fn per_second(&self) -> f64 {
         self.operations() as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
@@ -99,7 +98,7 @@ impl Measured {
 struct Shared {
     plan: Plan,
     clients: usize,
-    /// No operation begins any more.
+    /// Tells the clients to begin no further operation.
     over: AtomicBool,
     record: Mutex<Record>,
 }
@@ -107,22 +106,22 @@ struct Shared {
 #[derive(Default)]
 struct Record {
     measuring: bool,
-    /// Of the whole load.
+    /// The number of finished operations, including the operations of the warm-up.
     operations: u64,
     measured: Measured,
 }
 
 /// Puts load on a service until the plan is done or `interrupt` returns. Then the clients clean up.
 ///
-/// Call it on a runtime of one thread, whose work [`Measured::busy`] reports. If a client cannot
-/// prepare, returns its error after the others have cleaned up.
+/// Call this function on a runtime with one thread, because [`Measured::busy`] measures only the current thread. If a
+/// client cannot prepare, all clients clean up, and the function returns the error of that client.
 pub async fn run<C: Client>(
     mut clients: Vec<C>,
     plan: Plan,
     interrupt: impl Future<Output = ()>,
     mut report: impl FnMut(Progress),
 ) -> io::Result<Measured> {
-    // Make a record of latencies for each step of an operation, and one for the whole cycle.
+    // Create one record of latencies for each step of an operation, and one record for the whole cycle.
     let names = clients.first().map_or(&[][..], Client::steps);
     let mut steps: Vec<_> = names
         .iter()
@@ -135,7 +134,7 @@ pub async fn run<C: Client>(
     // Prepare the clients, a few at a time. If one of them fails, no load begins.
     let preparing = stream::iter(clients.iter_mut().map(Ok));
     let prepared = tokio::select! {
-        prepared = preparing.try_for_each_concurrent(PREPARING, Client::prepare) => prepared,
+        prepared = preparing.try_for_each_concurrent(MAX_PREPARING, Client::prepare) => prepared,
         () = &mut interrupt => Err(io::ErrorKind::Interrupted.into()),
     };
     if let Err(error) = prepared {
@@ -160,7 +159,7 @@ pub async fn run<C: Client>(
     let began = Instant::now();
     let mut tasks = JoinSet::new();
     for (number, client) in clients.into_iter().enumerate() {
-        tasks.spawn(drive(
+        tasks.spawn(run_client(
             client,
             number,
             began,
@@ -169,7 +168,7 @@ pub async fn run<C: Client>(
         ));
     }
 
-    // Wait until the measurement is over. It begins after the warm-up, and reports its progress meanwhile.
+    // Wait until the measurement is over, and report the progress meanwhile. The measurement begins after the warm-up.
     let mut start = None;
     let mut begin = std::pin::pin!(sleep_until(began + plan.warm_up));
     let mut end = std::pin::pin!(sleep_until(began + plan.warm_up + plan.duration));
@@ -203,14 +202,14 @@ pub async fn run<C: Client>(
         measured.busy = (thread_time() - thread).as_secs_f64() / measured.elapsed.as_secs_f64();
     }
 
-    // Wait until the clients have finished and cleaned up. Those that take too long are interrupted.
+    // Wait until the clients have finished and cleaned up. Cancel the operations that take too long.
     let mut failed = 0;
     let mut join = async |tasks: &mut JoinSet<bool>| {
         while let Some(cleaned_up) = tasks.join_next().await {
             failed += u64::from(!cleaned_up.unwrap_or(false));
         }
     };
-    if timeout(GRACE, join(&mut tasks)).await.is_err() {
+    if timeout(GRACE_PERIOD, join(&mut tasks)).await.is_err() {
         give_up.cancel();
         join(&mut tasks).await;
     }
@@ -222,20 +221,20 @@ async fn clean_up(client: &mut impl Client) -> bool {
     matches!(timeout(CLEAN_UP_LIMIT, client.clean_up()).await, Ok(Ok(())))
 }
 
-/// Runs one client to its end. Returns whether it has given back everything.
-async fn drive(
+/// Runs one client until the load ends. Returns whether the client has released everything.
+async fn run_client(
     mut client: impl Client,
     number: usize,
     began: Instant,
     shared: Arc<Shared>,
     give_up: CancellationToken,
 ) -> bool {
-    let operating = operate(&mut client, number, began, &shared);
+    let operating = run_operations(&mut client, number, began, &shared);
     give_up.run_until_cancelled(operating).await;
     clean_up(&mut client).await
 }
 
-async fn operate(client: &mut impl Client, number: usize, began: Instant, shared: &Shared) {
+async fn run_operations(client: &mut impl Client, number: usize, began: Instant, shared: &Shared) {
     // The clients take turns, so that operations are due at regular intervals.
     let interval = |rate: f64| Duration::from_secs_f64(shared.clients as f64 / rate);
     let first = |rate: f64| Duration::from_secs_f64(number as f64 / rate);
@@ -249,7 +248,7 @@ async fn operate(client: &mut impl Client, number: usize, began: Instant, shared
             }
             _ => Instant::now(),
         };
-        if let Err(error) = operation(client, due, shared).await {
+        if let Err(error) = run_operation(client, due, shared).await {
             {
                 let mut record = shared.record.lock();
                 if record.measuring {
@@ -258,14 +257,14 @@ async fn operate(client: &mut impl Client, number: usize, began: Instant, shared
                 }
             }
             sleep(ERROR_PAUSE).await;
-            // If this fails, so does the next operation.
+            // Errors are ignored here, because the next operation then fails too.
             let _ = clean_up(client).await;
             let _ = client.prepare().await;
         }
     }
 }
 
-async fn operation(client: &mut impl Client, due: Instant, shared: &Shared) -> io::Result<()> {
+async fn run_operation(client: &mut impl Client, due: Instant, shared: &Shared) -> io::Result<()> {
     let mut from = due;
     let steps = client.steps().len();
     for step in 0..steps {
@@ -296,7 +295,7 @@ mod tests {
     use std::future::pending;
     use std::sync::atomic::AtomicUsize;
 
-    /// A service that holds up every request from 1 s to 2 s after the load began.
+    /// A service that stalls from 1 s to 2 s after the load began.
     struct Stalling {
         began: Option<Instant>,
         held: Arc<AtomicUsize>,
@@ -347,9 +346,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn open_loop_counts_operations_behind_a_stall() {
+    async fn open_loop_counts_operations_delayed_by_a_stall() {
         let open = measure(Some(100.0), pending()).await;
-        // A tenth of the operations were due during the stall, on average half of it before its end.
+        // A tenth of the operations were due during the stall. On average, they waited for half of the stall.
         let (_, latencies) = &open.steps[0];
         assert!((995..=1_001).contains(&open.operations()), "{open:?}");
         assert!(latencies.quantile(0.95) > Duration::from_millis(400));

@@ -1,9 +1,9 @@
-//! Limits the proposals in flight at one node, by count and bytes. Under overload, further ones are
-//! rejected immediately instead of stored.
+//! Limits the number and the bytes of the proposals in flight on one node. Under overload, the node rejects further
+//! proposals immediately and does not store them.
 //!
-//! A proposal has a [`Permit`] as long as it occupies memory in this node: with its caller, in a
-//! queue, on its way to the leader, or in openraft. Each holds a clone, so a caller that gives up
-//! does not free what is still queued. The leader takes permits of its own for forwarded proposals.
+//! A proposal has a [`Permit`] while it uses memory on this node: in its caller, in a queue, on its way to the leader,
+//! or in openraft. Each of these places holds a clone of the permit. So a queued proposal still counts after its caller
+//! has given up. The leader takes its own permits for forwarded proposals.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,23 +15,22 @@ use crate::config::Config;
 use crate::machine::Priority;
 use crate::metrics::refusal_counters;
 
-/// The proposals in flight, or the most of them for one priority.
+/// The number and the bytes of proposals: either of those in flight, or as the limit of one priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InFlight {
     pub proposals: usize,
     pub bytes: usize,
 }
 
-/// Percent of both limits that [`Priority::Normal`] cannot use. [`Priority::High`] cannot use half of it.
+/// The percentage of both limits that [`Priority::Normal`] cannot use. [`Priority::High`] can use half of this reserve.
 const RESERVED_PERCENT: usize = 25;
 
-/// The limits of one node, and what is in flight.
 #[derive(Debug)]
 pub(crate) struct Admission {
     limits: [InFlight; 3],
     refusals: [Counter; 3],
     in_flight: Mutex<InFlight>,
-    /// Whether free space is below its floor.
+    /// Whether the free disk space is below its minimum.
     low_on_space: AtomicBool,
 }
 
@@ -44,9 +43,9 @@ impl Admission {
                 "max_in_flight_proposals and max_in_flight_bytes must be at least 1".into(),
             );
         }
-        // Rounded down, so that the ordinary share is never empty.
-        let remaining = |whole: usize, percent: usize| {
-            whole - whole / 100 * percent - whole % 100 * percent / 100
+        // The reserve is rounded down, so that the share of `Priority::Normal` is never empty.
+        let remaining = |total: usize, percent: usize| {
+            total - total / 100 * percent - total % 100 * percent / 100
         };
         let limit = |percent: usize| InFlight {
             proposals: remaining(proposals, percent),
@@ -64,8 +63,8 @@ impl Admission {
         })
     }
 
-    /// Admits a proposal of `bytes`, or returns `None`. An oversized proposal is admitted when
-    /// nothing else is in flight.
+    /// Admits a proposal of size `bytes`, or returns `None` if a limit would be exceeded. A proposal that is larger
+    /// than the limit is admitted if nothing else is in flight.
     pub fn admit(self: &Arc<Self>, priority: Priority, bytes: usize) -> Option<Arc<Permit>> {
         let limit = self.limits[priority as usize];
         let mut in_flight = self.in_flight.lock();
@@ -87,7 +86,7 @@ impl Admission {
         }))
     }
 
-    /// Whether this node has enough space to lead.
+    /// Whether this node has enough disk space to be the leader.
     pub fn has_space(&self) -> bool {
         !self.low_on_space.load(Ordering::Relaxed)
     }
@@ -107,7 +106,7 @@ impl Admission {
     }
 }
 
-/// The place of one proposal among those in flight. Released with the last clone.
+/// Counts one proposal as in flight, until the last `Arc` of the permit is dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     admission: Arc<Admission>,
@@ -142,7 +141,7 @@ mod tests {
     #[test]
     fn admit_keeps_a_share_for_each_priority() {
         for bytes in [0, 10] {
-            // By count in the first round, by bytes in the second.
+            // The first round reaches the limit of proposals, and the second round reaches the limit of bytes.
             let limits = if bytes == 0 {
                 (100, 1)
             } else {

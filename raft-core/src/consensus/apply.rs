@@ -1,7 +1,7 @@
 //! Applies committed entries to the state machine, and builds and installs snapshots.
 //!
-//! Sends responses to the proposals of this node and publishes its progress. Never writes to the
-//! log.
+//! The [`Applier`] also answers the proposals of this node, and publishes how far it has applied the log. It never
+//! writes to the log.
 
 use std::io;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDat
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AppliedProgress<R: Runtime = Tokio> {
     pub last: Option<LogId>,
-    /// When an entry was last applied. The proposer uses it to detect stalls.
+    /// The time at which the last entry was applied. The proposer uses this time to detect stalls.
     pub at: InstantOf<R>,
     /// How often the pause between two entries was too long to count as cluster time.
     pub stalls: u64,
@@ -58,7 +58,7 @@ pub(crate) struct Applier<R: Runtime = Tokio> {
     pub applied: AppliedReceiver<R>,
     membership: StoredMembership,
     snapshots: SnapshotStore,
-    /// Synced before a snapshot is adopted.
+    /// The log is synced before a snapshot file gets its final name.
     log: Arc<dyn SyncLog>,
     /// Bytes of commands applied since the state was last frozen.
     pub applied_bytes: Arc<AtomicU64>,
@@ -97,7 +97,7 @@ impl<R: Runtime> Applier<R> {
         })
     }
 
-    /// The current state and its metadata. Call it in line with `apply`, so that they match.
+    /// Returns the current state and its metadata. They match only if `apply` does not run at the same time.
     pub fn freeze(&self) -> (SnapshotWriter, SnapshotMeta) {
         let meta = SnapshotMeta {
             last_log_id: self.applied.borrow_watched().last,
@@ -141,14 +141,15 @@ impl<R: Runtime> Drop for Applier<R> {
     }
 }
 
-/// Hands a snapshot that a leader has sent to openraft. Fails if the node has stopped.
+/// Passes a snapshot from the leader to openraft. Fails if the node has stopped.
 pub(crate) async fn install_snapshot<R: Runtime>(
     raft: &Raft<TypeConfig<R>, Applier<R>>,
     vote: Vote,
     snapshot: Snapshot,
 ) -> io::Result<SnapshotResponse<TypeConfig<R>>> {
-    // openraft 0.10.0-alpha.37 panics if it still writes entries that the snapshot covers: it forgets their ids at
-    // once, and applies them later. It answers an empty append when everything before it is written.
+    // openraft 0.10.0-alpha.37 panics if it gets a snapshot while it still writes entries that the snapshot covers. It
+    // forgets the ids of these entries at once, but applies the entries later. So send an empty append first: openraft
+    // answers it only after all earlier entries are written.
     let everything_before = AppendEntriesRequest {
         vote,
         prev_log_id: None,
@@ -226,7 +227,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         self.applied_bytes.store(0, Ordering::Relaxed);
-        // In line with `apply`, so that the state matches its metadata.
+        // `apply` cannot run at the same time, so the state matches its metadata.
         let (writer, meta) = self.freeze();
         Builder {
             writer: Mutex::new(Some(writer)),
@@ -244,7 +245,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
         let snapshots = self.snapshots.clone();
         let received = match snapshot {
             SnapshotData::Received(received) => received,
-            // Only tests hand over a file of another node.
+            // Only tests pass a complete file of another node.
             SnapshotData::Whole(file) => R::blocking(move || snapshots.copy(&file)).await?,
         };
         let (machine, source) = (self.machine.clone(), received.file()?);
@@ -272,8 +273,8 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        // The file was verified when it was written, received or found at the start, and the
-        // receiver verifies it again. Applying waits for this call.
+        // The file is not verified here, because `apply` waits for this call. The file was verified when it was
+        // written, received or found at the start, and the receiver verifies it again.
         Ok(self.snapshots.current().map(|(meta, file)| Snapshot {
             meta,
             snapshot: SnapshotData::Whole(file),

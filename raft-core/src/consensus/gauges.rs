@@ -18,16 +18,16 @@ use crate::types::NodeId;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
-/// In one of this many updates, a follower asks its leader whether there is a quorum.
+/// A follower asks its leader whether there is a quorum, once in this many updates.
 const UPDATES_PER_QUORUM_CHECK: u32 = 4;
 
-/// A peer, as in the metrics' labels: its name and id.
+/// The name and the id of a peer, which are labels of its metrics.
 type Peer = (String, NodeId);
 
 type Router = ProposalRouter<Arc<PeerLinks>>;
 
 #[derive(Default)]
-struct Seen {
+struct PreviousUpdate {
     leader: Option<NodeId>,
     peers: BTreeSet<Peer>,
     leading_since: Option<Instant>,
@@ -41,21 +41,21 @@ pub(crate) fn set(name: &'static str, value: u64) {
 /// Runs for the life of the node.
 pub(crate) async fn update_gauges(router: Arc<Router>, backlog: Arc<Backlog>) {
     let leader_changes = counter!(names::LEADER_CHANGES);
-    let mut seen = Seen::default();
+    let mut previous = PreviousUpdate::default();
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for update in 0_u32.. {
         ticks.tick().await;
-        seen.update(&router, &backlog, &leader_changes);
+        previous.update(&router, &backlog, &leader_changes);
         if update.is_multiple_of(UPDATES_PER_QUORUM_CHECK) {
             set(names::HAS_QUORUM, u64::from(has_quorum(&router).await));
         }
     }
 }
 
-/// Whether the group has a quorum. A follower must ask, because it does not notice by itself that its leader is gone or
-/// has no quorum. The question also tests the connection for proposals, where the leader otherwise answers only those
-/// that it rejects.
+/// Whether the cluster has a quorum. A follower must ask its leader, because a follower does not notice by itself that
+/// the leader is gone or has no quorum. This question also tests the connection that carries proposals. On that
+/// connection, the leader otherwise answers only the proposals that it rejects.
 async fn has_quorum(router: &Router) -> bool {
     let (me, leader) = {
         let raft = router.metrics.borrow_watched();
@@ -70,9 +70,9 @@ async fn has_quorum(router: &Router) -> bool {
     }
 }
 
-impl Seen {
+impl PreviousUpdate {
     fn update(&mut self, router: &Router, backlog: &Backlog, leader_changes: &Counter) {
-        // What waits on this node.
+        // The queues of this node.
         let in_flight = router.admission.in_flight();
         set(names::IN_FLIGHT_PROPOSALS, in_flight.proposals as u64);
         set(names::IN_FLIGHT_BYTES, in_flight.bytes as u64);
@@ -82,7 +82,7 @@ impl Seen {
         set(names::LOG_QUEUE_JOBS, backlog.jobs() as u64);
         set(names::LOG_QUEUE_BYTES, backlog.bytes() as u64);
 
-        // How far its log is.
+        // The Raft state and the log indexes of this node.
         let raft = router.metrics.borrow_watched();
         set(names::TERM, raft.current_term);
         set(names::IS_LEADER, u64::from(leader(&raft) == Some(raft.id)));
@@ -96,7 +96,7 @@ impl Seen {
             set(name, log_id.map_or(0, |log_id| log_id.index));
         }
 
-        // Count changes of the leader. The first leader that this node sees is no change.
+        // Count changes of the leader. The first leader that this node sees does not count.
         if raft.current_leader.is_some() && raft.current_leader != self.leader {
             if self.leader.is_some() {
                 leader_changes.increment(1);
@@ -125,7 +125,7 @@ impl Seen {
             set_peer(&peer, lag as f64, acknowledged.as_secs_f64());
             peers.insert(peer);
         }
-        // These peers are gone, or this node no longer leads: it knows nothing about them now.
+        // This node knows nothing about these peers now, because they are gone or it is no longer the leader.
         for gone in self.peers.difference(&peers) {
             set_peer(gone, f64::NAN, f64::NAN);
         }

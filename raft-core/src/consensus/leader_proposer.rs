@@ -1,13 +1,13 @@
 //! Passes proposals to openraft, in one task on the leader.
 //!
-//! It takes all commands that wait, stamps them together, and submits them as one entry for the term of
-//! that stamp. openraft rejects the entry if that term has ended. The task never retries. It reports
+//! The task takes all waiting commands, gives them one stamp (see [`Stamper`]), and submits them as one entry for the
+//! term of that stamp. openraft rejects the entry if that term has ended. The task never retries. It reports the
 //! commands that certainly did not enter the log.
 //!
-//! The work for an entry is much the same with one command or a hundred. So while an entry is on its
-//! way, the task lets commands gather, but not for long: on a slow network, waiting for the entry
-//! would double their latency. After the entry, it gives callers that were just answered a moment to
-//! propose again. Otherwise half of them would always miss the next entry.
+//! An entry with a hundred commands costs about as much as an entry with one command. So the task collects commands
+//! while the previous entry is in flight. It does so only for a short time: on a slow network, waiting for the previous
+//! entry would double the latency. When that entry is applied, the task waits a moment so that its callers can propose
+//! again. Otherwise, half of the callers would always be too late for the next entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,24 +28,24 @@ use crate::storage::log::Backlog;
 use crate::trace::LeaderStep;
 use crate::types::{Callback, Proposal, ProposalId, TypeConfig};
 
-/// How often a new leader checks whether it still leads while it waits for its first entry.
-const LEADERSHIP_CHECK: Duration = Duration::from_millis(20);
+/// While a new leader waits for its first entry, it checks at this interval whether it is still the leader.
+const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long commands wait for the first entry of a new leader.
-const ELECTION_SETTLED: Duration = Duration::from_secs(1);
-/// While the previous entry is on its way, commands gather for the time of two syncs, because the disk is busy
-/// meanwhile. They gather for at least this long. Without this minimum, 16 clients do 0.66 times as many cycles, and 64
-/// clients 0.69 times: `palisade bench --keep-lease --endpoints LEADER`.
+const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
+/// While the previous entry is in flight, the task collects commands for the time of two syncs, because the disk is
+/// busy meanwhile. This constant is the minimum of that time. Without the minimum, throughput falls to 0.66 times with
+/// 16 clients, and to 0.69 times with 64 clients: `palisade bench --keep-lease --endpoints LEADER`.
 const MIN_BATCH_DELAY: Duration = Duration::from_micros(400);
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
-/// Callers that were just answered are no longer expected once other tasks have run this often and proposed nothing,
-/// which takes about 50 µs. Without this wait, 16 clients do 0.92 times as many cycles, and 64 clients 0.89 times.
+/// The task stops waiting for the callers of the previous entry after this many yields without a new command, which
+/// take about 50 µs. Without this wait, throughput falls to 0.92 times with 16 clients, and to 0.89 times with 64
+/// clients.
 const MAX_IDLE_YIELDS: usize = 40;
-/// The longest wait for callers that were just answered.
+/// The longest wait for the callers of the previous entry.
 const MAX_CALLER_WAIT: Duration = Duration::from_millis(2);
-/// An entry takes no further commands from this size on.
-const ENTRY_BYTES: usize = 512 << 10;
-/// The most commands in one entry.
-const ENTRY_COMMANDS: usize = 1024;
+/// A further command joins an entry only if all commands together stay within this size.
+const MAX_ENTRY_BYTES: usize = 512 << 10;
+const MAX_ENTRY_COMMANDS: usize = 1024;
 
 /// A command in the proposer's queue.
 pub(crate) struct QueuedProposal {
@@ -67,25 +67,26 @@ pub(crate) struct Proposer<R: Runtime = Tokio> {
     pub log: Arc<Backlog>,
     pub applied: AppliedReceiver<R>,
     pub stamper: Box<dyn Stamper>,
-    /// The term in which this node leads, once it has applied its first entry.
+    /// The term in which this node is the leader. Set when the node has applied the first entry of this term.
     pub leading_term: Option<u64>,
-    /// The newest term in which it was elected, and since when it waits for that entry.
+    /// The newest term in which this node was elected, and when it began to wait for the first entry of that term.
     pub election: Option<(u64, InstantOf<R>)>,
-    /// The stalls that the stamper knows about.
+    /// The value of `AppliedProgress::stalls` when the stamper was last rebased.
     pub stalls: u64,
 }
 
 impl<R: Runtime> Proposer<R> {
     pub async fn run(mut self) {
-        // The previous entry: a receiver that ends when the entry is no longer in flight, and the number of its
+        // For the previous entry: a channel that closes when the entry is no longer in flight, and its number of
         // commands.
         let mut previous: Option<(oneshot::Receiver<()>, usize)> = None;
         let mut next = self.queue.recv().await;
         while let Some(first) = next {
             let term = first.term;
             let mut batch = vec![first];
-            next = self.gather(&mut batch, previous.take()).await;
-            // Nothing may wait between these checks and the stamp, or a pause of the process could count as time.
+            next = self.collect_batch(&mut batch, previous.take()).await;
+            // Do not wait between these checks and the stamp. Otherwise, a pause of the process could count as cluster
+            // time.
             if self.is_leader(term) && self.wait_until_leading(term).await {
                 let (done, in_flight) = oneshot::channel();
                 previous = Some((in_flight, batch.len()));
@@ -101,9 +102,9 @@ impl<R: Runtime> Proposer<R> {
         }
     }
 
-    /// Lets further commands join the batch until the previous entry is no longer in flight. Then gives the callers of
-    /// that entry a moment to propose again. Returns the first command that does not fit.
-    async fn gather(
+    /// Adds commands to the batch while the previous entry is in flight, and then waits a moment for the callers of
+    /// that entry to propose again. Returns the first command that does not fit into the batch.
+    async fn collect_batch(
         &mut self,
         batch: &mut Vec<QueuedProposal>,
         previous: Option<(oneshot::Receiver<()>, usize)>,
@@ -121,18 +122,18 @@ impl<R: Runtime> Proposer<R> {
                 }
             }
         }
-        // Collect commands until all expected callers are back, or nothing more comes.
-        let (mut quiet_turns, until) = (0, InstantOf::<R>::now() + MAX_CALLER_WAIT);
+        // Collect commands until all expected callers have proposed again, or no further command arrives.
+        let (mut idle_yields, until) = (0, InstantOf::<R>::now() + MAX_CALLER_WAIT);
         loop {
             let length = batch.len();
-            let next = self.fill(batch);
-            quiet_turns = if batch.len() > length {
+            let next = self.fill_batch(batch);
+            idle_yields = if batch.len() > length {
                 0
             } else {
-                quiet_turns + 1
+                idle_yields + 1
             };
-            let all_are_back = quiet_turns > 0 && batch.len() >= callers;
-            let is_over = quiet_turns > MAX_IDLE_YIELDS || InstantOf::<R>::now() > until;
+            let all_are_back = idle_yields > 0 && batch.len() >= callers;
+            let is_over = idle_yields > MAX_IDLE_YIELDS || InstantOf::<R>::now() > until;
             if next.is_some() || all_are_back || is_over {
                 return next;
             }
@@ -140,14 +141,13 @@ impl<R: Runtime> Proposer<R> {
         }
     }
 
-    /// Adds the waiting commands of the same term that fit into the entry. Returns the first that does
-    /// not.
-    fn fill(&mut self, batch: &mut Vec<QueuedProposal>) -> Option<QueuedProposal> {
+    /// Adds the waiting commands of the same term that fit into the entry. Returns the first command that does not fit.
+    fn fill_batch(&mut self, batch: &mut Vec<QueuedProposal>) -> Option<QueuedProposal> {
         let term = batch.first()?.term;
         let mut bytes: usize = batch.iter().map(|queued| queued.command.len()).sum();
         while let Ok(queued) = self.queue.try_recv() {
             bytes += queued.command.len();
-            if queued.term != term || bytes > ENTRY_BYTES || batch.len() >= ENTRY_COMMANDS {
+            if queued.term != term || bytes > MAX_ENTRY_BYTES || batch.len() >= MAX_ENTRY_COMMANDS {
                 return Some(queued);
             }
             batch.push(queued);
@@ -187,11 +187,11 @@ impl<R: Runtime> Proposer<R> {
                     let is_not_proposed =
                         matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
                     for (not_proposed, permit) in submitted {
-                        // Applied or discarded, so no longer in flight.
+                        // The command was applied or discarded, so it is no longer in flight.
                         drop(permit);
-                        // If applied, the node that proposed it learns it from its own apply. If
-                        // discarded, it may still be in other logs: the outcome is unknown until an
-                        // entry of a later term is applied.
+                        // The proposing node learns of an applied entry when it applies the entry itself. A discarded
+                        // entry may still be in other logs, so its outcome is unknown until an entry of a later term is
+                        // applied.
                         if is_not_proposed {
                             not_proposed();
                         }
@@ -212,8 +212,8 @@ impl<R: Runtime> Proposer<R> {
             .is_ok_and(|leader| leader.term() == term)
     }
 
-    /// As a new leader, waits until everything that earlier leaders committed is applied. Rebases
-    /// the stamper if time has passed that must not count.
+    /// Waits until this node has applied everything that earlier leaders committed. Rebases the stamper if time has
+    /// passed that must not count as cluster time. Returns whether this node can propose in `term`.
     async fn wait_until_leading(&mut self, term: u64) -> bool {
         // This node leads already. Only a stall can require a rebase.
         if self.leading_term == Some(term) {
@@ -221,7 +221,7 @@ impl<R: Runtime> Proposer<R> {
                 let applied = self.applied.borrow_watched();
                 (applied.stalls, applied.at.elapsed() > REBASE_AFTER)
             };
-            // A stall may have ended with an entry that was stamped before it.
+            // Also compare the counts: an entry that was stamped before a stall may have ended that stall already.
             if stalled || stalls != self.stalls {
                 self.stalls = stalls;
                 self.stamper.rebase();
@@ -233,12 +233,11 @@ impl<R: Runtime> Proposer<R> {
         let known = self.election.filter(|(of, _)| *of == term);
         let (_, since) = *self.election.insert(known.unwrap_or((term, now)));
         while self.applied.borrow_and_update().term() < term {
-            // Without a majority, callers learn that nothing was proposed. They try again.
-            if !self.is_leader(term) || since.elapsed() > ELECTION_SETTLED {
+            // Without a majority, the first entry is never applied. Callers learn that nothing was proposed, and retry.
+            if !self.is_leader(term) || since.elapsed() > FIRST_ENTRY_TIMEOUT {
                 return false;
             }
-            let check = InstantOf::<R>::now() + LEADERSHIP_CHECK;
-            // After a timeout, check again.
+            let check = InstantOf::<R>::now() + LEADERSHIP_CHECK_INTERVAL;
             if let Some(Err(_)) = timeout_at::<R, _>(check, self.applied.changed()).await {
                 // Raft has stopped. Nothing will be applied.
                 return false;

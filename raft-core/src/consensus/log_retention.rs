@@ -1,7 +1,6 @@
-//! Decides when a snapshot is due by size, and how much of the log to keep behind it.
+//! Starts a snapshot after enough bytes were applied, and purges old entries that a snapshot covers.
 //!
-//! openraft's own purge does not know which snapshots are being sent, so it is disabled, and this
-//! task purges.
+//! openraft's own purge is disabled, because it does not know which snapshots are being sent to followers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +25,7 @@ pub(crate) async fn limit_log(
     snapshot_after_bytes: u64,
     keep_entries: u64,
 ) {
-    let mut asked = None;
+    let mut requested_purge = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let is_large = applied_bytes.load(Ordering::Relaxed) >= snapshot_after_bytes;
@@ -42,18 +41,18 @@ pub(crate) async fn limit_log(
             (metrics.snapshot, metrics.purged)
         };
         let snapshot = snapshot.map(|last| last.index);
-        let purged = purged.map(|last| last.index).max(asked);
+        let purged = purged.map(|last| last.index).max(requested_purge);
         let upto = purge_upto(snapshot, purged, keep_entries, transfers.oldest_index());
         if let Some(upto) = upto {
             if raft.trigger().purge_log(upto).await.is_err() {
                 return;
             }
-            asked = Some(upto);
+            requested_purge = Some(upto);
         }
     }
 }
 
-/// The last index to purge now, if it is worth it.
+/// Returns the last index to purge now, or `None` if fewer than [`PURGE_BATCH`] entries can be purged.
 fn purge_upto(
     snapshot: Option<u64>,
     purged: Option<u64>,
@@ -72,7 +71,7 @@ mod tests {
 
     #[test]
     fn purge_upto_keeps_what_a_follower_may_need() {
-        // Snapshot, purged, entries to keep, and the oldest snapshot that is being sent.
+        // `sent` is the index of the oldest snapshot that is being sent.
         for (snapshot, purged, keep_entries, sent, expected) in [
             (None, None, 0, None, None),
             (Some(10_000), None, 10_001, None, None),

@@ -1,7 +1,7 @@
-//! Brings a command into the log and its response back to the caller.
+//! Writes a command to the log, and returns its response to the caller.
 //!
-//! 1. `proposal_router` asks `admission` for room, registers the proposal in `pending`, and sends it to the leader.
-//! 2. On the leader, `leader_proposer` stamps the commands that wait, and hands them to openraft as one entry.
+//! 1. `proposal_router` takes an `admission` permit, registers the proposal in `pending`, and sends it to the leader.
+//! 2. On the leader, `leader_proposer` stamps the waiting commands, and passes them to openraft as one entry.
 //! 3. openraft replicates the entry through `network` and `storage::log`.
 //! 4. On every node, `apply` applies the committed entry to the state machine.
 //! 5. On the node that made the proposal, `pending` hands the response to the caller.

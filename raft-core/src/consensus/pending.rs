@@ -1,7 +1,7 @@
 //! Connects the proposals of this node with their results.
 //!
-//! Every node applies every entry, so a node learns the result of its proposals from its own
-//! apply, whatever happened to the leader.
+//! Every node applies every entry. So a node learns the result of its proposal when it applies the entry itself, even
+//! if the leader has failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,8 +37,8 @@ impl Applied<ErasedResponse> {
     }
 }
 
-/// How one attempt to get a proposal into the log of a leader has ended. After [`ProposeError::NotProposed`], it is in
-/// no log and never will be.
+/// The result of one attempt to add a proposal to a leader's log. [`ProposeError::NotProposed`] means that this attempt
+/// is in no log and never will be.
 pub(crate) type AttemptResult = Result<Applied<ErasedResponse>, ProposeError>;
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ struct Table {
     next: u64,
     /// The term of the last applied entry.
     applied_term: u64,
-    /// Ordered, so that simulations repeat.
+    /// An ordered map, so that simulations are repeatable.
     attempts: BTreeMap<u64, WaitingAttempt>,
 }
 
@@ -62,9 +62,9 @@ pub(crate) struct Pending {
     table: Mutex<Table>,
 }
 
-/// One attempt. Dropping it ends the wait.
+/// An attempt that waits for its result. Dropping the attempt removes it from the table.
 pub(crate) struct PendingAttempt {
-    /// The id of this attempt. Each attempt has its own, so that a late rejection of one attempt cannot end the next.
+    /// Each attempt has its own id, so that a late rejection of one attempt cannot end the next attempt.
     pub id: ProposalId,
     pub result: oneshot::Receiver<AttemptResult>,
     pending: Arc<Pending>,
@@ -97,7 +97,7 @@ impl Pending {
         let mut table = self.table.lock();
         let sequence = table.next;
         table.next = sequence.wrapping_add(1);
-        // That term is over, so its leader can get nothing more into the log.
+        // If `term` is over, its leader can add nothing more to the log.
         if term < table.applied_term {
             let _ = sender.send(Err(ProposeError::NotProposed));
         } else {
@@ -122,7 +122,7 @@ impl Pending {
         self.table.lock().attempts.len()
     }
 
-    /// Ends an attempt. Ignores proposals of other nodes, and those that nobody waits for.
+    /// Ends an attempt. Ignores proposals of other nodes, and proposals that nobody waits for.
     pub fn end_attempt(&self, id: ProposalId, result: AttemptResult) {
         if id.node != self.node {
             return;
@@ -135,8 +135,8 @@ impl Pending {
     }
 
     /// Ends the attempts of earlier terms, because an entry of `term` is about to be applied. Terms never decrease
-    /// along a log, so all committed entries of earlier terms have been applied. Proposals for these terms that were
-    /// not among them never will be.
+    /// along a log, so all committed entries of earlier terms have been applied. An attempt of such a term that still
+    /// waits can therefore never be applied.
     pub fn reached_term(&self, term: u64) {
         let mut table = self.table.lock();
         if term <= table.applied_term {
@@ -151,8 +151,8 @@ impl Pending {
         }
     }
 
-    /// Ends all attempts with an unknown outcome. Called after a snapshot was installed, because its entries are never
-    /// applied one by one, and when nothing more will be applied.
+    /// Ends all attempts with `ProposeError::Unknown`. Called when the node stops applying entries. Also called after a
+    /// snapshot was installed, because the entries in a snapshot are not applied one by one.
     pub fn fail_all_unknown(&self) {
         let attempts = std::mem::take(&mut self.table.lock().attempts);
         for attempt in attempts.into_values() {

@@ -1,7 +1,7 @@
-//! The path of one proposal into a log and back, across changes of leadership.
+//! Sends a proposal to the leader and waits for its outcome, even if the leader changes meanwhile.
 //!
-//! A follower forwards the proposal to the leader. Every node applies every entry, so the proposing
-//! node learns the outcome from its own apply, whatever happened to the leader.
+//! A follower forwards the proposal to the leader. Every node applies every entry. So the proposing node learns the
+//! outcome when it applies the entry itself, even if the leader has failed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,9 +34,9 @@ pub(crate) struct ProposalRouter<P, R: Runtime = Tokio> {
     pub applied: AppliedReceiver<R>,
     pub admission: Arc<Admission>,
     pub pending: Arc<Pending>,
-    /// The proposer task, used when this node is the leader.
+    /// The queue of the proposer task, used when this node is the leader.
     pub queue: mpsc::Sender<QueuedProposal>,
-    /// Connections to the others, used when another node is the leader.
+    /// The connections to the other nodes, used when another node is the leader.
     pub peers: P,
 }
 
@@ -63,8 +63,8 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
         attempts.run().await
     }
 
-    /// On the leader, queues a proposal that another node has forwarded. Fails like
-    /// [`enqueue`](Self::enqueue), and if too many proposals are in flight.
+    /// On the leader, queues a proposal that another node has forwarded. Fails if too many proposals are in flight, or
+    /// if [`enqueue`](Self::enqueue) fails.
     pub fn queue_forwarded(
         &self,
         proposal: ForwardedProposal,
@@ -77,8 +77,8 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
         self.enqueue(proposal, permit, step, not_proposed)
     }
 
-    /// On the leader, queues a proposal for the proposer task. `not_proposed` is called if it is in no log and never
-    /// will be. Fails if the disk is nearly full.
+    /// On the leader, queues a proposal for the proposer task. `not_proposed` is called if the proposal is in no log
+    /// and never will be. A proposal of normal priority fails if the disk is nearly full.
     fn enqueue(
         &self,
         proposal: ForwardedProposal,
@@ -153,18 +153,18 @@ impl<P: Forward, R: Runtime> Attempts<'_, P, R> {
             let not_proposed = move || table.end_attempt(id, Err(ProposeError::NotProposed));
             let step = LeaderStep::queue(self.trace.clone());
             router.enqueue(proposal, permit, step, Box::new(not_proposed))?;
-            return self.wait_for(pending, std::future::pending()).await;
+            return self.wait_for_result(pending, std::future::pending()).await;
         }
         let forward = router
             .peers
             .forward(leader, proposal, self.trace.context, permit);
         match timeout_at::<R, _>(self.deadline, forward).await {
-            Some(Some(rejection)) => self.wait_for(pending, rejection).await,
+            Some(Some(rejection)) => self.wait_for_result(pending, rejection).await,
             Some(None) | None => Err(ProposeError::NotProposed),
         }
     }
 
-    /// Waits for a leader until the deadline. Returns it with its term.
+    /// Waits until a leader is known, but not beyond the deadline. Returns the leader and its term.
     async fn wait_for_leader(&self) -> Option<(NodeId, u64)> {
         let leader_of = |now: &Metrics<R>| Some((now.current_leader?, now.current_term));
         if let Some(leader) = leader_of(&self.router.metrics.borrow_watched()) {
@@ -189,8 +189,8 @@ impl<P: Forward, R: Runtime> Attempts<'_, P, R> {
         }
     }
 
-    /// Waits until this node's apply or the leader's rejection decides the attempt.
-    async fn wait_for(
+    /// Waits until this node applies the proposal, the leader rejects the proposal, or the deadline is reached.
+    async fn wait_for_result(
         &self,
         mut attempt: PendingAttempt,
         rejection: impl Future<Output = ProposeError> + Send,

@@ -1,7 +1,8 @@
 //! Makes reads linearizable on any node, by ReadIndex (Raft dissertation, section 6.4).
 //!
-//! One task runs one round at a time. All reads that were waiting when a round began share it.
-//! Leader leases are not used: they return stale data if a follower restarts during the lease.
+//! In a round, one task asks the leader for the read index. Only one round runs at a time, and it answers all reads
+//! that were waiting when it began. Leader leases are not used, because they return stale data if a follower restarts
+//! during the lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +16,9 @@ use crate::network::{PeerLinks, Reply, Request};
 use crate::types::TypeConfig;
 
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-const FAILED_PAUSE: Duration = Duration::from_millis(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Tells one waiting read the index that this node must have applied; `None` if the round failed.
+/// Tells one waiting read up to which index this node must apply the log. `None` means that the round failed.
 pub(crate) type Ask = oneshot::Sender<Option<u64>>;
 
 pub(crate) async fn answer_reads(
@@ -37,7 +38,7 @@ pub(crate) async fn answer_reads(
             let _ = ask.send(index);
         }
         if index.is_none() {
-            sleep(FAILED_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 }
@@ -54,7 +55,7 @@ async fn ask_leader(raft: &Raft<TypeConfig, Applier>, links: &PeerLinks) -> Opti
     }
 }
 
-/// On the leader, confirms its leadership with a quorum and returns the index.
+/// On the leader, confirms with a quorum that this node is still the leader, and returns the read index.
 pub(crate) async fn read_index(raft: &Raft<TypeConfig, Applier>) -> Result<u64, String> {
     raft.get_read_linearizer(ReadPolicy::ReadIndex)
         .await

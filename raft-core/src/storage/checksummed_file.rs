@@ -1,7 +1,7 @@
 //! Files with a header, a body of any length and a final checksum over both.
 //!
-//! Used for snapshots and backups. They are written in one pass, so that they can be streamed. A
-//! reader knows only at the end whether a file is intact.
+//! Snapshots and backups use this format. A file is written in one pass, so that it can be streamed. A reader knows
+//! only at the end whether the file is intact.
 //!
 //! Layout: magic (8 bytes), header length (u32 LE), header (versioned postcard), body, and at the end
 //! the body's length (u64 LE) and the CRC-32 of everything before it.
@@ -22,14 +22,14 @@ const START_BYTES: u64 = 12;
 const TRAILER_BYTES: u64 = 12;
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 
-/// Writes a file. `body` writes its contents.
+/// Writes a complete file to `out`. The function `body` writes the body.
 pub(crate) fn write(
     out: &mut dyn Write,
     magic: &Magic,
     header: &impl Serialize,
     body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut out = Summing::new(out);
+    let mut out = ChecksumWriter::new(out);
     let header = codec::encode(header)?;
     let header_bytes = u32::try_from(header.len())
         .ok()
@@ -46,8 +46,8 @@ pub(crate) fn write(
     out.inner.write_all(&checksum.to_le_bytes())
 }
 
-/// The header, unverified, and the offset of the body. Blocking.
-fn header(file: &File, magic: &Magic) -> io::Result<(Vec<u8>, u64)> {
+/// Returns the header and the offset of the body, without verifying the checksum. Blocking.
+fn read_header(file: &File, magic: &Magic) -> io::Result<(Vec<u8>, u64)> {
     let mut start = [0; START_BYTES as usize];
     read_exact(file, &mut start, 0)?;
     let (found, length) = start.split_at(magic.len());
@@ -72,16 +72,16 @@ fn read_exact(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     }
 }
 
-/// The body's length, according to that of the file.
+/// Computes the length of the body from the length of the file.
 fn body_bytes(file: &File, body_start: u64) -> io::Result<u64> {
     let total = file.metadata()?.len();
     let body_bytes = total.checked_sub(body_start + TRAILER_BYTES);
     body_bytes.ok_or_else(|| corrupt_data("it is truncated"))
 }
 
-/// The body of a verified file. Blocking.
+/// Returns a reader for the body. The file must have been verified. Blocking.
 pub(crate) fn body(file: &Arc<File>, magic: &Magic) -> io::Result<impl Read + use<>> {
-    let (_, body_start) = header(file, magic)?;
+    let (_, body_start) = read_header(file, magic)?;
     Ok(read_from(file, body_start).take(body_bytes(file, body_start)?))
 }
 
@@ -94,14 +94,14 @@ pub(crate) fn read_from(file: &Arc<File>, offset: u64) -> impl Read + use<> {
     BufReader::with_capacity(1 << 20, read_at)
 }
 
-/// Verifies length and checksum, and returns the header. Blocking. Fails with `InvalidData` if the
-/// file is damaged, and with `Unsupported` if it is intact but was written by another build.
+/// Verifies length and checksum, and returns the header. Blocking. Fails with `InvalidData` if the file is damaged, and
+/// with `Unsupported` if the file is intact but has an unknown format version.
 pub(crate) fn verify<H: DeserializeOwned>(
     file: &Arc<File>,
     magic: &Magic,
     what: &str,
 ) -> io::Result<H> {
-    let (header, body_start) = header(file, magic)?;
+    let (header, body_start) = read_header(file, magic)?;
     let body_bytes = body_bytes(file, body_start)?;
     let mut trailer = [0; TRAILER_BYTES as usize];
     read_exact(file, &mut trailer, body_start + body_bytes)?;
@@ -109,13 +109,13 @@ pub(crate) fn verify<H: DeserializeOwned>(
     if length != body_bytes.to_le_bytes() {
         return Err(corrupt_data("it is truncated or damaged"));
     }
-    let mut summed = Summing::new(io::sink());
+    let mut summed = ChecksumWriter::new(io::sink());
     let bytes = body_start + body_bytes + length.len() as u64;
     io::copy(&mut read_from(file, 0).take(bytes), &mut summed)?;
     if checksum != summed.checksum.finalize().to_le_bytes() {
         return Err(corrupt_data("its checksum is wrong"));
     }
-    // Decoded last, because only an intact file can be recognised as another build's.
+    // Decode the header last. Otherwise, a damaged version byte would look like the format of another build.
     codec::decode(what, &header)
 }
 
@@ -132,13 +132,13 @@ impl Read for ReadAt {
     }
 }
 
-struct Summing<W> {
+struct ChecksumWriter<W> {
     inner: W,
     checksum: crc32fast::Hasher,
     bytes: u64,
 }
 
-impl<W> Summing<W> {
+impl<W> ChecksumWriter<W> {
     fn new(inner: W) -> Self {
         Self {
             inner,
@@ -148,7 +148,7 @@ impl<W> Summing<W> {
     }
 }
 
-impl<W: Write> Write for Summing<W> {
+impl<W: Write> Write for ChecksumWriter<W> {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(buffer)?;
         self.checksum.update(&buffer[..written]);

@@ -6,11 +6,11 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::corrupt_data;
 
-/// The version of log records and snapshot headers. Frames have none: the handshake agrees on a
-/// version for the connection.
+/// The version of log records and snapshot headers. Network frames carry no version, because the handshake agrees on a
+/// version for the whole connection.
 pub(crate) const FORMAT_VERSION: u8 = 1;
 
-/// The error for data of another build. It is not damage.
+/// Returns the error for a format version that this build does not know. Such data is not damaged.
 pub(crate) fn unknown_version(
     what: impl std::fmt::Display,
     found: impl std::fmt::Display,
@@ -25,7 +25,6 @@ pub(crate) fn unknown_version(
     )
 }
 
-/// Encodes `value` with the format version.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(128);
     bytes.push(FORMAT_VERSION);

@@ -1,8 +1,8 @@
-//! The data directory: the identity of a node and the lock against a second process.
+//! Opens the data directory, stores the identity of the node in it, and locks it against a second process.
 //!
-//! The identity file is replaced atomically and durably. It only gains information: a node id when
-//! it is created, and later the cluster that the node bootstrapped or joined. Its checksum protects
-//! the node from using a wrong id after a flipped bit.
+//! The identity file is replaced atomically and durably. Information is only added to it: first the node id, and later
+//! the cluster that the node bootstrapped or joined. A checksum keeps the node from using a wrong id after a flipped
+//! bit.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -29,7 +29,7 @@ const ALLOWED_IN_NEW_DIRECTORY: [&str; 4] = [LOCK, IDENTITY_PARTIAL, RESTORE_PAR
 const RESTORE_PARTIAL: &str = "restore.partial";
 const IDENTITY_PARTIAL: &str = "identity.json.partial";
 
-/// Ids are hexadecimal in files, for people, and numbers between peers.
+/// Writes an id as hexadecimal text in files, which people read, and as a number in messages between peers.
 type Hexadecimal = IfIsHumanReadable<DisplayFromStr>;
 
 /// One of the members that bootstrap a cluster. Its encodings are a disk format and part of the peer protocol.
@@ -63,15 +63,15 @@ impl InitialMember {
     }
 }
 
-/// The agreement of the initial members. Each agrees only once. Its encodings are a disk format and part of the peer
-/// protocol.
+/// The cluster id and the members on which the initial members have agreed. Each member agrees only once. The encodings
+/// of this type are a disk format and part of the peer protocol.
 #[serde_as]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Bootstrap {
     #[serde_as(as = "Hexadecimal")]
     #[serde(rename = "cluster_id")]
     pub cluster: ClusterId,
-    /// In the order of `--initial-peers`; the first initialises the cluster.
+    /// The members, in the order of `--initial-peers`. The first member initialises the cluster.
     pub members: Vec<InitialMember>,
 }
 
@@ -84,11 +84,11 @@ pub(crate) struct Joined {
     pub cluster: ClusterId,
     /// Peer addresses of members, from the configuration.
     pub via: Vec<String>,
-    /// It stays a learner until somebody promotes it.
+    /// Whether the node stays a learner until an operator promotes it.
     pub learner: bool,
-    /// The membership that added it.
+    /// The version of the membership that added the node.
     pub added: Option<MembershipVersion>,
-    /// It has been promoted. From then on, only operators change that.
+    /// Whether the node has become a voter. After that, the node never again asks to be promoted.
     pub promoted: bool,
 }
 
@@ -105,16 +105,17 @@ pub(crate) struct Identity {
     pub node: NodeId,
     #[serde(rename = "founding")]
     pub bootstrap: Option<Bootstrap>,
-    /// Whether the log exists. If it does and is missing, data was lost.
+    /// Whether the log was created. If this is true and the log is missing, data was lost.
     pub log_made: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joined: Option<Joined>,
-    /// Whether the node was removed from its cluster. It must not return with this identity.
+    /// Whether the node was removed from its cluster. A removed node must not return with this identity.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
 }
 
-/// CRC-32 of the parsed fields without the checksum, so that white space does not matter, as 8 hexadecimal digits.
+/// Returns the CRC-32 of all fields except the checksum, as 8 hexadecimal digits. The fields are parsed first, so white
+/// space in the file does not matter.
 fn checksum(fields: &serde_json::Value) -> String {
     format!("{:08x}", crc32fast::hash(fields.to_string().as_bytes()))
 }
@@ -139,7 +140,7 @@ impl Identity {
 
     /// Locks a directory and reads its identity, without changing anything. Blocking.
     pub fn peek(directory: &Path) -> Result<(Option<File>, Self), StartError> {
-        // A copied directory may lack the lock file. Then nobody is using it.
+        // A copied directory may have no lock file. Then no process is using the directory.
         let lock = match File::open(directory.join(LOCK)) {
             Ok(file) => Some(lock(file, directory)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -171,15 +172,15 @@ impl Identity {
         let fields = value.as_object_mut();
         let stored = fields.and_then(|fields| fields.remove("checksum"));
         let identity: Self = serde_json::from_value(value).map_err(|error| invalid(&error))?;
-        // The checksum is computed from the fields that this build knows. So it differs if a later build has added a
-        // field, which this build would lose.
+        // The checksum is computed from the fields that this build knows. So the check also fails if a newer build has
+        // added a field. This is intended, because this build would lose that field.
         if stored != Some(checksum(&serde_json::to_value(&identity)?).into()) {
             return Err(invalid(&"its checksum is wrong (was it edited by hand?)"));
         }
         Ok(identity)
     }
 
-    /// Replaces the identity file, durably. `confirm` is called when only the replacement is left to do.
+    /// Replaces the identity file, durably. `confirm` is called just before the rename, and can prevent it.
     fn write(&self, directory: &Path, confirm: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut fields = serde_json::to_value(self)?;
         fields["checksum"] = checksum(&fields).into();
@@ -210,13 +211,13 @@ fn lock(file: File, directory: &Path) -> Result<File, StartError> {
     }
 }
 
-/// Says which data directory an error is about.
+/// Returns a function that adds the path of the data directory to an error.
 fn in_directory(path: &Path) -> impl Fn(io::Error) -> StartError {
     move |error| with_context(format!("data directory {}", path.display()), error).into()
 }
 
-/// Rejects a directory that contains other files.
-fn check_not_foreign(path: &Path) -> Result<(), StartError> {
+/// Fails if a directory without an identity contains files that a new data directory must not have.
+fn check_has_no_other_files(path: &Path) -> Result<(), StartError> {
     let names = match fs::read_dir(path) {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -281,20 +282,20 @@ impl DataDirectory {
     /// nothing. Blocking.
     pub fn check(path: &Path) -> Result<Option<Identity>, StartError> {
         if !path.join(IDENTITY).exists() {
-            return check_not_foreign(path).map(|()| None);
+            return check_has_no_other_files(path).map(|()| None);
         }
         let (_lock, identity) = Identity::peek(path)?;
         check_log_exists(path, &identity)?;
         Ok(Some(identity))
     }
 
-    /// Creates the directory of a new node. `prepare` may write other files. The identity is written last, so that an
-    /// interrupted call leaves nothing that could start, and can be repeated.
+    /// Creates the directory of a new node. `prepare` may write other files. The identity is written last. So no node
+    /// can start from the files of an interrupted call, and the call can be repeated.
     fn create(
         path: &Path,
         prepare: impl FnOnce(&mut Identity) -> io::Result<()>,
     ) -> Result<Self, StartError> {
-        check_not_foreign(path)?;
+        check_has_no_other_files(path)?;
         let lock = open_locked(path)?;
         let mut identity = Identity::new();
         prepare(&mut identity)
@@ -307,8 +308,8 @@ impl DataDirectory {
         })
     }
 
-    /// Creates the data directory of a new cluster's only member. `write_snapshot` writes the state
-    /// into a folder. Blocking.
+    /// Creates the data directory for the only member of a restored cluster. `write_snapshot` writes the restored state
+    /// into the folder that it is given. Blocking.
     pub fn create_restored(
         path: &Path,
         cluster: ClusterId,
@@ -337,7 +338,7 @@ impl DataDirectory {
         .map(drop)
     }
 
-    /// Fails if another directory has taken this one's place, as when a disk is mounted. Blocking.
+    /// Fails if the path now leads to another directory, for example because a disk was mounted there. Blocking.
     pub fn check_in_place(&self) -> io::Result<()> {
         match Identity::read(&self.path) {
             Ok(found) if found.node == self.identity.node => Ok(()),
@@ -368,9 +369,9 @@ impl DataDirectory {
         let mut identity = self.identity.clone();
         change(&mut identity);
         if identity != self.identity {
-            // If a disk is mounted over the directory at this moment, the identity on that disk
-            // must stay. Either the check finds that identity, or the rename fails, because the new
-            // file is in the covered directory.
+            // If a disk is mounted over the directory at this moment, the identity on that disk must not be
+            // overwritten. Either `check_in_place` finds that identity and fails, or the rename fails, because the new
+            // file is in the directory that the mount hides.
             identity.write(&self.path, || self.check_in_place())?;
             self.identity = identity;
         }
@@ -383,11 +384,11 @@ mod tests {
     use super::*;
     use crate::storage::flip_bits;
 
-    /// A directory whose identity has everything in it.
+    /// Creates a directory whose identity has all optional fields.
     fn create_directory() -> (tempfile::TempDir, Identity) {
         let folder = tempfile::tempdir().unwrap();
         let mut directory = DataDirectory::open(folder.path()).unwrap();
-        let filled = |identity: &mut Identity| {
+        let fill = |identity: &mut Identity| {
             identity.bootstrap = Some(Bootstrap {
                 cluster: ClusterId(7),
                 members: vec![InitialMember::new(
@@ -404,7 +405,7 @@ mod tests {
             });
             identity.removed = true;
         };
-        directory.change(filled).unwrap();
+        directory.change(fill).unwrap();
         (folder, directory.identity)
     }
 
@@ -479,7 +480,7 @@ mod tests {
         let file = folder.path().join(IDENTITY);
         for (at, bytes) in flip_bits(&fs::read(&file).unwrap(), 1) {
             fs::write(&file, &bytes).unwrap();
-            // White space between fields may change; what they say may not.
+            // White space between the fields may change, but their values must not.
             if let Ok((_, read)) = Identity::peek(folder.path()) {
                 assert_eq!(read, identity, "byte {at}");
             }

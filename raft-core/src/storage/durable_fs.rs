@@ -1,22 +1,22 @@
 //! Creates directories that survive a power cut, and lists the files in them.
 //!
-//! A synced file is lost if the directory that names it, or one above it, was never synced.
+//! A power cut can lose even a synced file, if its directory or a directory above was never synced.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Creates `path` and missing directories above it, durably. If an earlier process created `path`
-/// and was killed before the sync, this call syncs it. Blocking.
+/// Creates the directory `path` and its missing parents, durably. Also syncs if `path` exists already, because an
+/// earlier process may have created `path` and been killed before the sync. Blocking.
 pub(crate) fn create_durable(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
-        // The root has no name.
+        // The root has no parent that must be synced.
         None => return Ok(()),
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
         Some(parent) => parent,
     };
-    let made = !path.is_dir();
-    if made {
+    let is_new = !path.is_dir();
+    if is_new {
         if !parent.is_dir() {
             create_durable(parent)?;
         }
@@ -26,9 +26,8 @@ pub(crate) fn create_durable(path: &Path) -> io::Result<()> {
         }
     }
     match sync(parent) {
-        // Somebody else created the directory in one that this process may not read. They are
-        // responsible for it.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !made => Ok(()),
+        // This process may not read the parent, and did not create `path`. Whoever created `path` must sync it.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !is_new => Ok(()),
         other => other,
     }
 }
@@ -38,7 +37,7 @@ pub(crate) fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// The files in a folder with this extension, by name. Blocking.
+/// Returns the files in `folder` that have this extension, sorted by name. Blocking.
 pub(crate) fn files(folder: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
     let all = fs::read_dir(folder)?.map(|entry| Ok(entry?.path()));
     let mut files = all.collect::<io::Result<Vec<_>>>()?;

@@ -10,11 +10,11 @@ pub(crate) mod durable_fs;
 pub(crate) mod log;
 pub(crate) mod snapshots;
 
-/// Copies of a file, each with one flipped bit, and the place of the byte that has it. `step` leaves out bits.
+/// Flips every `step`-th bit of a file, one bit at a time. Yields the offset of the changed byte and the changed copy.
 #[cfg(test)]
-pub(crate) fn flip_bits(whole: &[u8], step: usize) -> impl Iterator<Item = (usize, Vec<u8>)> {
-    (0..8 * whole.len()).step_by(step).map(|bit| {
-        let mut bytes = whole.to_vec();
+pub(crate) fn flip_bits(original: &[u8], step: usize) -> impl Iterator<Item = (usize, Vec<u8>)> {
+    (0..8 * original.len()).step_by(step).map(|bit| {
+        let mut bytes = original.to_vec();
         bytes[bit / 8] ^= 1 << (bit % 8);
         (bit / 8, bytes)
     })

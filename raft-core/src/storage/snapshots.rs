@@ -1,11 +1,11 @@
 //! Writes, verifies and replaces the snapshot files of a node.
 //!
-//! A file is written under a temporary name, checksummed, synced and renamed, and then the folder
-//! is synced. So a file with a snapshot's name is always complete. Only the newest is kept. One
-//! that is being sent remains readable through its open file.
+//! A file is written under a temporary name, checksummed, synced and renamed. Then the folder is synced. So a file with
+//! the name of a snapshot is always complete. Only the newest snapshot is kept. An older snapshot that is being sent
+//! remains readable, because its file is still open.
 //!
-//! The header of the [checksummed file](crate::storage::checksummed_file) is the metadata, the body
-//! is the machine's state.
+//! A snapshot is a [checksummed file](crate::storage::checksummed_file). Its header is the metadata, and its body is
+//! the state of the state machine.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, Read, Write};
@@ -24,11 +24,11 @@ use crate::types::SnapshotMeta;
 
 const MAGIC: &checksummed_file::Magic = b"PALISNAP";
 const SUFFIX: &str = "snapshot";
-/// A growing file is synced at this interval. A single sync at the end would block the log's syncs
-/// for seconds.
+/// A growing file is synced each time it has grown by this many bytes. A single sync at the end would block the syncs
+/// of the log for seconds.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// A complete snapshot file. It remains readable after a newer one has replaced it.
+/// A complete snapshot file. It remains readable after a newer snapshot has replaced it.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
     pub path: PathBuf,
@@ -40,7 +40,7 @@ pub(crate) struct SnapshotFile {
 pub(crate) enum SnapshotData {
     /// A file in the snapshot folder.
     Whole(SnapshotFile),
-    /// Received and verified, but not adopted yet.
+    /// A file that was received and verified, but does not have its final name yet.
     Received(PartialSnapshot),
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct SnapshotStore {
     current: Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>,
 }
 
-/// An incomplete snapshot file. Removed when dropped before [`SnapshotStore::adopt`].
+/// A snapshot file under a temporary name. Dropping it before [`SnapshotStore::adopt`] removes the file.
 #[derive(Debug)]
 pub(crate) struct PartialSnapshot {
     file: NamedTempFile,
@@ -68,7 +68,7 @@ impl SnapshotStore {
         Ok(Self::existing(folder))
     }
 
-    /// For inspection: creates and removes nothing.
+    /// Opens the folder for inspection, without creating or removing anything.
     pub fn existing(folder: &Path) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -76,8 +76,8 @@ impl SnapshotStore {
         }
     }
 
-    /// Verifies the newest snapshot and returns it with its metadata. Fails if the newest file is
-    /// damaged: an older one is no substitute, because the log behind it is gone.
+    /// Verifies the newest snapshot and returns it with its metadata. Fails if the newest file is damaged. An older
+    /// snapshot cannot replace it, because the log entries after the older snapshot may have been purged.
     pub fn newest(&self) -> io::Result<Option<(SnapshotMeta, SnapshotFile)>> {
         let Some(path) = self.files()?.pop() else {
             return Ok(None);
@@ -93,7 +93,7 @@ impl SnapshotStore {
         self.current.lock().clone()
     }
 
-    /// Snapshot files by log index. Their names begin with it, zero-padded.
+    /// Returns the snapshot files, sorted by log index. Each name begins with the zero-padded index.
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         durable_fs::files(&self.folder, SUFFIX)
     }
@@ -105,7 +105,7 @@ impl SnapshotStore {
 
     fn begin(&self, progress: SnapshotProgress) -> io::Result<PartialSnapshot> {
         let mut file = tempfile::Builder::new();
-        // Whoever may read the directory may read this, too.
+        // Whoever may read the directory may read this file, too.
         let file = file
             .suffix(".partial")
             .permissions(Permissions::from_mode(0o644));
@@ -138,10 +138,9 @@ impl SnapshotStore {
         Ok(partial)
     }
 
-    /// Gives a complete, verified file its final name, durably, and removes older ones. Blocking.
+    /// Gives a complete, verified file its final name, durably, and removes older snapshots. Blocking.
     ///
-    /// The caller must have synced the log. Otherwise a crash could leave a snapshot that
-    /// contradicts the log.
+    /// The caller must have synced the log. Otherwise, a crash could leave a snapshot that contradicts the log.
     pub fn adopt(&self, partial: PartialSnapshot, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         partial.file.as_file().sync_all()?;
         let (index, term) = meta
@@ -155,7 +154,7 @@ impl SnapshotStore {
         {
             let mut current = self.current.lock();
             let newer = |(current, _): &(SnapshotMeta, _)| current.last_log_id > meta.last_log_id;
-            // A received snapshot may be newer than one that took long to build.
+            // While this snapshot was being built, the node may have received a newer snapshot.
             if !current.as_ref().is_some_and(newer) {
                 *current = Some((meta.clone(), adopted.clone()));
             }
@@ -227,7 +226,7 @@ impl SnapshotFile {
         std::os::unix::fs::FileExt::read_at(&*self.file, buffer, offset)
     }
 
-    /// The machine's state. Blocking.
+    /// Returns a reader for the state of the state machine. Blocking.
     pub fn body(&self) -> io::Result<impl Read + use<>> {
         checksummed_file::body(&self.file, MAGIC).map_err(|error| self.with_path(error))
     }

@@ -25,21 +25,21 @@ use crate::waiters::WaitOutcome;
 /// How often the leases of waiting requests are renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WAIT_WITHOUT_CLIENT_MS / 3);
 const RENEWALS_PER_COMMAND: usize = 1_000;
-/// Deadline of the cancel that this node proposes when a client has disconnected.
+/// How long this node tries to cancel the request of a client that has disconnected.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Deadline of the cancel of a waiting request when this node stops.
+/// How long this node tries to cancel a waiting request when the node stops.
 const CANCEL_AT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The answer to a request that is not refused.
 enum Answer {
     Granted(Granted, Position),
-    /// It is still in the queue, which it joined at this position.
+    /// The request is still in the queue, which it joined at this position.
     StillWaiting(Position),
 }
 
 impl Service {
-    /// Acquires `locks` for `principal`, or waits for them until `wait_until`. Then the request is
-    /// `still_waiting`. Each proposal has `propose_timeout`.
+    /// Acquires `locks` for `principal`. If the request still waits at `wait_until`, the call fails with
+    /// `still_waiting`. Each proposal may take up to `propose_timeout`.
     pub async fn acquire(
         self: &Arc<Self>,
         principal: Option<Principal>,
@@ -48,8 +48,8 @@ impl Service {
         propose_timeout: Duration,
         wait_until: Instant,
     ) -> Result<GrantedResponse, Failure> {
-        let ids = Ids::of(&request)?;
-        // Whoever chose the ids can repeat or cancel the request. Nobody else can.
+        let ids = Ids::from_request(&request)?;
+        // Only the side that chose the ids, the client or this node, can repeat or cancel the request.
         let client_chose_ids = request.lease.is_some() && request.request_id.is_some();
         let cancel = (!client_chose_ids)
             .then(|| cancel_command(principal.clone(), ids.lease_id, ids.request_id));
@@ -59,11 +59,11 @@ impl Service {
             service: self,
             cancel,
         };
-        let answer = self.answer(&command, &ids, can_wait, propose_timeout, wait_until);
+        let answer = self.propose_and_wait(&command, &ids, can_wait, propose_timeout, wait_until);
         let answer = answer.await;
         let cancel = on_disconnect.cancel.take();
         let failure = match answer {
-            Ok(Answer::Granted(granted, position)) => return Ok(ids.granted(&granted, position)),
+            Ok(Answer::Granted(granted, position)) => return Ok(ids.response(&granted, position)),
             Ok(Answer::StillWaiting(queued_position)) => match cancel {
                 Some(cancel) if self.stopping.is_cancelled() => self.cancel_at_stop(&cancel).await,
                 _ => self.still_waiting(&command, queued_position),
@@ -73,8 +73,7 @@ impl Service {
         Err(ids.add_to(failure))
     }
 
-    /// Proposes the command, and waits if it is queued.
-    async fn answer(
+    async fn propose_and_wait(
         self: &Arc<Self>,
         command: &Arc<Command>,
         ids: &Ids,
@@ -92,7 +91,7 @@ impl Service {
                 .await;
             let outcome = proposed.map_err(|failure| {
                 if was_queued && failure.is_temporary() {
-                    // The request was in the queue before, and this node cannot see what became of it.
+                    // The request was in the queue earlier, and this node does not know its outcome.
                     raft_core::ProposeError::Unknown.into()
                 } else {
                     failure
@@ -106,8 +105,8 @@ impl Service {
                 (Response::Queued(queued), Some(waiter)) => (waiter, queued.queued_position),
                 (other, _) => return Err(unexpected(&other)),
             };
-            // The request is in the queue. Wait for the decision, or for a reason to let the client wait elsewhere or
-            // later.
+            // The request is in the queue. Wait until the lock table decides it, this node stops or loses its leader,
+            // or `wait_until` is reached.
             let mut leader_losses = self.leader_losses.subscribe();
             let decision = async {
                 tokio::select! {
@@ -119,7 +118,7 @@ impl Service {
                 }
             };
             let decision = decision.instrument(info_span!("wait for lock")).await;
-            // There is no decision yet. The client should send the request again, which keeps its place.
+            // There is no decision yet. The client should repeat the request, and then keeps its place in the queue.
             let Ok(Some(decision)) = decision else {
                 if !self.stopping.is_cancelled() {
                     attempt.expect_return();
@@ -146,8 +145,8 @@ impl Service {
         }
     }
 
-    /// Renews the leases of the requests that wait on this node, so that these stay in the queue as long as their
-    /// clients are connected. Never returns.
+    /// Renews the leases of the requests that wait on this node, so that each request stays in the queue while its
+    /// client is connected. Never returns.
     pub async fn renew_waiting_leases(self: Arc<Self>) {
         loop {
             sleep(RENEWAL_INTERVAL).await;
@@ -158,7 +157,7 @@ impl Service {
             for leases in leases.chunks(RENEWALS_PER_COMMAND) {
                 let leases = leases.to_vec();
                 let deadline = Instant::now() + RENEWAL_INTERVAL;
-                // If this fails, there is time for two more attempts.
+                // If this fails quickly, the next round is still in time to renew these leases.
                 let _ = self.propose(&Command::Renew { leases }, deadline).await;
             }
         }
@@ -194,7 +193,7 @@ impl Service {
         .into()
     }
 
-    /// Cancels a request that nobody could continue elsewhere, and returns its answer.
+    /// Cancels a request that its client cannot repeat on another node. Returns the error for that client.
     async fn cancel_at_stop(&self, cancel: &Command) -> Failure {
         let deadline = Instant::now() + CANCEL_AT_STOP_TIMEOUT;
         match self.propose(cancel, deadline).await {
@@ -220,7 +219,7 @@ impl Service {
     }
 }
 
-/// Cancels an acquire. `principal` is `None` until the model counts quotas.
+/// Returns the command that cancels an acquire. `principal` is `None` if the model version has no quotas yet.
 pub fn cancel_command(principal: Option<Principal>, lease: LeaseId, request: RequestId) -> Command {
     match principal {
         None => Command::Cancel { lease, request },
@@ -263,8 +262,8 @@ fn acquire_command(
     })
 }
 
-/// Hashes what must be the same in every repeat of a request: its body without the ids. Explicit
-/// defaults, `lock` instead of `locks` with one entry, and the order of `locks` make no difference.
+/// Hashes the body of a request without its ids. This part must be the same in every repeat of the request. The hash
+/// ignores explicit defaults and the order of `locks`. It treats `lock` like `locks` with one entry.
 fn body_hash(request: &AcquireRequest, locks: &[(LockName, Mode)]) -> Result<BodyHash, Failure> {
     let explicit = |(name, mode): &(LockName, Mode)| lock_api::LockRequest {
         name: name.clone(),
@@ -304,7 +303,7 @@ struct Ids {
 }
 
 impl Ids {
-    fn of(request: &AcquireRequest) -> Result<Self, Failure> {
+    fn from_request(request: &AcquireRequest) -> Result<Self, Failure> {
         let random = || LeaseSecret::from_bytes(rand::random());
         let secret = request.lease.clone().unwrap_or_else(random);
         Ok(Self {
@@ -319,7 +318,7 @@ impl Ids {
         })
     }
 
-    /// Adds the ids with which the client can repeat the request.
+    /// Adds the lease id to a failure. If the outcome is unknown, also adds the ids that the client needs for a repeat.
     fn add_to(&self, mut failure: Failure) -> Failure {
         if failure.0.outcome == lock_api::Outcome::Unknown {
             failure.0.lease = Some(self.secret.clone());
@@ -329,7 +328,7 @@ impl Ids {
         failure
     }
 
-    fn granted(&self, granted: &Granted, position: Position) -> GrantedResponse {
+    fn response(&self, granted: &Granted, position: Position) -> GrantedResponse {
         let locks = bodies::holds(&granted.grants);
         let single = locks.first().filter(|_| self.is_single);
         GrantedResponse {
@@ -396,7 +395,7 @@ mod tests {
             assert_ne!(plain, hash(other), "{other}");
         }
         let several = hash(r#"{"locks":[{"name":"a"},{"name":"b","mode":"shared"}]}"#);
-        let turned = hash(r#"{"locks":[{"name":"b","mode":"shared"},{"name":"a"}]}"#);
-        assert_eq!(several, turned);
+        let reordered = hash(r#"{"locks":[{"name":"b","mode":"shared"},{"name":"a"}]}"#);
+        assert_eq!(several, reordered);
     }
 }

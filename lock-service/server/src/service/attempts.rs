@@ -1,7 +1,8 @@
-//! Tells the lock table which clients no longer wait on this node, so that nobody waits for them.
+//! Tells the lock table which clients no longer wait on this node, so that their requests do not block a queue.
 //!
-//! An attempt is one HTTP request for locks. An acquire whose last attempt has ended is passed over until its client
-//! sends it again. If the lock was granted at that very moment, the client has some time to ask for it.
+//! An attempt is one HTTP request for locks. When the last attempt of an acquire has ended, the lock table skips this
+//! acquire until the client repeats it. If the lock was granted just as the attempt ended, the client has some time to
+//! repeat the acquire and get the grant.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,16 +19,15 @@ use tokio::time::sleep;
 use super::Service;
 use crate::problem::Failure;
 
-/// How long a client has to send its request again: after `still_waiting` before it counts as away, and after it has
-/// missed a grant before it loses the locks.
+/// How long a client has to repeat its request. After `still_waiting`, a client that takes longer counts as away. After
+/// a grant that did not reach the client, a client that takes longer loses the locks.
 const TIME_TO_RETURN: Duration = Duration::from_millis(1_500);
-/// Attempts in one command.
-pub(super) const REPORTED_AT_ONCE: usize = 1_000;
-/// After this time, the leases of clients that are away have ended.
+pub(super) const ATTEMPTS_PER_COMMAND: usize = 1_000;
+/// How long this node tries to report attempts. After this time, the leases of clients that are away have ended anyway.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
-const FAILED_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Attempts that have ended, and of which the lock table does not know yet.
+/// Attempts that have ended, and that this node has not reported to the lock table yet.
 #[derive(Default)]
 pub struct EndedAttempts {
     attempts: Mutex<Vec<Attempt>>,
@@ -40,9 +40,9 @@ impl Service {
         loop {
             self.ended_attempts.added.notified().await;
             let attempts = std::mem::take(&mut *self.ended_attempts.attempts.lock());
-            for attempts in attempts.chunks(REPORTED_AT_ONCE) {
+            for attempts in attempts.chunks(ATTEMPTS_PER_COMMAND) {
                 self.report_attempts(attempts, AttemptState::Ended).await;
-                // The attempts of waiting requests have ended now.
+                // The report has ended the attempts of waiting requests. An attempt that is still open has a grant.
                 let table = self.table();
                 let is_open = |attempt: &&Attempt| {
                     let mut open = table.open_attempts(attempt.lease);
@@ -56,7 +56,7 @@ impl Service {
         }
     }
 
-    /// Releases locks that were granted to clients after they had gone, unless these ask for them in time.
+    /// Releases locks that were granted to disconnected clients, unless the clients repeat their requests in time.
     async fn release_later(self: Arc<Self>, granted: Vec<Attempt>) {
         sleep(TIME_TO_RETURN).await;
         self.report_attempts(&granted, AttemptState::Abandoned)
@@ -70,23 +70,23 @@ impl Service {
         let attempts = attempts.to_vec();
         let command = Command::ReportAttempts { attempts, state };
         let deadline = Instant::now() + REPORT_TIMEOUT;
-        // It may be applied twice, which has the same effect as once.
+        // A retry is safe: applying this command twice has the same effect as applying it once.
         while let Err(error) = self.node.propose(&command, deadline).await {
-            if Instant::now() + FAILED_PAUSE > deadline {
+            if Instant::now() + RETRY_PAUSE > deadline {
                 tracing::info!(%error, "cannot tell the cluster that clients have disconnected");
                 return;
             }
-            sleep(FAILED_PAUSE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// The attempt of a client that waits for its answer. Dropping it says that the client has gone.
+/// The attempt of a client that waits for its answer. Dropping the attempt reports that the client has disconnected.
 pub struct OpenAttempt {
     service: Arc<Service>,
     lease: LeaseId,
     request: RequestId,
-    /// The positions of the lock table's responses: several if the request was proposed again.
+    /// The positions of the lock table's responses. There are several if the request was proposed again.
     positions: Vec<Position>,
 }
 
@@ -100,7 +100,7 @@ impl OpenAttempt {
         }
     }
 
-    /// Proposes the acquire. If this is cancelled, because the client has gone, the proposal continues without it.
+    /// Proposes the acquire. If the client disconnects and this future is dropped, the proposal still continues.
     pub async fn propose(
         &mut self,
         command: &Arc<Command>,
@@ -126,12 +126,12 @@ impl OpenAttempt {
         outcome
     }
 
-    /// The client has its answer.
+    /// Ends the attempt without a report, because the client gets its final answer.
     pub fn finish(mut self) {
         self.positions.clear();
     }
 
-    /// The client was told to send its request again.
+    /// Ends the attempt after [`TIME_TO_RETURN`], because the client was told to repeat its request.
     pub fn expect_return(self) {
         tokio::spawn(async move {
             sleep(TIME_TO_RETURN).await;
@@ -157,8 +157,8 @@ impl Drop for OpenAttempt {
     }
 }
 
-/// A proposal that continues in the background if it is dropped before its outcome. Otherwise, nobody would know that
-/// the client is not there.
+/// A proposal that continues in the background if it is dropped before it has an outcome. Otherwise, the lock table
+/// would never learn that the client has disconnected.
 struct Proposal<'a> {
     attempt: &'a OpenAttempt,
     outcome: Option<BoxFuture<'static, Result<EntryOutcome, Failure>>>,

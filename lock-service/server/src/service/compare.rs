@@ -1,5 +1,5 @@
-//! Reads locks, decides, and changes them if they are still as they were read. For clients that have no lease
-//! secret.
+//! Changes locks for clients that have no lease secret. It reads the locks, lets the caller decide on changes, and
+//! makes these changes only if the locks are still as they were read.
 
 use std::time::Instant;
 
@@ -16,9 +16,9 @@ use crate::problem::{Failure, refused};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeenLock {
     pub lock: LockName,
-    /// `None` if nobody holds the lock. If it is shared, one of its holders.
+    /// `None` if nobody holds the lock. If the lock has several holders, this is the first holder.
     pub holder: Option<Holder>,
-    /// Nobody holds it, but it cannot be granted: others wait for it, or it is delayed.
+    /// Nobody holds the lock, but it cannot be granted, because other requests wait for it or it is blocked.
     pub is_unavailable: bool,
 }
 
@@ -27,13 +27,13 @@ pub struct Holder {
     pub lease: LeaseId,
     pub seen: SeenHolder,
     pub value: Option<LockValue>,
-    /// The time until its lease expires, in milliseconds; `NEVER_MS` if it never does.
+    /// Milliseconds until the holder's lease expires; `NEVER_MS` if the lease never expires.
     pub remaining_ms: u64,
-    /// Whether only the secret of its lease can change it.
+    /// Whether a client needs the lease secret to change this lock.
     pub has_secret: bool,
 }
 
-/// For whom new leases are created.
+/// The owner and principal of the leases that a change creates.
 #[derive(Clone, Debug, Default)]
 pub struct Taker {
     pub owner: Owner,
@@ -68,8 +68,8 @@ impl SeenLock {
 }
 
 impl Service {
-    /// Gives `decide` these locks, and makes the changes that it returns, one for each lock. If another client was
-    /// faster, `decide` gets the locks again. The answer is linearizable.
+    /// Calls `decide` with the locks in `names`, and makes the changes that `decide` returns, one for each lock. If
+    /// another client changes a lock first, `decide` is called again. The answer is linearizable.
     pub async fn change_locks<T>(
         &self,
         names: &[LockName],
@@ -77,8 +77,8 @@ impl Service {
         deadline: Instant,
         decide: impl Fn(&[SeenLock]) -> (T, Vec<Option<LockChange>>),
     ) -> Result<T, Failure> {
-        // This node can be behind. If there is a change, the lock table refuses it then. If there
-        // is none, a linearizable read has to confirm what was seen.
+        // This node's state can be stale. If `decide` changes a lock based on a stale state, the lock table refuses the
+        // change. If `decide` changes nothing, a linearizable read must confirm the state.
         let mut is_fresh = false;
         loop {
             let see = |table: &LockTable| {
@@ -113,7 +113,7 @@ impl Service {
                 Response::Refused(Refusal::LockDiffers { .. } | Refusal::LockHeld { .. })
                     if Instant::now() < deadline =>
                 {
-                    // This node has applied the refusal, so it knows what the request met.
+                    // This node has applied the refusal, so it has the state that caused the refusal.
                     is_fresh = true;
                 }
                 Response::Refused(refusal) => return Err(refused(&refusal, outcome.position)),

@@ -1,5 +1,5 @@
-//! Ends the requests that wait on a node that has lost its leader. If the node is cut off, the other nodes have a
-//! leader, and clients continue there at once.
+//! Sends waiting clients to another node when this node has lost its leader. If only this node is cut off, the other
+//! nodes have a leader, and the clients can continue there at once.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,8 +11,8 @@ use super::Service;
 use crate::problem::Failure;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a node must have no leader. Most elections are over by then, and clients need not move.
-const PATIENCE: Duration = Duration::from_millis(400);
+/// Clients stay on a node without a leader for this long. Most elections end sooner, and then no client has to move.
+const MAX_TIME_WITHOUT_LEADER: Duration = Duration::from_millis(400);
 
 impl Service {
     /// Notices when this node has lost its leader. Never returns.
@@ -27,15 +27,15 @@ impl Service {
                 continue;
             }
             let since = *missing_since.get_or_insert_with(Instant::now);
-            if !is_reported && since.elapsed() >= PATIENCE {
+            if !is_reported && since.elapsed() >= MAX_TIME_WITHOUT_LEADER {
                 is_reported = true;
                 self.leader_losses.send_replace(());
             }
         }
     }
 
-    /// Returns when clients must continue their event streams on another node, because this one has lost its leader or
-    /// stops.
+    /// Returns a future that completes when this node loses its leader or stops. Clients must then continue their event
+    /// streams on another node.
     pub fn end_of_streams(&self) -> impl Future<Output = ()> + Send + use<> {
         let (mut losses, stopping) = (self.leader_losses.subscribe(), self.stopping.clone());
         async move {

@@ -1,8 +1,8 @@
-//! Has the lock table pass over requests whose clients waited on a lost node. Nobody else knows whether these clients
-//! still wait.
+//! Tells the lock table to skip requests whose clients waited on a lost node: a node that no longer answers the leader.
+//! Only the lost node knows whether these clients still wait.
 //!
-//! The lock table does not say on which node a client waits. So the leader reports all attempts except its own. The
-//! nodes that are alive then propose their requests again, which keep their places in the queues.
+//! The lock table does not record on which node a client waits. So the leader reports all attempts except its own. The
+//! nodes that still run then propose their requests again, and these requests keep their places in the queues.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use raft_core::NodeId;
 use tokio::time::sleep;
 
 use super::Service;
-use super::attempts::REPORTED_AT_ONCE;
+use super::attempts::ATTEMPTS_PER_COMMAND;
 
-/// A member is lost if the leader does not hear from it for a second, and then for this long.
-const SILENT_FOR: Duration = Duration::from_secs(1);
+/// A member is silent when the leader has not heard from it for a second. After this further time, the member is lost.
+const LOST_AFTER: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause between two commands, so that the answers of the other nodes leave room for other proposals.
+/// The pause between two reports. Other nodes propose their requests again after each report, and the pause leaves room
+/// for other proposals.
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A member that does not answer.
-struct Silent {
+struct SilentMember {
     since: Instant,
     is_reported: bool,
 }
@@ -30,7 +30,7 @@ struct Silent {
 impl Service {
     /// Reports the attempts on lost members while this node leads. Never returns.
     pub async fn report_lost_nodes(self: Arc<Self>) {
-        let mut silent: BTreeMap<NodeId, Silent> = BTreeMap::new();
+        let mut silent: BTreeMap<NodeId, SilentMember> = BTreeMap::new();
         loop {
             sleep(CHECK_INTERVAL).await;
             // Only the leader knows which members are silent. On other nodes, this list is empty.
@@ -39,30 +39,30 @@ impl Service {
             let unheard: Vec<NodeId> = unheard.map(|member| member.node).collect();
             silent.retain(|member, _| unheard.contains(member));
             for member in unheard {
-                silent.entry(member).or_insert_with(|| Silent {
+                silent.entry(member).or_insert_with(|| SilentMember {
                     since: Instant::now(),
                     is_reported: false,
                 });
             }
-            let mut is_one_lost = false;
+            let mut has_lost_member = false;
             for member in silent.values_mut() {
-                if !member.is_reported && member.since.elapsed() >= SILENT_FOR {
+                if !member.is_reported && member.since.elapsed() >= LOST_AFTER {
                     member.is_reported = true;
-                    is_one_lost = true;
+                    has_lost_member = true;
                 }
             }
-            if is_one_lost {
-                self.report_other_attempts().await;
+            if has_lost_member {
+                self.report_attempts_on_other_nodes().await;
             }
         }
     }
 
-    async fn report_other_attempts(&self) {
+    async fn report_attempts_on_other_nodes(&self) {
         let table = self.table();
         let is_elsewhere = |it: &Attempt| !self.waiters.contains(it.lease, it.request);
         let attempts: Vec<Attempt> = table.waiting_attempts().filter(is_elsewhere).collect();
         drop(table);
-        for attempts in attempts.chunks(REPORTED_AT_ONCE) {
+        for attempts in attempts.chunks(ATTEMPTS_PER_COMMAND) {
             self.report_attempts(attempts, AttemptState::Lost).await;
             sleep(REPORT_PAUSE).await;
         }

@@ -36,12 +36,12 @@ use crate::problem::{Failure, refused};
 use crate::traces::current_context;
 use crate::waiters::Waiters;
 
-/// Backups that a node writes at the same time. Each keeps a frozen state in memory.
+/// How many backups a node can write at the same time. Each backup keeps a frozen state in memory.
 const MAX_BACKUPS: usize = 2;
-/// How long a node checks whether an access token that it does not know is new.
-const TOKENS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node waits for the newest access tokens, when a client sends an access token that the node does not know.
+const ACCESS_TOKENS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An outcome that does not belong to its command.
+/// Returns the internal error for an outcome that the proposed command cannot have.
 pub fn unexpected(what: &dyn std::fmt::Debug) -> Failure {
     Failure::internal(&format_args!(
         "unexpected outcome in the lock table: {what:?}"
@@ -54,18 +54,17 @@ pub struct Service {
     pub waiters: Waiters,
     ended_attempts: EndedAttempts,
     pub events: EventBroadcaster,
-    /// When the last successful linearizable read began.
+    /// The time at which the last successful linearizable read began.
     confirmed_at: Mutex<Option<Instant>>,
-    /// A permit for each backup that this node can write at the same time.
     pub backups: Arc<Semaphore>,
     stopping: CancellationToken,
     leader_losses: watch::Sender<()>,
 }
 
 impl Service {
-    /// `stopping` is cancelled when this node stops. Then, clients that wait for locks continue on another node, in the
-    /// same places, if they chose the ids of their requests. Other requests are cancelled, because nobody else knows
-    /// their ids.
+    /// Creates the service. When `stopping` is cancelled, requests stop waiting for locks on this node. A request keeps
+    /// its place in the queue if its client chose `lease` and `request_id`, because that client can repeat it on
+    /// another node. All other waiting requests are cancelled, because only this node knows their ids.
     pub fn new(
         node: Arc<Node<LockMachine>>,
         waiters: Waiters,
@@ -88,30 +87,30 @@ impl Service {
         &self.node
     }
 
-    /// Reads this node's lock table, which cannot change meanwhile.
+    /// Calls `read` with this node's lock table. The table cannot change during the call.
     pub fn read<T>(&self, read: impl FnOnce(&LockTable) -> T) -> T {
         self.node.read(|machine| read(&machine.table))
     }
 
-    /// A copy of this node's lock table. It takes a microsecond, and nobody has to wait while it is read.
+    /// Returns a copy of this node's lock table. Copying takes a microsecond, and reading the copy blocks nobody.
     pub fn table(&self) -> LockTable {
         self.read(LockTable::clone)
     }
 
-    /// Watches the events after a position, which this node must have applied.
+    /// Watches the events after the position `after`. This node must have applied that position already.
     pub fn watch(&self, filter: Filter, after: Position) -> Watch {
         let node = self.node.clone();
         let copy = Arc::new(move || node.read(|machine| machine.table.clone()));
         Watch::new(self.events.clone(), copy, filter, after)
     }
 
-    /// For how long this node's state grants no lock because the cluster was restored from a backup, in
-    /// milliseconds.
+    /// After a restore from a backup, the cluster grants no locks for some time. Returns how many milliseconds of this
+    /// time are left, or `None` if no time is left.
     pub fn restore_hold_ms(&self) -> Option<u64> {
         self.read(|table| Some(table.clock().ms_until(table.restore_hold_until()?)))
     }
 
-    /// Has the command replicated and applied. A refusal by the lock table is a failure.
+    /// Proposes the command, and waits until it is applied. Returns an error if the lock table refuses the command.
     pub async fn propose(
         &self,
         command: &Command,
@@ -127,13 +126,13 @@ impl Service {
         }
     }
 
-    /// Fails unless the state accepts the commands of this model version. Others must not be proposed: a
-    /// node with an older build would stop.
+    /// Checks that the lock table has model version `needed` or newer. A command must not be proposed before the table
+    /// has the model version of that command, because a node with an older build would stop.
     pub async fn require(&self, needed: ModelVersion, deadline: Instant) -> Result<(), Failure> {
         if self.read(LockTable::model_version) >= Some(needed) {
             return Ok(());
         }
-        // This node may be behind.
+        // This node may not have applied the newest model version yet.
         self.node.read_barrier(deadline).await?;
         let (version, position) = self.read(|table| (table.model_version(), table.last_position()));
         let needed: Refusal = match version {
@@ -146,11 +145,11 @@ impl Service {
         Err(refused(&needed, position))
     }
 
-    /// Waits until this node has applied every change of the access tokens that was acknowledged before.
+    /// Waits until this node has applied all changes to access tokens that were acknowledged before this call.
     pub async fn catch_up_with_tokens(&self) -> Result<(), Failure> {
         let version = self.read(LockTable::model_version);
         if version.is_none_or(|version| version >= ModelVersion::V6) {
-            let deadline = Instant::now() + TOKENS_TIMEOUT;
+            let deadline = Instant::now() + ACCESS_TOKENS_TIMEOUT;
             self.node.read_barrier(deadline).await?;
         }
         Ok(())
@@ -158,7 +157,7 @@ impl Service {
 
     /// Waits until this node's state is as fresh as requested.
     ///
-    /// For a stale read, returns how old the state can be, in milliseconds, if that is known.
+    /// For a stale read, returns the maximum age of the state in milliseconds, if this age is known.
     pub async fn wait_for_consistency(
         &self,
         consistency: Consistency,

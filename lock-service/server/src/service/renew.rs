@@ -1,4 +1,4 @@
-//! Renews leases. Repeats what is not confirmed in time.
+//! Renews leases, and proposes a renewal again if it is not confirmed in time.
 
 use std::time::{Duration, Instant as StdInstant};
 
@@ -13,14 +13,14 @@ use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::problem::Failure;
 use crate::traces::current_context;
 
-/// Renewals that are not confirmed within this time are proposed again, so that one lost message does not
-/// delay them for longer. The time doubles with every attempt.
+/// Renewals that are not confirmed within this time are proposed again, so that one lost message causes no longer
+/// delay. The time doubles after every timeout.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before renewals are proposed again after an error.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 
 impl Service {
-    /// Renews leases. Returns one answer for each, in order.
+    /// Renews leases. Returns one answer for each lease, in the order of `secrets`.
     pub async fn renew(
         &self,
         secrets: &[LeaseSecret],
@@ -50,7 +50,7 @@ impl Service {
     }
 }
 
-/// A planted bug: the answer that the model will probably give, before anything is committed.
+/// For a planted bug: returns the answer that the model will probably give, before anything is committed.
 fn predict_renewals(table: &LockTable, leases: &[LeaseId]) -> Option<Vec<Renewal>> {
     let predict = |lease: &LeaseId| {
         let view = table.lease(*lease)?;
@@ -68,8 +68,8 @@ fn predict_renewals(table: &LockTable, leases: &[LeaseId]) -> Option<Vec<Renewal
     leases.iter().map(predict).collect()
 }
 
-/// Has renewals committed before `until`. A slow attempt continues while others are made. Executing a
-/// renewal twice is harmless: it only raises deadlines, and clients count from the time they sent it.
+/// Calls `propose` until one attempt succeeds or `until` is reached. A slow attempt continues beside newer attempts.
+/// Applying a renewal twice is harmless: it only extends deadlines, and a client counts from when it sent the renewal.
 async fn commit_renewals<F>(
     propose: impl Fn() -> F,
     until: Instant,
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn commit_renewals_repeats_a_lost_or_slow_one() {
+    async fn commit_renewals_repeats_a_lost_or_slow_attempt() {
         for commits_after in [1_500, 60_000] {
             let attempts = Cell::new(0);
             let propose = async || {

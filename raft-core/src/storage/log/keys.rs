@@ -1,7 +1,7 @@
 //! The layout of the log in RocksDB.
 //!
-//! Every key begins with the group, so that several Raft groups can share a database later. Numbers
-//! are big-endian, so that they sort correctly.
+//! Every key begins with the id of the Raft group, so that several groups can share a database later. Numbers are
+//! big-endian, so that they sort correctly.
 
 use std::io;
 
@@ -58,7 +58,7 @@ pub(super) fn last_entry(db: &DB) -> io::Result<Option<LogId>> {
     }
 }
 
-/// The entry at `index` on disk.
+/// Reads the entry at `index` from RocksDB.
 ///
 /// Entries are read one at a time and never by a scan: until version 8.7, RocksDB's iterators can skip a damaged
 /// block and report no error.

@@ -1,6 +1,6 @@
 //! Stores the Raft log of one node in RocksDB, so that it survives a power cut.
 //!
-//! The log is a row of entries. Each has an index and the term of the leader that made it. For example:
+//! The log is a sequence of entries. Each entry has an index and the term of the leader that created it. For example:
 //!
 //! ```text
 //! index   1  2  3  4 | 5  6  7  8 | 9  10
@@ -10,7 +10,7 @@
 //!
 //! - `append` adds entries at the end. They are readable at once, from the `tail` in memory. The `writer` thread
 //!   collects what is queued, writes it with one sync, and then reports all these entries as durable (group commit).
-//! - `truncate_after` removes entries from the end, if a new leader has others in their place.
+//! - `truncate_after` removes entries from the end, if a new leader has different entries at these indexes.
 //! - `purge` removes entries from the beginning, after a snapshot has covered them.
 //!
 //! When a node starts, `recovery` reads the whole log, and rejects it if synced data is missing.
@@ -19,7 +19,7 @@
 //! - Indexes have no gaps, and terms never decrease.
 //! - An entry or a vote is acknowledged only after it was synced, unless [`SyncPolicy`] says otherwise.
 //! - Appends, votes, truncations and purges are written in the order of the calls, because they share one queue.
-//! - The synced mark never promises more than RocksDB has. It may lag behind: see `synced_mark`.
+//! - The `synced_mark`, a file that records what is durable, may lag behind RocksDB, but never lists more entries.
 //! - A snapshot covers all purged entries.
 //! - A failed write or sync is never retried, because the page cache is unreliable after a failed fsync. The error goes
 //!   to openraft, which stops the node.
@@ -62,8 +62,8 @@ use writer::{Job, Writer};
 
 /// The approximate size limit of one read for replication.
 const MAX_READ_BYTES: usize = 1 << 20;
-/// How often a closing log checks whether others still use it.
-const RELEASE_CHECK: Duration = Duration::from_millis(2);
+/// How often a closed log checks whether other tasks still use it.
+const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The state of the log that is kept in memory.
 #[derive(Default)]
@@ -74,7 +74,7 @@ struct State {
     first: u64,
     /// The last entry's id, or `purged` if the log is empty.
     last: Option<LogId>,
-    /// How often entries were removed. A read from disk begins again if that happens meanwhile.
+    /// Counts truncations and purges. A read from disk starts again if this number changes during the read.
     removals: u64,
     /// The newest membership in the log when it was opened.
     found_membership: Option<StoredMembership>,
@@ -93,15 +93,15 @@ pub(crate) struct LogStore {
     writer: Writer,
 }
 
-/// A log that can be synced before a snapshot is adopted.
+/// A log that can be synced before a snapshot file gets its final name.
 pub(crate) trait SyncLog: Send + Sync + 'static {
     /// Makes all appended entries durable.
     fn sync(&self) -> BoxFuture<'_, io::Result<()>>;
 }
 
 impl LogStore {
-    /// Opens or creates the log in `directory`. Blocking. Fails if the directory cannot be used, or
-    /// if data that was once synced is missing. The error then says what is missing and what to do.
+    /// Opens or creates the log in `directory`. Blocking. Fails if the directory cannot be used, or if data that was
+    /// synced earlier is missing. The error then says what is missing and what to do.
     pub fn open(directory: &Path, sync: SyncPolicy) -> io::Result<Self> {
         let (db, mark, found) = recovery::open(directory)?;
         let db = Arc::new(db);
@@ -132,7 +132,7 @@ impl LogStore {
         check_snapshot(self.shared.state.read().purged, snapshot)
     }
 
-    /// The queue of the writer thread. Holding it does not keep the log open.
+    /// Returns the counters of the writer thread's queue. Holding them does not keep the log open.
     pub fn backlog(&self) -> Arc<Backlog> {
         self.writer.backlog.clone()
     }
@@ -151,11 +151,11 @@ impl LogStore {
             .unwrap_or_else(|_| Err(io::Error::other("the log's writer thread has ended")))
     }
 
-    /// After [`LogStore::close`], waits until only the caller uses the log, or until `limit`.
+    /// After [`LogStore::close`], waits until only the caller uses the log, but for at most `limit`.
     pub async fn wait_until_unused(&self, limit: Duration) {
         let begun = Instant::now();
         while Arc::strong_count(&self.shared) > 1 && begun.elapsed() < limit {
-            tokio::time::sleep(RELEASE_CHECK).await;
+            tokio::time::sleep(UNUSED_CHECK_INTERVAL).await;
         }
     }
 }
@@ -167,8 +167,8 @@ impl SyncLog for LogStore {
 }
 
 impl Shared {
-    /// Entries from `start` on without a gap: at least one, and about [`MAX_READ_BYTES`] at most.
-    /// Nothing if `start` is not before `end`, or the log does not have that entry.
+    /// Returns consecutive entries from `start` on: at least one entry, and at most about [`MAX_READ_BYTES`]. Returns
+    /// no entries if `start` is not before `end`, or if the log has no entry at `start`.
     async fn read(self: &Arc<Self>, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         loop {
             let (end_on_disk, removals) = {
@@ -193,7 +193,7 @@ impl Shared {
     }
 }
 
-/// Entries of `[start, end)`, about [`MAX_READ_BYTES`] at most, but at least one. All must be there.
+/// Reads entries of `[start, end)`: at least one, and at most about [`MAX_READ_BYTES`]. A missing entry is an error.
 fn read_from_disk(db: &DB, start: u64, end: u64) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     let mut bytes = 0;
@@ -209,8 +209,8 @@ fn read_from_disk(db: &DB, start: u64, end: u64) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Checks that entry `next` follows `last` without a gap. A node that appended or applied another
-/// entry would differ from the others.
+/// Checks that entry `next` follows `last` without a gap. A node that appended or applied an entry out of order would
+/// differ from the other nodes.
 pub(crate) fn check_follows(last: Option<LogId>, next: LogId) -> io::Result<()> {
     match last {
         Some(last) if next.index != last.index + 1 => Err(corrupt_data(format!(
@@ -286,8 +286,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // This is written with the next append, and need not be durable before. It only helps a restarted node, which
-        // then does not have to wait for its leader.
+        // The commit index is written with the next append, and need not be durable earlier. It only lets a restarted
+        // node apply entries without waiting for its leader.
         self.shared.state.write().committed = committed;
         Ok(())
     }
@@ -341,7 +341,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.last = state.last.max(Some(upto));
             state.tail.purge(upto.index);
         }
-        // Nobody waits for the purge, because it can be repeated.
+        // Do not wait until the purge is durable, because a lost purge can be repeated.
         self.writer.send(Job::Purge(upto), IOFlushed::noop()).await
     }
 }

@@ -1,12 +1,10 @@
-//! Tests the log with power cuts at random moments. A process appends, votes, truncates and purges,
-//! and reports each step before it begins and after it was acknowledged. Then its power is cut.
-//! After a restart, the log must be in the state after some number of steps, including all
-//! acknowledged ones.
+//! Tests the log with power cuts at random moments. A process appends, votes, truncates and purges. It reports each
+//! step twice: before the step begins, and after the log has acknowledged it. Then the test cuts the power. After a
+//! restart, the log must be as it was after one of the steps, and must include all acknowledged steps.
 //!
-//! The process is this test executable, under the shim of `power-cut`. Each run takes its moments
-//! and steps from a seed, and prints it. `PALISADE_CUTS` sets the number of cuts and
-//! `PALISADE_TEST_SEED` the seed. The timing of disk and scheduler varies, so a replay repeats the
-//! steps, but not always the failure.
+//! The process is this test executable, run under the shim of `power-cut`. Each run derives its steps and the moments
+//! of its cuts from a seed, and prints the seed. `PALISADE_CUTS` sets the number of cuts, and `PALISADE_TEST_SEED` sets
+//! the seed. The timing of disk and scheduler varies, so a replay repeats the steps, but not always the failure.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -24,17 +22,17 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::types::Proposal;
 
-const SUBJECT: &str = "storage::log::power_cuts::use_log_until_power_cut";
+const CHILD_TEST: &str = "storage::log::power_cuts::use_log_until_power_cut";
 const DIRECTORY: &str = "PALISADE_POWER_CUT_LOG";
-const SUBJECT_SEED: &str = "PALISADE_POWER_CUT_SEED";
+const CHILD_SEED: &str = "PALISADE_POWER_CUT_SEED";
 const CUTS: &str = "PALISADE_CUTS";
 const SEED: &str = "PALISADE_TEST_SEED";
 const DEFAULT_CUTS: u64 = 30;
-/// The power is cut within this time after the process started, often while it still recovers. On a busy machine,
-/// where recovery takes longer, the time grows.
-const LONGEST_LIFE: Duration = Duration::from_millis(250);
-/// Begins the process's lines, to distinguish them from those of the test framework.
-const LINE: &str = "@power-cut ";
+/// The power is cut within this time after the process has started, often during recovery. The test raises this time on
+/// a busy machine, where recovery takes longer.
+const MAX_RUN_TIME: Duration = Duration::from_millis(250);
+/// Distinguishes the output lines of the process from the lines of the test framework.
+const PREFIX: &str = "@power-cut ";
 const APPENDS_IN_FLIGHT: usize = 8;
 
 /// The contents of a log that must survive.
@@ -59,7 +57,7 @@ enum Step {
 enum Line {
     /// What the process found after its start.
     Found(State),
-    /// It begins this step.
+    /// The process begins this step.
     Does(Step),
     /// This many steps are durable.
     Acknowledged(usize),
@@ -72,7 +70,7 @@ impl State {
             .or(self.purged)
     }
 
-    fn take(&mut self, step: &Step) {
+    fn apply(&mut self, step: &Step) {
         match step {
             Step::Append(entries) => {
                 for (index, term, checksum) in entries {
@@ -92,7 +90,7 @@ impl State {
 
     /// A random next step that Raft could take.
     fn random_step(&self, random: &mut StdRng, commands: &mut Vec<bytes::Bytes>) -> Step {
-        let behind = self.last_entry().map_or(0, |(_, index)| index + 1);
+        let end = self.last_entry().map_or(0, |(_, index)| index + 1);
         let kept = self.entries.len() as u64;
         match random.random_range(0..100) {
             0..5 => match self.vote {
@@ -100,10 +98,10 @@ impl State {
                 (term, _) => Step::Vote(term + 1, false),
             },
             5..10 if kept > 1 => Step::Truncate {
-                first_removed: behind - random.random_range(1..kept.min(30)),
+                first_removed: end - random.random_range(1..kept.min(30)),
             },
             10..16 if kept > 200 => {
-                let upto = behind - random.random_range(1..kept);
+                let upto = end - random.random_range(1..kept);
                 let (term, _) = self.entries.get(&upto).copied().unwrap_or_default();
                 Step::Purge { term, upto }
             }
@@ -111,7 +109,7 @@ impl State {
                 let term = self.vote.0;
                 let term = term.max(self.last_entry().map_or(0, |(term, _)| term));
                 let entries = (0..random.random_range(1..20)).map(|offset| {
-                    // Mostly small, sometimes several blocks of the WAL.
+                    // Most commands are small, but some commands fill several blocks of the WAL.
                     let most = if random.random_bool(0.02) {
                         100_000
                     } else {
@@ -121,7 +119,7 @@ impl State {
                     random.fill(&mut command[..]);
                     let checksum = crc32fast::hash(&command);
                     commands.push(command.into());
-                    (behind + offset, term, checksum)
+                    (end + offset, term, checksum)
                 });
                 Step::Append(entries.collect())
             }
@@ -136,7 +134,7 @@ fn log_id((term, index): (u64, u64)) -> LogId {
 fn print_line(line: &Line) {
     let text = serde_json::to_string(line).unwrap();
     let mut out = std::io::stdout().lock();
-    writeln!(out, "\n{LINE}{text}").unwrap();
+    writeln!(out, "\n{PREFIX}{text}").unwrap();
     out.flush().unwrap();
 }
 
@@ -167,7 +165,7 @@ async fn use_log_until_power_cut() {
     let Ok(directory) = std::env::var(DIRECTORY) else {
         return;
     };
-    let seed = std::env::var(SUBJECT_SEED).unwrap().parse().unwrap();
+    let seed = std::env::var(CHILD_SEED).unwrap().parse().unwrap();
     let mut random = StdRng::seed_from_u64(seed);
     let mut log = LogStore::open(Path::new(&directory), SyncPolicy::Always).unwrap();
     let mut state = read_state(&mut log).await;
@@ -176,7 +174,7 @@ async fn use_log_until_power_cut() {
     for done in 1.. {
         let mut commands = Vec::new();
         let step = state.random_step(&mut random, &mut commands);
-        state.take(&step);
+        state.apply(&step);
         print_line(&Line::Does(step.clone()));
         match step {
             Step::Append(entries) => {
@@ -219,14 +217,14 @@ async fn use_log_until_power_cut() {
                 log.truncate_after(last).await.unwrap();
                 print_line(&Line::Acknowledged(done));
             }
-            // It becomes durable with the next step.
+            // The purge becomes durable with the next step.
             Step::Purge { term, upto } => log.purge(log_id((term, upto))).await.unwrap(),
         }
     }
 }
 
-/// The states that the log may have after a restart: those after any step from `acknowledged` on. The
-/// vote may be that of a later step, because it is also in the mark.
+/// The states that the log may have after a restart: the state after step `acknowledged`, or after any later step. The
+/// vote may come from a later step than the entries, because the mark also stores the vote.
 #[derive(Default)]
 struct Expected {
     state: State,
@@ -244,7 +242,7 @@ impl Expected {
         let last_vote = votes.fold(state.vote, Ord::max);
         for done in 0..=self.steps.len() {
             if let Some(before) = done.checked_sub(1) {
-                state.take(&self.steps[before]);
+                state.apply(&self.steps[before]);
             }
             let log_is_same = (state.purged, &state.entries) == (found.purged, &found.entries);
             let votes = state.vote..=last_vote;
@@ -264,14 +262,14 @@ impl Expected {
     }
 }
 
-/// Lets the process work for a while, and kills it. Returns what it has said.
-fn work_until_killed(cut: &Cut, seed: u64, life: Duration) -> (ExitStatus, Vec<Line>) {
+/// Starts the process, and kills it after `run_time`. Returns its exit status and the lines that it printed.
+fn work_until_killed(cut: &Cut, seed: u64, run_time: Duration) -> (ExitStatus, Vec<Line>) {
     let mut command = Command::new(std::env::current_exe().unwrap());
     cut.env_for(&mut command);
     let mut process = command
-        .args([SUBJECT, "--exact", "--ignored", "--nocapture"])
+        .args([CHILD_TEST, "--exact", "--ignored", "--nocapture"])
         .env(DIRECTORY, cut.directory())
-        .env(SUBJECT_SEED, seed.to_string())
+        .env(CHILD_SEED, seed.to_string())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
@@ -279,12 +277,12 @@ fn work_until_killed(cut: &Cut, seed: u64, life: Duration) -> (ExitStatus, Vec<L
     let out = BufReader::new(process.stdout.take().unwrap());
     let reader = std::thread::spawn(move || {
         let lines = out.lines().map_while(Result::ok);
-        // The last one may be incomplete.
-        let lines = lines.filter_map(|line| serde_json::from_str(line.strip_prefix(LINE)?).ok());
+        // The last line may be incomplete.
+        let lines = lines.filter_map(|line| serde_json::from_str(line.strip_prefix(PREFIX)?).ok());
         lines.collect()
     });
-    std::thread::sleep(life);
-    // Fails if the process has ended by itself, which its status shows.
+    std::thread::sleep(run_time);
+    // `kill` fails if the process has ended by itself. The exit status shows that case.
     let _ = process.kill();
     (process.wait().unwrap(), reader.join().unwrap())
 }
@@ -299,10 +297,10 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> Result<usize, String> {
         .with_fsync(fsync);
     let mut expected = Expected::default();
     let mut acknowledged = 0;
-    let mut longest_life = LONGEST_LIFE;
+    let mut max_run_time = MAX_RUN_TIME;
     for number in 0..cuts {
-        let life = longest_life.mul_f64(random.random());
-        let (status, lines) = work_until_killed(&cut, random.random(), life);
+        let run_time = max_run_time.mul_f64(random.random());
+        let (status, lines) = work_until_killed(&cut, random.random(), run_time);
         let recovered = !lines.is_empty();
         for line in lines {
             match line {
@@ -324,10 +322,10 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> Result<usize, String> {
             let why = format!("after cut {number}: it ended by itself: {status}");
             return Err(why);
         }
-        longest_life = if recovered {
-            LONGEST_LIFE.max(longest_life * 3 / 4)
+        max_run_time = if recovered {
+            MAX_RUN_TIME.max(max_run_time * 3 / 4)
         } else {
-            longest_life * 5 / 4
+            max_run_time * 5 / 4
         };
         let applied = cut.apply_torn(|unsynced_bytes| {
             let kept_bytes = match random.random_range(0..3) {
@@ -353,15 +351,15 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> Result<usize, String> {
     Ok(acknowledged)
 }
 
-fn number(variable: &str) -> Option<u64> {
+fn env_number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().expect("a number"))
 }
 
 #[test]
 fn power_cuts_lose_no_acknowledged_entry_or_vote() {
-    let cuts = number(CUTS).unwrap_or(DEFAULT_CUTS);
-    let seed = number(SEED).unwrap_or_else(rand::random);
+    let cuts = env_number(CUTS).unwrap_or(DEFAULT_CUTS);
+    let seed = env_number(SEED).unwrap_or_else(rand::random);
     let acknowledged = run(cuts, seed, Fsync::Honest).unwrap();
     assert!(acknowledged as u64 > cuts, "only {acknowledged} steps");
 }

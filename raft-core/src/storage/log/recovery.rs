@@ -1,11 +1,10 @@
 //! Opens the log and decides whether it is intact.
 //!
-//! A log that lost synced data is rejected, because a node that forgets an acknowledged entry or a
-//! vote can elect a leader that lacks committed entries. The error says what is missing and how to
-//! rebuild the node from its peers.
+//! A log that has lost synced data is rejected. If a node forgot an acknowledged entry or a vote, it could elect a
+//! leader that lacks committed entries. The error says what is missing, and how to rebuild the node from its peers.
 //!
-//! Recovery never repairs a log and never changes a rejected one. It first reads everything through
-//! a read-only view, because opening a database for writing replays its WAL and then deletes it.
+//! Recovery never repairs a log, and never changes a rejected log. It first reads everything in read-only mode, because
+//! RocksDB replays and then deletes its write-ahead log (WAL) when it opens a database for writing.
 
 use std::io;
 use std::path::Path;
@@ -31,14 +30,14 @@ pub(crate) struct Contents {
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
     pub first: Option<LogId>,
-    /// The id of the last entry, or `purged` if there is none.
+    /// The id of the last entry, or `purged` if the log is empty.
     pub last: Option<LogId>,
     pub membership: Option<StoredMembership>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Examined {
-    /// `None` if the file is damaged; see `problems`.
+    /// `None` if the file of the synced mark is missing or damaged; see `problems`.
     pub mark: Option<Reading>,
     /// `None` if the database cannot be read.
     pub contents: Option<Contents>,
@@ -48,15 +47,14 @@ pub(crate) struct Examined {
     pub torn: bool,
 }
 
-/// The error message for a rejected log.
-fn rejection(directory: &Path, why: io::Error) -> io::Error {
+fn rejection_error(directory: &Path, why: io::Error) -> io::Error {
     let kind = why.kind();
     let directory = directory.display();
     let verdict = match kind {
-        // Written by another build. Nothing is lost.
+        // Another build wrote the log. Nothing is lost.
         io::ErrorKind::Unsupported => format!("the log in {directory}: {why}"),
         io::ErrorKind::InvalidData => format!("the log in {directory} is damaged: {why}"),
-        // No file descriptors, no permission, an unreadable disk: the log may be intact.
+        // The log may be intact: file descriptors or permissions may be missing, or the disk may be unreadable.
         _ => format!("the log in {directory} cannot be used: {why}"),
     };
     with_remedy(io::Error::new(kind, verdict))
@@ -68,7 +66,7 @@ const HOW_TO_REBUILD: &str = "This node must not vote with it, so it will not st
     directory; it comes back as a new node. If the peers cannot serve either, see `A damaged node` \
     in docs/operating/problems.md first";
 
-/// Adds what to do to an error about damage.
+/// If `error` is about damaged data, adds the advice on how to rebuild the node.
 pub(crate) fn with_remedy(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::InvalidData => {
@@ -80,7 +78,7 @@ pub(crate) fn with_remedy(error: io::Error) -> io::Error {
 
 fn options() -> Options {
     let mut options = Options::default();
-    // Stops at the first invalid record. The mark then distinguishes a torn tail from lost data.
+    // RocksDB stops at the first invalid record. The mark then shows whether this is an unfinished write or lost data.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_paranoid_checks(true);
     options.set_max_total_wal_size(256 << 20);
@@ -90,8 +88,8 @@ fn options() -> Options {
     options.set_keep_log_file_num(4);
     // Not every build of RocksDB can read compressed tables, and the entries are small.
     options.set_compression_type(DBCompressionType::None);
-    // RocksDB's text log is on the same disk. Debian's build aborts if it cannot be written, before the
-    // error of the write that matters is returned.
+    // RocksDB writes its own messages to a file on the same disk. If that fails, Debian's build of RocksDB aborts the
+    // process before it returns the error of the real write.
     options.set_log_level(LogLevel::Fatal);
     options.set_block_based_table_factory(&table_files::options());
     options
@@ -99,7 +97,7 @@ fn options() -> Options {
 
 pub(super) fn open(directory: &Path) -> io::Result<(DB, Mark, Contents)> {
     create_durable(directory)?;
-    let reject = |error| rejection(directory, error);
+    let reject = |error| rejection_error(directory, error);
     let database = directory.join(DATABASE);
     let mark_path = directory.join(MARK);
     let exists = mark_path.exists() || database.join("CURRENT").exists();
@@ -112,7 +110,7 @@ pub(super) fn open(directory: &Path) -> io::Result<(DB, Mark, Contents)> {
         (mark, examined.contents.unwrap_or_default())
     } else {
         let mark = Mark::create(&mark_path)?;
-        // Before the database: otherwise a power cut could leave a database without its mark.
+        // Sync the mark before creating the database. Otherwise, a power cut could leave a database without a mark.
         sync(directory)?;
         (mark, Contents::default())
     };
@@ -132,8 +130,8 @@ pub(super) fn open(directory: &Path) -> io::Result<(DB, Mark, Contents)> {
     Ok((db, mark, contents))
 }
 
-/// Reads the whole log, verifies every checksum, and reports problems. Calls `visit_entry` for each entry.
-/// Changes nothing.
+/// Reads the whole log without changing it, verifies every checksum, and reports problems. Calls `visit_entry` for each
+/// entry.
 pub(crate) fn examine(
     directory: &Path,
     visit_entry: &mut dyn FnMut(&Entry) -> io::Result<()>,
@@ -141,7 +139,7 @@ pub(crate) fn examine(
     let mut problems = Vec::new();
     let database = directory.join(DATABASE);
     let mark_path = directory.join(MARK);
-    // What was durable, according to the mark.
+    // Read the mark, which says what was durable.
     let mark = if mark_path.exists() {
         Mark::read(&mark_path)
             .map_err(|error| problems.push(error))
@@ -151,13 +149,13 @@ pub(crate) fn examine(
         None
     };
     let mut torn = false;
-    // What the database has, and whether its write-ahead log is damaged.
+    // Read the database, and check its WAL for damage.
     let mut contents = if database.join("CURRENT").exists() {
         let read = table_files::check(&database)
             .and_then(|()| {
                 DB::open_for_read_only(&options(), &database, false).map_err(keys::storage_error)
             })
-            .and_then(|db| read(&db, visit_entry));
+            .and_then(|db| read_db(&db, visit_entry));
         match wal_damage::has_torn_record(&database) {
             Ok(is_torn) => torn = is_torn,
             Err(error) => problems.push(error),
@@ -168,7 +166,7 @@ pub(crate) fn examine(
         // database.
         Some(Contents::default())
     };
-    // Whether the database has everything that was durable.
+    // Check that the database has everything that was durable.
     if let (Some(mark), Some(contents)) = (&mark, &mut contents) {
         let exists = database.join("CURRENT").exists();
         check_mark(mark, contents, exists, &mut problems);
@@ -181,7 +179,7 @@ pub(crate) fn examine(
     }
 }
 
-/// Compares the contents of the database with the mark, and takes the mark's vote if it is newer.
+/// Compares the database with the mark. If the mark has a newer vote, copies that vote into `contents`.
 fn check_mark(
     mark: &Reading,
     contents: &mut Contents,
@@ -221,8 +219,8 @@ fn read_meta<T: serde::de::DeserializeOwned>(db: &DB, name: &str) -> io::Result<
         .transpose()
 }
 
-/// Reads everything. Every entry must be decodable, none may be missing, and terms must not decrease.
-fn read(db: &DB, visit_entry: &mut dyn FnMut(&Entry) -> io::Result<()>) -> io::Result<Contents> {
+/// Reads the whole database. Fails if an entry cannot be decoded or is missing, or if the terms decrease.
+fn read_db(db: &DB, visit_entry: &mut dyn FnMut(&Entry) -> io::Result<()>) -> io::Result<Contents> {
     let purged: Option<LogId> = read_meta(db, keys::PURGED)?;
     let mut contents = Contents {
         vote: read_meta(db, keys::VOTE)?,
@@ -245,15 +243,14 @@ fn read(db: &DB, visit_entry: &mut dyn FnMut(&Entry) -> io::Result<()>) -> io::R
         contents.last = Some(log_id);
         next += 1;
     }
-    if let Some(behind) = keys::last_entry(db)?.filter(|last| last.index >= next) {
-        let why = format!("entry {next} is missing, although the log continues to {behind}");
+    if let Some(later) = keys::last_entry(db)?.filter(|last| last.index >= next) {
+        let why = format!("entry {next} is missing, although the log continues to {later}");
         return Err(corrupt_data(why));
     }
     Ok(contents)
 }
 
-/// Checks that a snapshot covers all entries that were purged. Otherwise the state cannot be
-/// rebuilt.
+/// Checks that a snapshot covers all entries that were purged. Otherwise, the state cannot be rebuilt.
 pub(crate) fn check_snapshot(purged: Option<LogId>, covered: Option<u64>) -> io::Result<()> {
     match purged {
         Some(LogId { index, .. }) if covered < Some(index) => Err(corrupt_data(format!(

@@ -1,15 +1,16 @@
 //! The synced mark: a small file beside RocksDB that records what is durable.
 //!
-//! RocksDB's recovery cannot distinguish a torn, unsynced tail from lost, synced data: both end the
-//! log early. The mark can. Recovery requires `last index >= mark`. The mark lags by up to about a
-//! second, so the loss of that much synced data can go unnoticed. It never runs ahead: the database
-//! is always synced first, and the mark is lowered and synced before a truncation.
+//! After a power cut, RocksDB cannot distinguish a torn (partly written) record that was never synced from synced data
+//! that was lost. In both cases, the log ends early. The mark shows the difference: recovery requires all entries that
+//! the mark lists as synced. The mark lags by up to about a second, so a loss within that last second can go unnoticed.
+//! The mark never lists too many entries: the database is synced first, and the mark is lowered and synced before a
+//! truncation.
 //!
-//! The mark also has a copy of the vote. Both copies are synced at the same time, because an election
-//! waits for them, so either can be the newer one after a power cut.
+//! The mark also has a copy of the vote. RocksDB and the mark sync a vote at the same time, because an election waits
+//! for both. So after a power cut, either of them can have the newer vote.
 //!
-//! The file has two slots, written in turn, each with a sequence number and a checksum, in separate
-//! sectors. A torn write damages only the slot that is being written.
+//! The file has two slots in separate sectors, which are written in turn. Each slot has a sequence number and a
+//! checksum. A torn write damages only the slot that is being written.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -33,9 +34,9 @@ const FILE_BYTES: u64 = 8192;
 pub(crate) struct Durable {
     /// The newest term in which this node has voted or followed a leader.
     pub term: u64,
-    /// The candidate or leader of that term. 0 in marks of older builds, which did not keep it.
+    /// The candidate or leader of that term. It is 0 in the marks of older builds, which did not store this field.
     pub voted_for: NodeId,
-    /// The last synced index plus one; 0 if there is none.
+    /// The last synced index plus one; 0 if no entry is synced.
     pub synced_below: u64,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct Mark {
     file: File,
     path: PathBuf,
     sequence: u64,
-    /// What the file says.
+    /// The value that is stored in the file.
     pub value: Durable,
 }
 
@@ -51,8 +52,7 @@ pub(super) struct Mark {
 pub(crate) struct Reading {
     sequence: u64,
     pub value: Durable,
-    /// One slot is invalid: a write torn by a power cut, or damage. The other one, which is one
-    /// write older, is used.
+    /// Whether one slot is invalid, after a torn write or damage. The valid slot is used, and may be one write older.
     pub one_slot_spoiled: bool,
 }
 
@@ -107,7 +107,7 @@ impl Mark {
         for offset in SLOT_OFFSETS {
             let mut slot = [0; SLOT_BYTES];
             file.read_exact_at(&mut slot, offset)?;
-            // The second one is empty until it is written.
+            // A slot contains only zeros until it is first written.
             if slot != [0; SLOT_BYTES] {
                 found.push(decode(&slot, path)?);
             }
@@ -122,7 +122,7 @@ impl Mark {
         })
     }
 
-    /// Replaces the mark, durably, if it differs.
+    /// Stores `value` durably, unless the mark has this value already.
     pub fn advance(&mut self, value: Durable) -> io::Result<()> {
         if value == self.value {
             return Ok(());
@@ -150,7 +150,7 @@ fn encode(sequence: u64, value: Durable) -> [u8; SLOT_BYTES] {
     fields.put_u32_le(VERSION);
     fields.put_u64_le(sequence);
     fields.put_u64_le(value.term);
-    // This byte belongs to older builds.
+    // Only older builds use this byte.
     fields.put_u8(0);
     fields.put_u64_le(value.synced_below);
     fields.put_u64_le(value.voted_for.0);
@@ -159,7 +159,7 @@ fn encode(sequence: u64, value: Durable) -> [u8; SLOT_BYTES] {
     slot
 }
 
-/// The sequence number and the value; `None` if the slot is damaged.
+/// Returns the sequence number and the value of a slot, or `None` if the slot is damaged.
 fn decode(slot: &[u8; SLOT_BYTES], path: &Path) -> io::Result<Option<(u64, Durable)>> {
     let checksum = crc32fast::hash(&slot[..SLOT_BYTES - 4]);
     if &slot[..8] != MAGIC || slot[SLOT_BYTES - 4..] != checksum.to_le_bytes() {
@@ -193,7 +193,7 @@ mod tests {
         }
     }
 
-    /// A mark that was written twice.
+    /// Creates a mark and advances it twice.
     fn write_mark() -> (tempfile::TempDir, PathBuf, Mark) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("mark");

@@ -1,13 +1,12 @@
 //! Checks RocksDB's table files before RocksDB opens them.
 //!
-//! RocksDB verifies every block of a table before it parses it, except the table's properties.
-//! Distributions build RocksDB with assertions, so a flipped bit in the properties would abort the
-//! process. This check returns an error instead, which tells the operator what is damaged.
+//! RocksDB verifies each block of a table before it parses the block, except the block with the table's properties.
+//! Linux distributions build RocksDB with assertions, so a flipped bit in the properties would abort the process. This
+//! check returns an error instead, which tells the operator what is damaged.
 //!
-//! The format is that of RocksDB (`table/format.h`). A table consists of blocks, each followed by
-//! its compression type and a masked CRC-32C over both. The last part is a footer. It begins with
-//! the checksum type and the place of an index of the other blocks, and ends with the format
-//! version and a magic number.
+//! RocksDB defines the format in `table/format.h`. A table consists of blocks and a footer. Each block is followed by
+//! its compression type, and by a masked CRC-32C over the block and that type. The footer begins with the checksum type
+//! and the location of an index block. It ends with the format version and a magic number.
 
 use std::fs::File;
 use std::io;
@@ -21,11 +20,11 @@ use crate::error::{corrupt_data, with_context};
 use crate::storage::codec::unknown_version;
 use crate::storage::durable_fs::files;
 
-/// The newest version that every supported RocksDB reads, from 6.6 on.
+/// The newest table format that all supported versions of RocksDB (6.6 and later) can read.
 const FORMAT_VERSION: u8 = 5;
 const MAGIC: [u8; 8] = 0x88e2_41b7_85f4_cff7_u64.to_le_bytes();
 const FOOTER_BYTES: usize = 53;
-/// Behind each block: its compression type and its checksum.
+/// The bytes after each block: its compression type and its checksum.
 const TRAILER_BYTES: usize = 5;
 const CRC32C: u8 = 1;
 
@@ -36,8 +35,8 @@ pub(super) fn options() -> BlockBasedOptions {
     options
 }
 
-/// Reads the properties of every table in a database that was written to its end. Fails with
-/// `Unsupported` for a table of a newer RocksDB, and with `InvalidData` for a damaged one.
+/// Checks the properties of every completely written table in a database. Fails with `Unsupported` for a table of a
+/// newer RocksDB, and with `InvalidData` for a damaged table.
 pub(super) fn check(database: &Path) -> io::Result<()> {
     for path in files(database, "sst")? {
         check_table(&File::open(&path)?).map_err(|error| with_context(path.display(), error))?;
@@ -47,8 +46,8 @@ pub(super) fn check(database: &Path) -> io::Result<()> {
 
 fn check_table(file: &File) -> io::Result<()> {
     let end = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
-    // A power cut during the write can leave a table without a footer, which RocksDB deletes. If
-    // the table was complete before, RocksDB reports the damage.
+    // A power cut during the write can leave a table without a footer, and RocksDB deletes such a table. If a complete
+    // table has lost its footer, RocksDB reports the damage.
     let Some(blocks_end) = end.checked_sub(FOOTER_BYTES) else {
         return Ok(());
     };
@@ -62,7 +61,7 @@ fn check_table(file: &File) -> io::Result<()> {
         return Err(unknown_version("the table", version, FORMAT_VERSION));
     }
     if footer[0] != CRC32C {
-        // A table of an older build, with another checksum. Only RocksDB itself checks it.
+        // An older build wrote this table, with another type of checksum. Only RocksDB itself checks such a table.
         return Ok(());
     }
     let block = |mut place: &[u8]| -> io::Result<Vec<u8>> {
@@ -92,7 +91,8 @@ fn read(file: &File, offset: usize, length: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a number of seven bits a byte, low ones first. Whatever is too large lies outside any file.
+/// Reads a varint: seven bits per byte, lowest bits first. If the varint is incomplete or too long, returns
+/// `usize::MAX`, which is outside of every file.
 fn varint(bytes: &mut &[u8]) -> usize {
     let mut number = 0;
     for shift in (0..usize::BITS).step_by(7) {

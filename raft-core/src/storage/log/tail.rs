@@ -1,6 +1,6 @@
-//! The newest entries of the log in memory. Replication and apply usually read only these.
+//! Keeps the newest entries of the log in memory. Replication and the apply task usually read only these entries.
 //!
-//! Holds all unwritten entries, and older ones up to a size limit.
+//! The tail holds all entries that are not in RocksDB yet, and older entries up to a size limit.
 
 use std::collections::VecDeque;
 
@@ -10,9 +10,9 @@ use openraft::entry::RaftEntry;
 use crate::types::Entry;
 
 /// Above this size, written entries are dropped from memory.
-const BUDGET_BYTES: usize = 16 << 20;
+const MAX_TAIL_BYTES: usize = 16 << 20;
 
-/// The approximate size of an entry, in memory or in a frame.
+/// The approximate size of an entry, in memory or in a network frame.
 pub(super) fn size(entry: &Entry) -> usize {
     64 + match &entry.payload {
         EntryPayload::Normal(proposal) => proposal.command.len(),
@@ -36,7 +36,7 @@ impl Tail {
     pub fn push(&mut self, entry: Entry) {
         self.bytes += size(&entry);
         self.entries.push_back(entry);
-        while self.bytes > BUDGET_BYTES && self.first() < Some(self.written_below) {
+        while self.bytes > MAX_TAIL_BYTES && self.first() < Some(self.written_below) {
             self.pop_front();
         }
     }
@@ -61,8 +61,8 @@ impl Tail {
         }
     }
 
-    /// Entries of `[start, end)`, about `max_bytes` at most, but at least one. `None` if `start` is
-    /// older than the entries in memory.
+    /// Returns entries of `[start, end)`: at least one entry, and at most about `max_bytes`. Returns `None` if the
+    /// entry at `start` is not in memory.
     pub fn read(&self, start: u64, end: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let first = self.first()?;
         let skip = usize::try_from(start.checked_sub(first)?).ok()?;

@@ -106,7 +106,7 @@ async fn append(log: &mut LogStore, term: u64, indexes: std::ops::Range<u64>) {
 async fn open_names_what_a_log_has_lost() {
     type Lose = fn(&Path);
     let losses: [(&str, Lose); 4] = [
-        // A database that was younger, beside the newer mark.
+        // The database is in an earlier state than the mark.
         (
             "log entries 40 to 49 are missing, although they were synced to disk",
             |log| delete_entries(log, 40..50),
@@ -145,7 +145,7 @@ async fn dropped_log_releases_its_database() {
     }
 }
 
-/// A stopped log of 50 entries and a vote, of which all is durable and the mark says so.
+/// Creates a closed log with 50 entries and a vote. Everything is durable, and the mark records this.
 async fn stopped_log() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut log = LogStore::open(folder.path(), SyncPolicy::Always).unwrap();
@@ -190,7 +190,7 @@ async fn open_drops_only_a_torn_unsynced_tail() {
     let folder = stopped_log().await;
     let wal = database_file(folder.path(), "log");
     let synced = std::fs::read(&wal).unwrap();
-    // The first record again, cut anywhere: what an append leaves that was not synced in time.
+    // Append a part of the first record again. This looks like an append that a power cut has interrupted.
     for length in [1, 6, 7, 20] {
         let torn = [&synced[..], &synced[..length]].concat();
         std::fs::write(&wal, torn).unwrap();
@@ -243,7 +243,7 @@ async fn open_rejects_damage_that_is_newer_than_the_mark() {
 #[tokio::test]
 async fn read_never_serves_a_damaged_table() {
     let folder = stopped_log().await;
-    // Opening writes what it recovers from the WAL into a table.
+    // When RocksDB opens, it writes the records of the WAL into a table.
     let log = LogStore::open(folder.path(), SyncPolicy::Always).unwrap();
     log.close().await.unwrap();
     drop(log);
@@ -257,7 +257,7 @@ async fn read_never_serves_a_damaged_table() {
         std::fs::write(&table, bytes).unwrap();
         let examined = examine(folder.path(), &mut |_| Ok(()));
         if examined.problems.is_empty() {
-            // Bytes that do not belong to the log: statistics and padding.
+            // The flipped bit is in statistics or padding, which do not belong to the log.
             assert_eq!(examined.contents.as_ref(), Some(&expected), "byte {at}");
         } else {
             refused += 1;
@@ -275,7 +275,8 @@ async fn read_never_serves_a_damaged_table() {
     }
 }
 
-/// Until version 8.7, RocksDB's scans skip a table whose first block is damaged, if it follows another.
+/// Until version 8.7, a scan in RocksDB skips a table whose first block is damaged, if that table follows another
+/// table.
 #[tokio::test]
 async fn read_skips_no_entries_of_damaged_tables() {
     const ENTRIES: u64 = 10_000;
@@ -308,7 +309,7 @@ async fn read_skips_no_entries_of_damaged_tables() {
     }
 }
 
-/// Has RocksDB distribute the log over several tables, as it does with a large one.
+/// Makes RocksDB split the log into several tables, as it does with a large log.
 fn split_table(folder: &Path) -> Vec<std::path::PathBuf> {
     let database = folder.join("rocksdb");
     let mut options = Options::default();

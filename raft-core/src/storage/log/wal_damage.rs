@@ -1,16 +1,16 @@
-//! Distinguishes a torn tail of RocksDB's write-ahead log from damage in the middle.
+//! Distinguishes a torn (partly written) last record in RocksDB's write-ahead log (WAL) from damage in the middle.
 //!
-//! Recovery stops at the first invalid record. The writer syncs each record before it begins the
-//! next, so an invalid record that is followed by a valid one was durable once and is damaged. The
-//! synced mark detects that too, but about a second late.
+//! Recovery stops at the first invalid record. The writer syncs each record before it begins the next record. So if a
+//! valid record follows an invalid record, the invalid record was durable and is now damaged. The synced mark detects
+//! such damage too, but not in the records of about the last second.
 //!
-//! The format is RocksDB's (`db/log_format.h`): blocks of 32 KiB with fragments, each with a masked
-//! CRC-32C over type and payload, its length and its type.
+//! RocksDB defines the format in `db/log_format.h`. The WAL consists of blocks of 32 KiB, and a record consists of
+//! fragments in these blocks. A fragment begins with a masked CRC-32C over its type and payload, its length, and its
+//! type.
 //!
-//! Two kinds of damage are not detected: in the newest record, which looks torn, and in the length
-//! of a record in the same block, because the following records cannot be found. Without syncs
-//! (`SyncPolicy::Never`), a power cut can leave what looks like damage, and the log is rejected
-//! too.
+//! Two kinds of damage are not detected. Damage in the newest record looks like a torn write. A damaged length in the
+//! last block hides the records that follow. Without syncs (`SyncPolicy::Never`), a power cut can leave a WAL that
+//! looks damaged, and then the log is rejected too.
 
 use std::fs;
 use std::io;
@@ -22,11 +22,11 @@ use crate::storage::durable_fs::files;
 pub(super) const BLOCK_BYTES: usize = 32 * 1024;
 pub(super) const HEADER_BYTES: usize = 7;
 
-/// Whether the logs of a database have a torn record. Reads whole files, one at a time. Fails with
-/// `InvalidData` if a valid record follows the invalid one.
+/// Whether a WAL file of the database has a torn record. Reads whole files, one at a time. Fails with `InvalidData` if
+/// a valid record follows an invalid record.
 pub(super) fn has_torn_record(database: &Path) -> io::Result<bool> {
     let mut is_torn = false;
-    // Their names are numbers, so the oldest comes first.
+    // The file names are numbers, so the oldest file comes first.
     for file in files(database, "log")? {
         let log = fs::read(&file)?;
         let Err(bad) = find_record(&log, 0, false) else {
@@ -38,22 +38,22 @@ pub(super) fn has_torn_record(database: &Path) -> io::Result<bool> {
                 file.display()
             )));
         }
-        // The log is extended with zeros in advance.
+        // Zeros are not a torn record, because `wal_extension` appends them in advance.
         is_torn |= log[bad..].iter().any(|byte| *byte != 0);
     }
     Ok(is_torn)
 }
 
-/// The checksum in RocksDB's files.
+/// Computes the checksum that RocksDB uses in its files.
 pub(super) fn masked_crc32c(bytes: &[u8]) -> u32 {
     crc32c::crc32c(bytes)
         .rotate_right(15)
         .wrapping_add(0xa282_ead8)
 }
 
-/// The next valid record after an invalid fragment.
+/// Returns the offset of the next valid record after the invalid fragment at `bad`.
 fn record_after(log: &[u8], bad: usize) -> Option<usize> {
-    // The next fragment is where this one's length says, if that is intact, and at every block.
+    // An intact length field leads to the next fragment. Also, every block begins with a fragment.
     let mut from = length(log, bad).map_or(next_block(bad), |length| bad + HEADER_BYTES + length);
     while from < log.len() {
         match find_record(log, from, true) {
@@ -64,9 +64,9 @@ fn record_after(log: &[u8], bad: usize) -> Option<usize> {
     None
 }
 
-/// Follows the fragments to the end of the log, or if `is_wanted` to the beginning of the next record. The error is the
-/// offset of an invalid fragment.
-fn find_record(log: &[u8], from: usize, is_wanted: bool) -> Result<Option<usize>, usize> {
+/// Follows the fragments from offset `from` to the end of the log. With `stop_at_record`, stops at the first fragment
+/// that begins a record, and returns its offset. The error is the offset of an invalid fragment.
+fn find_record(log: &[u8], from: usize, stop_at_record: bool) -> Result<Option<usize>, usize> {
     let mut at = from;
     while at < log.len() {
         if next_block(at) - at < HEADER_BYTES {
@@ -74,7 +74,7 @@ fn find_record(log: &[u8], from: usize, is_wanted: bool) -> Result<Option<usize>
             continue;
         }
         let (begins_record, length) = fragment(log, at).ok_or(at)?;
-        if is_wanted && begins_record {
+        if stop_at_record && begins_record {
             return Ok(Some(at));
         }
         at += HEADER_BYTES + length;
@@ -86,19 +86,19 @@ fn next_block(at: usize) -> usize {
     (at / BLOCK_BYTES + 1) * BLOCK_BYTES
 }
 
-/// The length in a fragment's header, if the log is long enough.
+/// Returns the length from the header of a fragment, or `None` if the fragment would not fit in its block and the log.
 fn length(log: &[u8], at: usize) -> Option<usize> {
     let bytes = log.get(at + 4..at + 6)?;
     let length = usize::from(u16::from_le_bytes([bytes[0], bytes[1]]));
     (at + HEADER_BYTES + length <= next_block(at).min(log.len())).then_some(length)
 }
 
-/// Whether a fragment is the first of its record, and its length; `None` if it is invalid.
+/// Returns whether the fragment at `at` begins a record, and the length of the fragment. `None` if it is invalid.
 fn fragment(log: &[u8], at: usize) -> Option<(bool, usize)> {
     let length = length(log, at)?;
-    let sealed = log.get(at + 6..at + HEADER_BYTES + length)?;
-    let is_valid = log[at..at + 4] == masked_crc32c(sealed).to_le_bytes();
-    (is_valid && matches!(sealed[0], 1..=4)).then_some((sealed[0] <= 2, length))
+    let covered = log.get(at + 6..at + HEADER_BYTES + length)?;
+    let is_valid = log[at..at + 4] == masked_crc32c(covered).to_le_bytes();
+    (is_valid && matches!(covered[0], 1..=4)).then_some((covered[0] <= 2, length))
 }
 
 #[cfg(test)]
@@ -109,8 +109,8 @@ mod tests {
     use super::*;
     use crate::storage::flip_bits;
 
-    /// A log that RocksDB wrote, of records of these sizes, and where each begins.
-    fn written(sizes: &[usize]) -> (Vec<u8>, Vec<usize>) {
+    /// Writes records of these sizes with RocksDB. Returns the WAL and the offset of each record.
+    fn write_wal(sizes: &[usize]) -> (Vec<u8>, Vec<usize>) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("rocksdb");
         let db = DB::open_default(&path).unwrap();
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn damage_in_accepts_a_torn_last_record() {
-        let (log, begins) = written(&[10, 300, 70_000]);
+        let (log, begins) = write_wal(&[10, 300, 70_000]);
         assert_eq!(find_record(&log, 0, false), Ok(None));
         for length in (0..log.len()).step_by(11) {
             assert_eq!(damage_in(&log[..length]), None, "cut to {length}");
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn damage_in_finds_a_flipped_bit_before_the_last_record() {
-        let (log, begins) = written(&[10, 300, 70_000, 20, 30, 40]);
+        let (log, begins) = write_wal(&[10, 300, 70_000, 20, 30, 40]);
         let last_block = log.len() / BLOCK_BYTES * BLOCK_BYTES;
         let last = *begins.last().unwrap();
         let is_length = |at: usize| {
@@ -165,7 +165,7 @@ mod tests {
                     assert!(bad <= at && at < next, "bit at {at}: {bad}, {next}");
                     assert!(begins.contains(&next), "bit at {at}: {next}");
                 }
-                // It looks torn.
+                // Damage in the last record looks like a torn write.
                 None if at >= last => {}
                 None => {
                     assert!(at >= last_block && is_length(at), "bit at {at} is missed");

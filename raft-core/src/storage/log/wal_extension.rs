@@ -1,8 +1,8 @@
-//! Extends RocksDB's write-ahead log with zeros, for RocksDB to write over.
+//! Appends zeros to RocksDB's write-ahead log (WAL) in advance, which makes syncs faster.
 //!
-//! After a write that makes a file longer, a sync must also write the new length. On ext4 that doubles its time.
-//! RocksDB writes at an offset of its own, skips zeros when it reads the log, and cuts them off when it closes it.
-//! Zeros are only appended, so they never replace anything.
+//! After a write that makes a file longer, a sync must also write the new length. On ext4, that doubles the time of the
+//! sync. RocksDB keeps its own write offset, so it overwrites the zeros. It skips zeros when it reads the WAL, and cuts
+//! them off when it closes the WAL. This module only appends zeros, so they never replace data.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -37,12 +37,12 @@ impl WalExtension {
     }
 
     fn extend(&self) -> io::Result<()> {
-        // RocksDB begins a new log now and then. The first records there do without zeros.
+        // RocksDB sometimes begins a new WAL file. The first records in that file are written without zeros in advance.
         let Some(newest) = files(&self.database, "log")?.pop() else {
             return Ok(());
         };
         let mut log = OpenOptions::new().append(true).open(newest)?;
-        // Up to the end of a block: RocksDB would take a few bytes behind it for a torn record.
+        // Fill exactly to the end of a block. RocksDB would mistake a few bytes in the next block for a torn record.
         let in_last_block = log.metadata()?.len() as usize % BLOCK_BYTES;
         log.write_all(&vec![0; EXTENSION_BYTES - in_last_block])
     }
@@ -57,10 +57,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn make_room_spares_most_writes_a_longer_file() {
+    fn make_room_keeps_most_writes_from_growing_the_file() {
         let folder = tempfile::tempdir().unwrap();
         let database = folder.path().join("rocksdb");
-        // It begins a new log for every hundred records, and deletes none.
+        // With these options, RocksDB begins a new WAL file after every hundred records, and deletes no WAL file.
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_write_buffer_size(2 << 20);

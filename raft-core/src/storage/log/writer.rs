@@ -1,6 +1,6 @@
-//! The log's writer thread, which does group commits.
+//! The writer thread of the log. It writes all queued jobs together, with one sync (group commit).
 //!
-//! Only this thread writes to RocksDB and to the `synced_mark`. The first failed write ends it: all
+//! Only this thread writes to RocksDB and to the `synced_mark`. The first failed write ends the thread. Then all
 //! waiting callbacks and all later calls get an error.
 
 use std::io;
@@ -24,15 +24,15 @@ use crate::types::{LogId, TypeConfig, Vote};
 
 /// The size limit of one batch, which limits the latency of a sync.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// How far the mark may lag behind the log.
-const MARK_LAG: Duration = Duration::from_secs(1);
+/// How long the synced mark may lag behind the log.
+const MAX_MARK_LAG: Duration = Duration::from_secs(1);
 
-/// The most queued jobs. openraft combines entries into few large appends, so this is plenty.
-const QUEUE: usize = 1024;
-/// The most queued bytes. If its followers are faster, a leader commits and applies entries before it has written them.
-/// So nothing else limits what it still has to write.
-const QUEUE_BYTES: usize = 32 << 20;
-const FULL_PAUSE: Duration = Duration::from_millis(1);
+/// openraft combines entries into a few large appends, so this limit is high enough.
+const MAX_QUEUED_JOBS: usize = 1024;
+/// If the followers write faster than the leader, the leader commits and applies entries before it has written them.
+/// Then only this constant limits how much the leader still has to write.
+const MAX_QUEUED_BYTES: usize = 32 << 20;
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(1);
 
 /// A job for the writer. Jobs are done in order.
 pub(super) enum Job {
@@ -81,11 +81,11 @@ impl Backlog {
         Duration::from_micros(self.last_sync_us.load(Ordering::Relaxed))
     }
 
-    /// Whether further `bytes` have to wait. More than the limit are accepted when nothing else is queued.
+    /// Whether a job of size `bytes` must wait. A job above the size limit is accepted if no other bytes are queued.
     fn is_full(&self, bytes: usize) -> bool {
         let queued = self.bytes();
-        let is_too_much = bytes > 0 && queued > 0 && queued + bytes > QUEUE_BYTES;
-        is_too_much || self.jobs() >= QUEUE
+        let is_too_much = bytes > 0 && queued > 0 && queued + bytes > MAX_QUEUED_BYTES;
+        is_too_much || self.jobs() >= MAX_QUEUED_JOBS
     }
 
     fn add_job(&self, bytes: usize) {
@@ -99,8 +99,8 @@ impl Backlog {
     }
 }
 
-/// The sending side of the queue. Dropping the last clone waits until the thread has synced the
-/// mark and closed the database. If the process ended earlier, RocksDB would crash.
+/// The sending side of the queue. Dropping the last clone waits until the thread has synced the mark and closed the
+/// database. RocksDB would crash if the process ended before that.
 #[derive(Clone)]
 pub(super) struct Writer {
     // Fields are dropped in this order. The thread ends when there is no sender left.
@@ -120,7 +120,7 @@ impl JoinOnDrop {
 impl Drop for JoinOnDrop {
     fn drop(&mut self) {
         let Some(thread) = self.0.take() else { return };
-        // Closing RocksDB takes a while. Other tasks of this worker continue elsewhere.
+        // Closing RocksDB takes a while. `block_in_place` moves the other tasks of this worker to another thread.
         let joined = match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
             Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(|| thread.join()),
             _ => thread.join(),
@@ -139,8 +139,8 @@ impl Writer {
         extension: WalExtension,
         sync: SyncPolicy,
     ) -> io::Result<Self> {
-        // Several callers at the same time can exceed the limit a little.
-        let (jobs, queue) = sync_channel(2 * QUEUE);
+        // The channel is larger than the limit, because concurrent callers can exceed the limit a little.
+        let (jobs, queue) = sync_channel(2 * MAX_QUEUED_JOBS);
         let backlog = Arc::new(Backlog::default());
         let thread = WriterThread {
             db,
@@ -165,15 +165,15 @@ impl Writer {
         })
     }
 
-    /// Queues a job. If the queue is full, openraft's loop waits, and accepts nothing more
-    /// meanwhile. Not cancellation safe.
+    /// Queues a job. If the queue is full, this call waits, and openraft's main loop accepts nothing more meanwhile.
+    /// Not cancellation safe.
     pub async fn send(&self, job: Job, done: Callback) -> io::Result<()> {
         let bytes = job.bytes();
         // If the thread has ended, nobody empties the queue.
         while self.backlog.is_full(bytes) && !self.thread.has_ended() {
-            tokio::time::sleep(FULL_PAUSE).await;
+            tokio::time::sleep(FULL_QUEUE_PAUSE).await;
         }
-        // Counted before it is sent, so that the thread never subtracts it first.
+        // Count the job before sending it, so that the thread cannot subtract the job before it was added.
         self.backlog.add_job(bytes);
         self.jobs.send((job, done)).map_err(|_| {
             self.backlog.remove_jobs(1, bytes);
@@ -182,10 +182,10 @@ impl Writer {
     }
 }
 
-/// Waits for a job, and collects it with those behind it.
+/// Waits for a job, and returns it in one group with the jobs that are queued after it.
 fn next_group(jobs: &Receiver<(Job, Callback)>) -> Result<Group, RecvTimeoutError> {
     let mut group = Group::default();
-    group.add_job(jobs.recv_timeout(MARK_LAG)?);
+    group.add_job(jobs.recv_timeout(MAX_MARK_LAG)?);
     while group.changes.size_in_bytes() < MAX_BATCH_BYTES
         && group.closing.is_none()
         && let Ok(job) = jobs.try_recv()
@@ -199,19 +199,19 @@ fn next_group(jobs: &Receiver<(Job, Callback)>) -> Result<Group, RecvTimeoutErro
 #[derive(Default)]
 struct Group {
     changes: WriteBatch,
-    /// The first entry that is removed from the end.
+    /// The index of the first entry that a truncation removes.
     truncated_from: Option<u64>,
     voted: Option<Vote>,
     purged: Option<LogId>,
-    /// The index after the last entry, if there are new ones.
+    /// The index after the last entry, if the group appends entries.
     end: Option<u64>,
     entries: usize,
 
     jobs: usize,
     bytes: usize,
-    /// Who waits for the group.
+    /// The callbacks of the jobs in this group.
     waiting: Vec<Callback>,
-    /// Who waits for the end of the thread. The thread ends after such a group.
+    /// The callback of `Job::Close`. If it is set, the thread ends after this group.
     closing: Option<Callback>,
 }
 
@@ -265,7 +265,7 @@ struct WriterThread {
     shared: Arc<Shared>,
     mark: Mark,
     extension: WalExtension,
-    /// What is synced in RocksDB. The mark follows.
+    /// What is synced in RocksDB. The mark is updated to this value later.
     durable: Durable,
     marked_at: Instant,
     sync: bool,
@@ -291,7 +291,7 @@ impl WriterThread {
                     }
                 }
             }
-            if self.marked_at.elapsed() >= MARK_LAG
+            if self.marked_at.elapsed() >= MAX_MARK_LAG
                 && let Err(error) = self.advance_mark()
             {
                 break (Err(error), None);
@@ -301,22 +301,22 @@ impl WriterThread {
         if let Err(error) = &result {
             tracing::error!(%error, "a write to the log failed; the log stops");
         }
-        // Drop the database and the queue before the answer. Then later writes fail, and dropping the store closes the
-        // database.
+        // Drop the database and the queue before calling `done`. Then later writes fail, and dropping the `LogStore`
+        // closes the database.
         drop((self, queue));
         if let Some(done) = closing {
             done.io_completed(result);
         }
     }
 
-    /// Writes a group. On return it is durable.
+    /// Writes a group, and returns when the group is durable.
     fn write(&mut self, group: &mut Group) -> io::Result<()> {
         #[cfg(feature = "planted-bugs")]
         if self.forget_votes {
             group.voted = None;
         }
         if let Some(first_removed) = group.truncated_from {
-            // The mark must never promise entries that are gone.
+            // Lower the mark first, because it must never list entries that are gone.
             self.durable.synced_below = self.durable.synced_below.min(first_removed);
             self.advance_mark()?;
         }
@@ -340,7 +340,8 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Every record is synced before the next one begins: `wal_damage.rs` relies on it.
+    /// Writes the batch as one WAL record. Each record is synced before the next begins: `wal_damage.rs` relies on
+    /// this.
     fn store_batch(&mut self, batch: WriteBatch, group: &Group) -> io::Result<()> {
         let (began, bytes) = (Instant::now(), batch.size_in_bytes());
         if self.sync {
@@ -366,7 +367,7 @@ impl WriterThread {
         }
         if sync && durable != self.durable {
             self.durable = durable;
-            // An election waits for both copies of a vote.
+            // An election waits for the vote in RocksDB and for its copy in the mark, so write both at the same time.
             thread::scope(|scope| {
                 let stored = scope.spawn(store);
                 self.mark.advance(durable)?;
@@ -404,7 +405,7 @@ mod tests {
         let (jobs, queue) = sync_channel(1);
         drop(queue);
         let backlog = Arc::new(Backlog::default());
-        backlog.add_job(QUEUE_BYTES);
+        backlog.add_job(MAX_QUEUED_BYTES);
         let thread = Arc::new(JoinOnDrop(Some(thread::spawn(|| {}))));
         let writer = Writer {
             jobs,
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn dropping_the_last_handle_holds_up_no_other_task() {
+    async fn dropping_the_last_handle_blocks_no_other_task() {
         let (end, ended) = sync_channel(1);
         let thread = thread::spawn(move || {
             let ended = ended.recv_timeout(Duration::from_secs(10));
