@@ -1,5 +1,5 @@
-# Functions to rehearse the handbook's procedures on one machine. Linux answers on all of 127.0.0.0/8, so 127.0.0.1 to
-# 127.0.0.4 stand for four machines, each with the usual ports. Use them in an empty folder: . rehearse.sh
+# Functions to rehearse the handbook's procedures on one machine. Load them in an empty folder: . rehearse.sh
+# Linux answers on every address in 127.0.0.0/8. So 127.0.0.1 to 127.0.0.4 stand for four machines with the usual ports.
 PEERS=127.0.0.1:7201,127.0.0.2:7201,127.0.0.3:7201
 export PALISADE_ENDPOINTS=http://127.0.0.1:7101,http://127.0.0.2:7101,http://127.0.0.3:7101
 
@@ -24,7 +24,7 @@ ended() {
     while kill -0 "$(cat "$1.pid")" 2>/dev/null; do sleep 0.1; done
 }
 
-# ready ADDRESS...: waits until these nodes serve, for at most a minute each.
+# ready ADDRESS...: waits until these nodes are ready, for at most a minute each.
 ready() {
     local address
     for address; do
@@ -37,7 +37,7 @@ voters() {
     until [ "$(palisade status --json | jq '[.members[] | select(.voter)] | length')" = "$1" ]; do sleep 0.2; done
 }
 
-# three_nodes: a cluster of a, b and c.
+# three_nodes: starts a cluster of the nodes a, b and c.
 three_nodes() {
     start a 127.0.0.1 --initial-peers $PEERS
     start b 127.0.0.2 --initial-peers $PEERS
@@ -45,8 +45,8 @@ three_nodes() {
     ready 127.0.0.1 127.0.0.2 127.0.0.3
 }
 
-# secured_nodes: a cluster of a, b and c with certificates and access tokens, as `palisaded setup` makes them. You are
-# its administrator.
+# secured_nodes: starts a cluster of the nodes a, b and c, with certificates and access tokens from `palisaded setup`.
+# Then it logs you in as the administrator.
 secured_nodes() {
     local node
     palisaded setup --config-dir . --data-dir data a=127.0.0.1 b=127.0.0.2 c=127.0.0.3 >setup.log || return

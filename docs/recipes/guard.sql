@@ -1,18 +1,19 @@
 -- Palisade's guard for PostgreSQL (9.5 and later): copy it into your migrations.
 --
--- One row per guarded resource holds the largest fencing token that has passed. A transaction calls
--- palisade_pass(resource, token) before anything else it does with the resource, reads included.
--- The guard and what it guards commit together, or not at all: never call it in a transaction of
--- its own.
+-- The table has one row for each resource, with the largest fencing token that was accepted for it.
+-- Call palisade_pass(resource, token) in each transaction, before you read or write the resource.
+-- Never call the function in a separate transaction: the fencing token and your writes must be
+-- committed together.
 
 CREATE TABLE palisade_fence (
     resource text   PRIMARY KEY,
     token    bigint NOT NULL CHECK (token > 0)
 );
 
--- Passes, and holds the resource's row until the transaction ends, so that transactions on one
--- resource follow each other. A token that is smaller than one that passed before raises PF001; the
--- transaction then has done nothing and must not be repeated with this token.
+-- Stores the fencing token, and locks the resource's row until the transaction ends. So transactions
+-- on the same resource run one after the other. If the fencing token is smaller than the stored one,
+-- the function raises the error PF001. The transaction then has no effect. Do not repeat it with this
+-- fencing token.
 CREATE FUNCTION palisade_pass(of_resource text, of_token bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
