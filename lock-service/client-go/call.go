@@ -16,46 +16,49 @@ import (
 )
 
 const (
-	// How long one node may take before the next is asked. In each further round it is twice as long, so that a busy
-	// machine makes the client slow, without errors.
+	// How long the client waits for one node before it asks the next node. A round asks each node once. This time
+	// doubles with each round, so that a busy machine makes the client slow, but causes no errors.
 	attemptTime    = time.Second
 	longestAttempt = 8 * time.Second
 	firstPause     = 50 * time.Millisecond
 	longestPause   = time.Second
-	// A repeat with less time would most likely time out, and hide why the earlier attempts failed.
-	shortestRepeat = 50 * time.Millisecond
+	// The client does not retry if less time is left. The retry would most likely time out, and hide why the earlier
+	// attempts failed.
+	shortestRetry = 50 * time.Millisecond
 	// The longest pause that a node can ask for.
 	longestRetryAfter = 5 * time.Second
-	// How long an access token from a file is repeated that was accepted before.
-	tokenPatience = 30 * time.Second
-	// Retries of a whole client, after all nodes failed: so many at once, then so many a second. Many calls that fail
-	// together then do not multiply the load on a cluster in trouble.
-	retries          = 30
+	// How long the client retries when nodes reject an access token from a file. This applies only if a node has served
+	// the client before.
+	rejectedTokenRetryTime = 30 * time.Second
+	// The retry budget, which all calls of a client share. A call uses one retry after each round in which all nodes
+	// failed. The budget holds up to maxRetryBurst retries, and refills at retriesPerSecond. So many calls that fail
+	// together do not multiply the load on a cluster in trouble.
+	maxRetryBurst    = 30
 	retriesPerSecond = 10
-	// The most requests at the same time, each on its own connection. Requests that wait at a node for a lock do not
-	// count. Further requests wait in the client.
-	mostRequests = 64
-	mostRenewals = 16
+	// How many requests and renewals may run at the same time, each on its own connection. Further requests wait in the
+	// client. Requests that wait at a node for a lock do not count.
+	maxRequests = 64
+	maxRenewals = 16
 )
 
-// request is repeated on the cluster's nodes until there is an answer or its time is up. A repeat carries the same ids,
-// so it never has a second effect. Nothing else in this package retries.
+// request describes what Client.call sends. Client.call retries it on the cluster's nodes until there is an answer or
+// the time is up. A retry carries the same ids, so it never has a second effect. Nothing else in this package retries.
 type request struct {
 	path string
-	// What a POST sends, as JSON. Without it, this is a GET.
+	// The body of a POST, which is sent as JSON. If it is nil, the request is a GET.
 	body any
 	// When to give up. Default: after the client's timeout, which begins when the request is sent.
 	until time.Duration
 	// How long one node may take in the first round. Default: attemptTime.
 	attempt time.Duration
-	// How long a node may hold the request back because it waits in a queue.
+	// How long the request may wait at a node, in the queue of a lock.
 	wait time.Duration
-	// Renewals and releases are exempt from the budget of retries, because locks depend on them. Renewals do not even
-	// wait for the client's other requests.
+	// Renewals and releases do not use the retry budget, because locks depend on them. Renewals also do not wait for
+	// the client's other requests.
 	isRenewal, isRelease bool
 }
 
-// call is a request under way.
+// call is the state of a running request, across all its attempts.
 type call struct {
 	request
 	client *Client
@@ -64,17 +67,22 @@ type call struct {
 	began time.Duration
 	// Why each node did not serve the request.
 	failures []string
-	// Whether the request may have had its effect, whether any node replied, and whether one never will.
-	uncertain, replied, misconfigured bool
-	token                             rejections
-	// The last rejection by the whole cluster that may pass.
+	// Whether the request may have had its effect.
+	uncertain bool
+	// Whether any node has replied.
+	replied bool
+	// Whether the connection to a node is set up wrongly, so that this node will never reply.
+	misconfigured bool
+	token         rejections
+	// The last temporary rejection that applies to the whole cluster, such as an exceeded quota.
 	rejection *reply
 
 	answer *reply
 	err    error
 }
 
-// call returns the answer, which may be that the request still waits. Every error is an *Error.
+// call sends the request, with retries, and returns the answer. The answer may say that the request still waits in a
+// queue. Every error is an *Error.
 func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 	a := &call{request: r, client: c, failures: make([]string, len(c.nodes))}
 	if r.body != nil {
@@ -85,50 +93,51 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 	if a.attempt == 0 {
 		a.attempt = attemptTime
 	}
-	silentUntil := now() + c.timeout
-	for pauseLimit := firstPause; ; pauseLimit = earlier(2*pauseLimit, longestPause) {
+	warnAt := now() + c.timeout
+	for pauseLimit := firstPause; ; pauseLimit = minTime(2*pauseLimit, longestPause) {
 		began := now()
 		pause, isOver := a.askAll(ctx)
 		if isOver {
 			return a.answer, a.err
 		}
-		// Rounds that take long are few a second anyway.
+		// A slow round does not use the retry budget, because slow rounds cause little load.
 		if !r.isRenewal && !r.isRelease && now()-began < attemptTime {
-			pause = later(pause, c.budget.take())
+			pause = maxTime(pause, c.budget.take())
 		}
 		left := a.until - now()
 		if pause >= left {
 			return nil, a.giveUp(nil)
 		}
-		if now() > silentUntil {
-			c.log("still trying: " + unavailable(c.nodes, a.failures))
-			silentUntil = forever
+		if now() > warnAt {
+			c.log("still trying: " + describeFailures(c.nodes, a.failures))
+			warnAt = forever
 		}
-		// Half of the time is for the next round.
+		// Leave at least half of the remaining time for the next round.
 		jittered := time.Duration(random() * float64(pauseLimit))
-		if err := sleep(ctx, later(pause, earlier(jittered, left/2))); err != nil {
+		if err := sleep(ctx, maxTime(pause, minTime(jittered, left/2))); err != nil {
 			return nil, a.giveUp(err)
 		}
-		a.attempt = earlier(2*a.attempt, longestAttempt)
+		a.attempt = minTime(2*a.attempt, longestAttempt)
 	}
 }
 
-// askAll asks one node after the other, without a pause. If the call is not over then, they can be asked again.
+// askAll runs one round: it asks one node after another, without a pause. If isOver is false, the caller may start
+// another round after the returned pause.
 func (a *call) askAll(ctx context.Context) (pause time.Duration, isOver bool) {
 	asked := make([]bool, len(a.client.nodes))
 	for range asked {
-		if pause, isOver = a.ask(ctx, asked); isOver || pause > 0 {
+		if pause, isOver = a.askNextNode(ctx, asked); isOver || pause > 0 {
 			return pause, isOver
 		}
 	}
 	if a.misconfigured && !a.replied && !a.uncertain {
-		a.err = &Error{kind: ErrUnavailable, detail: unavailable(a.client.nodes, a.failures), misconfigured: true}
+		a.err = &Error{kind: ErrUnavailable, detail: describeFailures(a.client.nodes, a.failures), misconfigured: true}
 	}
 	return 0, a.err != nil
 }
 
-// ask asks one of the nodes that have not been asked in this round.
-func (a *call) ask(ctx context.Context, asked []bool) (pause time.Duration, isOver bool) {
+// askNextNode asks one of the nodes that have not been asked in this round.
+func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Duration, isOver bool) {
 	c := a.client
 	if a.wait == 0 {
 		queue, queued := c.requests, now()
@@ -154,14 +163,14 @@ func (a *call) ask(ctx context.Context, asked []bool) (pause time.Duration, isOv
 		}
 	}
 	left := a.until - sent
-	if left <= 0 || a.began != sent && left < shortestRepeat {
+	if left <= 0 || a.began != sent && left < shortestRetry {
 		a.err = a.giveUp(nil)
 		return 0, true
 	}
-	number := c.next(asked)
+	number := c.nextNode(asked)
 	asked[number] = true
 	n, bearer := c.nodes[number], c.bearer.current()
-	limit := earlier(a.attempt+a.wait, left)
+	limit := minTime(a.attempt+a.wait, left)
 	waiting, end := ctx, func() {}
 	if a.wait > 0 {
 		waiting, end = n.beginWait(ctx)
@@ -170,30 +179,30 @@ func (a *call) ask(ctx context.Context, asked []bool) (pause time.Duration, isOv
 	end()
 
 	var why string
-	var none *noReply
+	var noAnswer *noReply
 	a.replied = a.replied || err == nil
-	if errors.As(err, &none) {
-		why = none.reason
-		a.uncertain = a.uncertain || none.arrived && a.json != nil
-		a.misconfigured = a.misconfigured || none.misconfigured
+	if errors.As(err, &noAnswer) {
+		why = noAnswer.reason
+		a.uncertain = a.uncertain || noAnswer.arrived && a.json != nil
+		a.misconfigured = a.misconfigured || noAnswer.misconfigured
 	} else if answer.isAnswer() {
-		n.works()
+		n.recordSuccess()
 		c.accepted.Store(true)
 		answer.began, answer.sent = a.began, sent
 		a.answer = answer
 		return 0, true
 	} else if answer.status == http.StatusMisdirectedRequest {
-		why = peerPort
+		why = peerPortHint
 	} else if answer.Code == "" {
 		why = fmt.Sprintf("HTTP status %d, not from Palisade", answer.status)
 		a.uncertain = a.uncertain || a.json != nil
 	} else if answer.Code == "unauthenticated" && c.mayAccept(&a.token, bearer) {
 		why = refused(answer, false).Error()
-		if c.bearer.current() == bearer { // Otherwise it has just been replaced.
+		if c.bearer.current() == bearer { // Ignore the rejection if the access token has just been replaced.
 			a.rejection = answer
 		}
-	} else if !answer.Retryable || answer.Code == "held_back" { // held_back: queue, do not try
-		n.works()
+	} else if !answer.Retryable || answer.Code == "held_back" { // After held_back, Lock queues instead of retrying.
+		n.recordSuccess()
 		a.err = refused(answer, a.uncertain)
 		return 0, true
 	} else {
@@ -203,9 +212,10 @@ func (a *call) ask(ctx context.Context, asked []bool) (pause time.Duration, isOv
 		case "quota_exceeded", "limit_reached", "disk_full":
 			a.rejection = answer
 		}
-		// Another node may well know a leader. If one is overloaded, the others are too.
+		// If this node knows no leader or was too slow, ask the next node at once. After other errors, pause: if one
+		// node is overloaded, the other nodes are overloaded too.
 		if answer.Code != "no_leader" && answer.Code != "deadline_exceeded" {
-			pause = later(earlier(time.Duration(answer.RetryAfterMS)*time.Millisecond, longestRetryAfter), 1)
+			pause = maxTime(minTime(time.Duration(answer.RetryAfterMS)*time.Millisecond, longestRetryAfter), 1)
 		}
 	}
 	if ctx.Err() != nil {
@@ -213,11 +223,11 @@ func (a *call) ask(ctx context.Context, asked []bool) (pause time.Duration, isOv
 		return 0, true
 	}
 	if limit >= attemptTime || a.failures[number] == "" {
-		// An attempt that had little time tells less than an earlier one.
+		// Do not overwrite an earlier reason with that of a short attempt, which says less about the node.
 		a.failures[number] = why
 	}
 	if pause == 0 {
-		n.fails()
+		n.recordFailure()
 	}
 	return pause, false
 }
@@ -229,7 +239,7 @@ func (a *call) giveUp(cause error) error {
 	if a.rejection != nil && !a.uncertain {
 		return refused(a.rejection, false)
 	}
-	return &Error{kind: ErrUnavailable, detail: unavailable(a.client.nodes, a.failures), cause: cause, uncertain: a.uncertain}
+	return &Error{kind: ErrUnavailable, detail: describeFailures(a.client.nodes, a.failures), cause: cause, uncertain: a.uncertain}
 }
 
 // rejections counts how often the access token of a call was rejected.
@@ -238,14 +248,15 @@ type rejections struct {
 	since time.Duration
 }
 
-// mayAccept reports whether another node, or the same one later, may accept the access token that was just
-// rejected. When it is replaced, the nodes and the client's file change one after the other.
+// mayAccept counts a rejection of the access token. It reports whether another node, or the same node later, may accept
+// the request. This can happen while an access token is replaced, because the nodes and the client's file do not change
+// at the same moment.
 func (c *Client) mayAccept(r *rejections, token string) bool {
 	if r.count++; r.count == 1 {
 		r.since = now()
 	}
-	isPatient := c.bearer.file != "" && c.accepted.Load() && now() < r.since+tokenPatience
-	return r.count < len(c.nodes) || isPatient || c.bearer.current() != token
+	mayBeRotating := c.bearer.file != "" && c.accepted.Load() && now() < r.since+rejectedTokenRetryTime
+	return r.count < len(c.nodes) || mayBeRotating || c.bearer.current() != token
 }
 
 func refused(answer *reply, uncertain bool) *Error {
@@ -256,18 +267,18 @@ func refused(answer *reply, uncertain bool) *Error {
 	return &Error{kind: ErrRefused, Code: answer.Code, detail: detail, uncertain: uncertain, problem: answer}
 }
 
-const peerPort = "nodes use this port for each other; clients use another one, by default from 7101 on"
+const peerPortHint = "nodes use this port for each other; clients use another one, by default from 7101 on"
 
 var otherPorts = regexp.MustCompile(`:7[23]0[123]$`)
 
-// unavailable says why each node did not serve a request.
-func unavailable(nodes []*node, failures []string) string {
+// describeFailures returns a message that says why each node did not serve a request.
+func describeFailures(nodes []*node, failures []string) string {
 	var reasons []string
 	hint := ""
 	for number, why := range failures {
 		if why != "" {
 			reasons = append(reasons, nodes[number].url+": "+why)
-			if why != peerPort && otherPorts.MatchString(nodes[number].url) {
+			if why != peerPortHint && otherPorts.MatchString(nodes[number].url) {
 				hint = "; clients use the ports from 7101 on, not those from 7201 or 7301 on"
 			}
 		}
@@ -278,28 +289,28 @@ func unavailable(nodes []*node, failures []string) string {
 	return "no node could serve the request in time (" + strings.Join(reasons, "; ") + hint + ")"
 }
 
-// budget limits how often a client repeats requests.
+// budget limits how often a client retries requests.
 type budget struct {
-	mutex   sync.Mutex
-	left    float64
-	counted time.Duration
+	mutex      sync.Mutex
+	left       float64
+	refilledAt time.Duration
 }
 
-// take takes a retry, and returns how long to wait for it.
+// take removes one retry from the budget, and returns how long the caller must wait before this retry.
 func (b *budget) take() time.Duration {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
 	t := now()
-	b.left += (t - b.counted).Seconds() * retriesPerSecond
-	if b.left > retries {
-		b.left = retries
+	b.left += (t - b.refilledAt).Seconds() * retriesPerSecond
+	if b.left > maxRetryBurst {
+		b.left = maxRetryBurst
 	}
 	b.left--
-	b.counted = t
-	return later(time.Duration(-b.left/retriesPerSecond*float64(time.Second)), 0)
+	b.refilledAt = t
+	return maxTime(time.Duration(-b.left/retriesPerSecond*float64(time.Second)), 0)
 }
 
-// sleep returns the context's error if that ends first.
+// sleep waits for d. If ctx ends earlier, sleep returns the error of ctx.
 func sleep(ctx context.Context, d time.Duration) error {
 	if d <= 0 {
 		return ctx.Err()
@@ -317,7 +328,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 func randomBytes() [16]byte {
 	var bytes [16]byte
 	if _, err := rand.Read(bytes[:]); err != nil {
-		// A guessable secret would let others end the lease. Since Go 1.24 this cannot happen.
+		// If the secret could be guessed, other clients could end the lease. Since Go 1.24, rand.Read never returns an
+		// error.
 		panic("palisade: the system has no random numbers: " + err.Error())
 	}
 	return bytes

@@ -10,8 +10,9 @@
 //	work(lock.Context(), lock.Token())
 //
 // The client renews the lock in the background. The lock's context ends when the lock is lost, before anybody else can
-// get it. A process can be paused between any check and its next write, so pass the fencing token to what you write to:
-// it should refuse fencing tokens that are smaller than one it has seen.
+// get the lock. But a process can be paused between a check and its next write. So pass the fencing token to the
+// resource that you write to, such as a database. The resource should refuse a fencing token if it has already seen a
+// larger one.
 package palisade
 
 import (
@@ -28,32 +29,34 @@ import (
 	"time"
 )
 
-// Config says how to reach a cluster. Without Endpoints, that is the cluster of the environment or of `palisade login`,
-// whose CA and access token are used unless you give others.
+// Config says how to reach a cluster. Without Endpoints, the client uses the cluster that environment variables name,
+// or that `palisade login` has stored. It then also takes the CA and the access token from there, unless you set them
+// here.
 type Config struct {
 	// Endpoints are nodes of one cluster, as http://HOST:PORT or https://HOST:PORT. Any node answers any request, so
-	// name several. One text may name several nodes, separated by commas. Without a scheme it is http, and without a
-	// port 7101 for http and 443 for https.
+	// name several nodes. One string may name several nodes, separated by commas. The default scheme is http. The
+	// default port is 7101 for http, and 443 for https.
 	Endpoints []string
 	// CA is a PEM file with the CAs to trust for https, instead of those of the machine.
 	CA string
 	// Token is the access token, for clusters that need one.
 	Token string
-	// TokenFile is a file with the access token, instead of Token. It can be replaced at any time.
+	// TokenFile is a file that contains the access token. Use it instead of Token. The file can be replaced at any
+	// time.
 	TokenFile string
-	// Owner says who acquires the locks, for people. Default: host and process id.
+	// Owner is a text that shows people who holds the locks. Default: host and process id.
 	Owner string
 	// Timeout is how long a call may take without an answer, retries included. Default: 5 s.
 	Timeout time.Duration
-	// ErrorLog gets a line for each lost lock, and for what goes wrong in the background, for example log.Default().
+	// ErrorLog gets a line for each lost lock, and for each error in the background. For example, use log.Default().
 	ErrorLog *log.Logger
-	// Log is for loggers of other types: a function like log.Print.
+	// Log is an alternative to ErrorLog for other types of loggers. It takes a function like log.Print.
 	Log func(...any)
-	// Transport wraps how requests are sent, for example with OpenTelemetry's otelhttp:
+	// Transport lets you wrap the client's HTTP transport, for example with OpenTelemetry's otelhttp:
 	//
 	//	func(base http.RoundTripper) http.RoundTripper { return otelhttp.NewTransport(base) }
 	//
-	// Requests have the context of the call, except for those in the background.
+	// Each request carries the context of your call, except for requests that the client sends in the background.
 	Transport func(http.RoundTripper) http.RoundTripper
 }
 
@@ -61,9 +64,10 @@ type Config struct {
 type Client struct {
 	nodes     []*node
 	transport http.RoundTripper
-	// Whether the program has wrapped the transport, which then obeys only the usual contexts.
+	// Whether the program has wrapped the transport. Requests then need a standard context instead of a
+	// deadlineContext.
 	isWrapped bool
-	idle      func()
+	closeIdle func()
 	bearer    *bearer
 	owner     string
 	timeout   time.Duration
@@ -71,16 +75,19 @@ type Client struct {
 	// The number of the node to ask first. Clients begin with different nodes, which spreads the load.
 	first  int
 	budget budget
-	// Have an item for each request that is under way and does not wait for a lock.
+	// Semaphores that limit how many requests and renewals run at the same time. Requests that wait for a lock do not
+	// count.
 	requests, renewals chan struct{}
 	// Whether any node has ever served a request.
 	accepted atomic.Bool
 
 	mutex sync.Mutex
-	// What frees locks in the background, also by the name of the lock, and when there is none of it.
+	// How many goroutines are freeing locks in the background.
 	cleanUps int
-	freeing  map[string]int
-	cleaned  *sync.Cond
+	// The same count for each lock name.
+	freeing map[string]int
+	// Wakes Close whenever one of these goroutines ends.
+	cleaned *sync.Cond
 }
 
 // New makes a client. It sends nothing yet.
@@ -88,7 +95,7 @@ func New(config Config) (*Client, error) {
 	var pem []byte
 	if len(config.Endpoints) == 0 {
 		var err error
-		if pem, err = config.find(); err != nil {
+		if pem, err = config.fillFromEnvironment(); err != nil {
 			return nil, err
 		}
 	}
@@ -111,15 +118,15 @@ func New(config Config) (*Client, error) {
 	c := &Client{
 		nodes:     nodes,
 		transport: transport,
-		idle:      func() { transport.closeIdle("") },
+		closeIdle: func() { transport.closeIdle("") },
 		bearer:    bearer,
 		owner:     config.Owner,
 		timeout:   config.Timeout,
 		log:       func(...any) {},
 		first:     int(random() * float64(len(nodes))),
-		budget:    budget{left: retries, counted: now()},
-		requests:  make(chan struct{}, mostRequests),
-		renewals:  make(chan struct{}, mostRenewals),
+		budget:    budget{left: maxRetryBurst, refilledAt: now()},
+		requests:  make(chan struct{}, maxRequests),
+		renewals:  make(chan struct{}, maxRenewals),
 		freeing:   make(map[string]int),
 	}
 	c.cleaned = sync.NewCond(&c.mutex)
@@ -145,8 +152,8 @@ func New(config Config) (*Client, error) {
 	return c, nil
 }
 
-// Close waits until all locks are free that this client gives back in the background, for example after a cancelled
-// Lock, but no longer than Config.Timeout. Call it before the program ends. It does not unlock what is still held.
+// Close waits until the client has finished freeing locks in the background, for example after a cancelled Lock. It
+// waits at most for Config.Timeout. Call it before the program ends. It does not unlock the locks that you still hold.
 func (c *Client) Close() {
 	until := now() + c.timeout
 	defer time.AfterFunc(c.timeout, c.cleaned.Broadcast).Stop()
@@ -158,10 +165,11 @@ func (c *Client) Close() {
 		c.log("closed while locks are still given back; those that are not become free after their TTL: ", c.cleanUps)
 	}
 	c.mutex.Unlock()
-	c.idle()
+	c.closeIdle()
 }
 
-// cleanUp frees locks in the background, for which Close waits. The work must have a deadline.
+// cleanUp runs work, which frees these locks, in another goroutine. Close waits for this goroutine. work must have a
+// deadline.
 func (c *Client) cleanUp(locks []*lockOrder, work func()) {
 	count := func(change int) {
 		c.mutex.Lock()
@@ -200,14 +208,14 @@ type Holder struct {
 	Token int64
 	// Mode is "exclusive", "shared" or "permits".
 	Mode string
-	// LeaseID is what administrators name to end the hold.
+	// LeaseID identifies the holder's lease. An administrator can use it to end the lease.
 	LeaseID string `json:"lease_id"`
-	// AgeMS is the time since the grant, and RemainingMS that until the TTL ends, in milliseconds.
+	// AgeMS is the time since the grant. RemainingMS is the time until the TTL ends. Both are in milliseconds.
 	AgeMS       int64 `json:"age_ms"`
 	RemainingMS int64 `json:"remaining_ms"`
 }
 
-// Holders returns who holds the lock now. For a lock that is used with [Client.Lead], that is the leader.
+// Holders returns who holds the lock now. If the lock is used with [Client.Lead], its holder is the leader.
 func (c *Client) Holders(ctx context.Context, name string) ([]Holder, error) {
 	answer, err := c.view(ctx, name)
 	if err != nil {
@@ -233,7 +241,7 @@ const (
 	Unknown Verdict = "unknown"
 )
 
-// Fence compares a fencing token with the newest of the lock.
+// Fence compares a fencing token with the newest fencing token of the lock.
 func (c *Client) Fence(ctx context.Context, name string, token int64) (Verdict, error) {
 	query := url.Values{"lock": {name}, "token": {strconv.FormatInt(token, 10)}}
 	answer, err := c.call(ctx, request{path: "/v1/fence?" + query.Encode()})

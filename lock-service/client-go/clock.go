@@ -2,25 +2,26 @@ package palisade
 
 import "time"
 
-// forever is a point in time that never comes, with room to add to it.
+// forever is a point in time that is never reached. It is small enough that adding a timeout does not overflow.
 const forever = time.Duration(1 << 62)
 
 var start = time.Now()
 
 func sinceStart() time.Duration { return time.Since(start) }
 
+// milliseconds rounds up.
 func milliseconds(d time.Duration) int64 {
 	return int64((d + time.Millisecond - 1) / time.Millisecond)
 }
 
-func earlier(a, b time.Duration) time.Duration {
+func minTime(a, b time.Duration) time.Duration {
 	if a < b {
 		return a
 	}
 	return b
 }
 
-func later(a, b time.Duration) time.Duration {
+func maxTime(a, b time.Duration) time.Duration {
 	if a > b {
 		return a
 	}

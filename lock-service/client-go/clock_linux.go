@@ -8,7 +8,7 @@ import (
 
 const clockBoottime = 7
 
-// now reads CLOCK_BOOTTIME, which never jumps and runs on while the machine is suspended.
+// now reads CLOCK_BOOTTIME, which never jumps and keeps running while the machine is suspended.
 func now() time.Duration {
 	var t syscall.Timespec
 	_, _, failed := syscall.RawSyscall(syscall.SYS_CLOCK_GETTIME, clockBoottime, uintptr(unsafe.Pointer(&t)), 0)

@@ -4,5 +4,5 @@ package palisade
 
 import "time"
 
-// now never jumps, but may stand still while the machine is suspended.
+// now reads a clock that never jumps, but may stop while the machine is suspended.
 func now() time.Duration { return sinceStart() }

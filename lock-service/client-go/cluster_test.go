@@ -26,10 +26,10 @@ var palisaded = func() string {
 	return "palisaded"
 }()
 
-// eventually waits until look returns true.
-func eventually(t testing.TB, promise string, look func() bool) {
+// eventually waits until isTrue returns true.
+func eventually(t testing.TB, promise string, isTrue func() bool) {
 	t.Helper()
-	for until := time.Now().Add(patience); !look(); time.Sleep(20 * time.Millisecond) {
+	for until := time.Now().Add(patience); !isTrue(); time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(until) {
 			t.Fatalf("never came true: %s", promise)
 		}
@@ -58,7 +58,7 @@ func freePorts(t testing.TB, count int) []int {
 	return ports
 }
 
-// cluster has nodes that run palisaded, each in a process that ends with this one.
+// cluster is a set of palisaded processes, which end when the test process ends.
 type cluster struct {
 	folder string
 	urls   []string
@@ -70,7 +70,7 @@ var (
 	sharedOnce sync.Once
 )
 
-// sharedCluster is for tests that do no harm to it.
+// sharedCluster returns the cluster that tests share if they do not disturb it.
 func sharedCluster(t testing.TB) *cluster {
 	sharedOnce.Do(func() { shared = startCluster(t, os.MkdirTemp) })
 	if shared == nil {
@@ -79,7 +79,7 @@ func sharedCluster(t testing.TB) *cluster {
 	return shared
 }
 
-// ownCluster ends with the test.
+// ownCluster starts a cluster that ends with the test.
 func ownCluster(t testing.TB) *cluster {
 	c := startCluster(t, func(string, string) (string, error) { return t.TempDir(), nil })
 	t.Cleanup(c.stop)
@@ -161,7 +161,7 @@ func (c *cluster) leader(t testing.TB) int {
 	return number
 }
 
-// view is who holds a lock and waits for it.
+// view says who holds a lock and who waits for it.
 type view struct {
 	Holders []struct {
 		LeaseID string `json:"lease_id"`

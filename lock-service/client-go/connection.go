@@ -20,8 +20,8 @@ const (
 	longestIdle = 25 * time.Second
 )
 
-// transport sends requests of HTTP/1.1, and keeps the connections. It needs half of the CPU time of http.Transport, whose
-// connections have two goroutines each. It uses no proxy, which could see the access token.
+// transport sends HTTP/1.1 requests, and reuses the connections. It needs half the CPU time of http.Transport, which
+// runs two goroutines for each connection. It uses no proxy, because a proxy could see the access token.
 type transport struct {
 	tls   *tls.Config
 	mutex sync.Mutex
@@ -35,26 +35,27 @@ type connection struct {
 	idleSince time.Time
 }
 
-// RoundTrip sends the request again if a connection that was idle has ended: the node may have closed it, or restarted.
+// RoundTrip sends the request, on an idle connection if there is one. If that connection fails, RoundTrip sends the
+// request again on a new connection, because the node may have closed the old connection or restarted.
 func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	node := r.URL.Scheme + "://" + r.URL.Host
 	c := t.takeIdle(node)
-	for lost := error(nil); ; {
+	for firstErr := error(nil); ; {
 		isNew := c == nil
 		if isNew {
 			var err error
-			if c, err = t.connect(r); err != nil && lost != nil {
-				return nil, lost // which also tells that the request may have arrived
+			if c, err = t.connect(r); err != nil && firstErr != nil {
+				return nil, firstErr // Unlike a dial error, this error shows that the request may have arrived.
 			} else if err != nil {
 				return nil, err
 			}
 		}
-		finish := c.obey(r.Context())
+		finish := c.interruptOnDone(r.Context())
 		response, err := c.exchange(r)
 		if err == nil {
 			response.Body = &body{ReadCloser: response.Body, end: func(isRead bool) {
 				if finish() && isRead && !response.Close {
-					t.keep(node, c)
+					t.putIdle(node, c)
 				} else {
 					c.Close()
 				}
@@ -67,7 +68,7 @@ func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 		t.closeIdle(node)
-		c, lost = nil, err
+		c, firstErr = nil, err
 		if r.Body != nil {
 			r = r.WithContext(r.Context()) // a copy
 			if r.Body, err = r.GetBody(); err != nil {
@@ -77,18 +78,20 @@ func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// limited is a context with a deadline that connections obey without a timer.
-type limited struct {
+// deadlineContext is a context whose deadline needs no timer. The transport sets the deadline on the connection
+// instead.
+type deadlineContext struct {
 	context.Context
 	deadline time.Time
 }
 
-func (l limited) Deadline() (time.Time, bool) { return l.deadline, true }
+func (l deadlineContext) Deadline() (time.Time, bool) { return l.deadline, true }
 
-// connect returns errors of connecting as those of net.Dialer: nothing has been sent.
+// connect opens a connection to the node. All its errors look like those of net.Dialer, so the caller knows that no
+// request was sent.
 func (t *transport) connect(r *http.Request) (*connection, error) {
 	ctx, deadline := r.Context(), time.Now().Add(connectTime)
-	if l, ok := ctx.(limited); ok {
+	if l, ok := ctx.(deadlineContext); ok {
 		ctx = l.Context
 		if l.deadline.Before(deadline) {
 			deadline = l.deadline
@@ -123,11 +126,11 @@ func (c *connection) exchange(r *http.Request) (*http.Response, error) {
 	return http.ReadResponse(c.reader, r)
 }
 
-// obey ends what the connection does when the context ends. The result is for afterwards: it says whether the connection
-// can still be used.
-func (c *connection) obey(ctx context.Context) (finish func() bool) {
+// interruptOnDone interrupts the connection's reads and writes when ctx ends. Call finish after the request. finish
+// reports whether the connection can still be used.
+func (c *connection) interruptOnDone(ctx context.Context) (finish func() bool) {
 	deadline, _ := ctx.Deadline()
-	_ = c.SetDeadline(deadline) // What fails with it fails without it.
+	_ = c.SetDeadline(deadline) // If this fails, the next read or write fails too.
 	if ctx.Done() == nil {
 		return func() bool { return true }
 	}
@@ -165,8 +168,9 @@ func (t *transport) takeIdle(node string) *connection {
 	}
 }
 
-// keep also closes what has been idle for too long, which are the first ones.
-func (t *transport) keep(node string, c *connection) {
+// putIdle stores a connection for reuse. It also closes the connections that have been idle for too long, which are at
+// the start of the list.
+func (t *transport) putIdle(node string, c *connection) {
 	c.idleSince = time.Now()
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
@@ -178,7 +182,7 @@ func (t *transport) keep(node string, c *connection) {
 	t.idle[node] = kept
 }
 
-// closeIdle closes the idle connections to a node, or to all without a name.
+// closeIdle closes the idle connections to a node. If node is empty, it closes the idle connections to all nodes.
 func (t *transport) closeIdle(node string) {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
@@ -192,7 +196,7 @@ func (t *transport) closeIdle(node string) {
 	}
 }
 
-// body is that of a response. Its end decides whether the connection is kept.
+// body wraps the body of a response. Close calls end, which decides whether the connection is reused.
 type body struct {
 	io.ReadCloser
 	isRead bool

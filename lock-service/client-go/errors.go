@@ -2,14 +2,15 @@ package palisade
 
 import "errors"
 
-// The kinds of errors, for errors.Is. Errors of no kind are wrong arguments, or the end of a context.
+// The kinds of errors, for errors.Is. Any other error means that an argument is wrong, or that a context has ended.
 var (
 	// ErrHeld means that somebody else has the lock, and it did not become free in time. Try later.
 	ErrHeld = errors.New("the lock is held by somebody else")
-	// ErrLost means that you no longer have the lock, or never had it. Stop using what it protects.
+	// ErrLost means that you no longer have the lock, or never had it. Stop using the resource that the lock protects.
 	ErrLost = errors.New("the lock is lost")
-	// ErrUnavailable means that no node could serve the request in time. It may have had its effect. If it was to
-	// acquire a lock, the client gives that back in the background. Try again, unless the text names a certificate.
+	// ErrUnavailable means that no node could serve the request in time. The request may still have had its effect. If
+	// it acquired a lock, the client releases this lock in the background. Try again, unless the message is about a
+	// certificate.
 	ErrUnavailable = errors.New("no node could serve the request in time")
 	// ErrRefused means that the request was rejected and had no effect. Error.Code says why.
 	ErrRefused = errors.New("the cluster rejected the request")
@@ -25,9 +26,9 @@ type Error struct {
 	cause  error
 	// Whether the request may have had its effect.
 	uncertain bool
-	// Whether repeating it is useless, because the connections are set up wrongly.
+	// Whether a retry is useless, because the connections are set up wrongly.
 	misconfigured bool
-	// What the cluster said.
+	// The cluster's error reply, or nil.
 	problem *reply
 }
 
@@ -42,12 +43,13 @@ func (e *Error) Error() string {
 	return text
 }
 
-// Is reports whether target is this error's kind. A lock that the caller holds itself is refused, and held as well.
+// Is reports whether target is this error's kind. If the caller already holds the lock that it asked for, the error
+// matches both ErrRefused and ErrHeld.
 func (e *Error) Is(target error) bool {
 	return e.kind != nil && target == e.kind || target == ErrHeld && e.Code == "already_held"
 }
 
-// Unwrap returns what caused it, for example the end of a context.
+// Unwrap returns the cause of the error, for example the end of a context.
 func (e *Error) Unwrap() error { return e.cause }
 
 // hasCode reports whether the cluster answered with one of these codes.

@@ -16,7 +16,7 @@ import (
 	"unicode/utf16"
 )
 
-// readText reads a text file as editors on any system save it: also with a byte-order mark, and in UTF-16.
+// readText reads a text file. It also accepts a byte-order mark and UTF-16, which some editors write.
 func readText(file string) ([]byte, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -37,14 +37,14 @@ func readText(file string) ([]byte, error) {
 	return []byte(string(utf16.Decode(units))), nil
 }
 
-// isAround reports whether a character does not count around a setting: spaces and quotes, which `docker --env-file` and editors
-// leave there, and byte-order marks.
-func isAround(c rune) bool { return unicode.IsSpace(c) || strings.ContainsRune("\"'\ufeff", c) }
+// isPadding reports whether a character is ignored before and after a setting. These are spaces, quotes and byte-order
+// marks, which `docker --env-file` and editors leave there.
+func isPadding(c rune) bool { return unicode.IsSpace(c) || strings.ContainsRune("\"'\ufeff", c) }
 
-func bare(text string) string { return strings.TrimFunc(text, isAround) }
+func trimPadding(text string) string { return strings.TrimFunc(text, isPadding) }
 
-// newTLS trusts the certificates in the file ca, or those of the machine without one. text is what ca has, if that is not a
-// PEM file itself.
+// newTLS returns a configuration that trusts the certificates in the file ca. If ca is empty, it trusts the CAs of the
+// machine. If text is not nil, the certificates come from text, and ca is only used in error messages.
 func newTLS(ca string, text []byte) (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12, ClientSessionCache: tls.NewLRUClientSessionCache(0)}
 	if ca == "" {
@@ -67,12 +67,13 @@ func newTLS(ca string, text []byte) (*tls.Config, error) {
 	return config, nil
 }
 
-// parseCertificates also reads PEM whose line breaks were lost or are written as \n, as in environment variables.
+// parseCertificates reads certificates in DER or PEM. It also accepts PEM whose line breaks are missing or written as
+// \n, as in environment variables.
 func parseCertificates(text []byte) ([]*x509.Certificate, error) {
 	if der, err := x509.ParseCertificate(text); err == nil {
 		return []*x509.Certificate{der}, nil
 	}
-	// Comments may be in any encoding, and the whole file in UTF-16.
+	// Keep only ASCII, because comments may be in any encoding, and the whole file may be in UTF-16.
 	ascii := strings.Map(func(c rune) rune {
 		if c == 0 || c > unicode.MaxASCII {
 			return -1
@@ -100,7 +101,8 @@ func parseCertificates(text []byte) ([]*x509.Certificate, error) {
 	return certificates, nil
 }
 
-// bearer is the client's access token. A file is read for each request, because it may be replaced at any time.
+// bearer is the client's access token. If the access token is in a file, the client reads the file for each request,
+// because the file may be replaced at any time.
 type bearer struct {
 	file  string
 	mutex sync.Mutex
@@ -111,16 +113,16 @@ func newBearer(token, file string) (*bearer, error) {
 	if token != "" && file != "" {
 		return nil, errors.New("set Token or TokenFile, not both")
 	}
-	b := &bearer{file: file, token: bare(token)}
+	b := &bearer{file: file, token: trimPadding(token)}
 	if file != "" {
 		text, err := readText(file)
 		var why *fs.PathError
 		if errors.As(err, &why) {
-			// Without the name, which could be the access token itself.
+			// Leave out the file name, because the user may have given the access token as the name by mistake.
 			return nil, fmt.Errorf("cannot read the file with the access token: %w; TokenFile and PALISADE_TOKEN_FILE take its name,"+
 				" Token and PALISADE_TOKEN the access token itself", why.Err)
 		}
-		b.token = bare(string(text))
+		b.token = trimPadding(string(text))
 	}
 	if (token != "" || file != "") && !isToken(b.token) {
 		return nil, errors.New("the access token is empty, or has characters that no access token has")
@@ -140,8 +142,9 @@ func (b *bearer) current() string {
 	text, err := readText(b.file)
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
-	// Otherwise it is just being replaced.
-	if token := bare(string(text)); err == nil && isToken(token) {
+	// If the file has no valid access token, it is probably being replaced. Keep the previous access token in that
+	// case.
+	if token := trimPadding(string(text)); err == nil && isToken(token) {
 		b.token = token
 	}
 	return b.token

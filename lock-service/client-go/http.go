@@ -42,11 +42,12 @@ type reply struct {
 	RetryAfterMS int64 `json:"retry_after_ms"`
 
 	status int
-	// When the first attempt was sent, and when the one that was answered.
+	// began is when the first attempt was sent. sent is when the attempt that got this reply was sent.
 	began, sent time.Duration
 }
 
-// isAnswer tells answers from errors. The status does not: "still waiting" and fence checks have several.
+// isAnswer reports whether the reply is an answer and not an error. The HTTP status cannot decide this, because "still
+// waiting" and the results of fence checks come with several statuses.
 func (r *reply) isAnswer() bool {
 	return r.Position != "" && r.Code == "" || r.Granted != nil && !*r.Granted
 }
@@ -62,7 +63,8 @@ type noReply struct {
 
 func (e *noReply) Error() string { return e.reason }
 
-// open sends a request, a POST if it has a body, and returns once the answer begins. The node has until limit.
+// open sends a request, and returns as soon as the response begins. The request is a POST if it has a body. limit is
+// how long the node may take.
 func (c *Client) open(ctx context.Context, n *node, path string, body []byte, limit time.Duration, token string) (*http.Response, error) {
 	method := http.MethodGet
 	if body != nil {
@@ -74,7 +76,7 @@ func (c *Client) open(ctx context.Context, n *node, path string, body []byte, li
 	}
 	request.Header.Set("User-Agent", "palisade-go")
 	// The node should answer shortly before this client hangs up.
-	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-earlier(limit/10, time.Second)), 10))
+	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-minTime(limit/10, time.Second)), 10))
 	if body != nil {
 		request.Header.Set("Content-Type", "application/json")
 	}
@@ -83,7 +85,7 @@ func (c *Client) open(ctx context.Context, n *node, path string, body []byte, li
 	}
 	response, err := c.transport.RoundTrip(request)
 	if err != nil {
-		return nil, explain(err)
+		return nil, noReplyFor(err)
 	}
 	return response, nil
 }
@@ -95,7 +97,7 @@ func (c *Client) send(ctx context.Context, n *node, path string, body []byte, li
 		ctx, cancel = context.WithTimeout(ctx, limit)
 		defer cancel()
 	} else {
-		ctx = limited{ctx, time.Now().Add(limit)}
+		ctx = deadlineContext{ctx, time.Now().Add(limit)}
 	}
 	response, err := c.open(ctx, n, path, body, limit, token)
 	if err != nil {
@@ -108,18 +110,18 @@ func (c *Client) send(ctx context.Context, n *node, path string, body []byte, li
 func read(response *http.Response) (*reply, error) {
 	text, err := io.ReadAll(io.LimitReader(response.Body, longestReply))
 	if err != nil {
-		return nil, explain(err)
+		return nil, noReplyFor(err)
 	}
 	answer := &reply{status: response.StatusCode}
 	if json.Unmarshal(text, answer) != nil {
-		// For example the page of a proxy.
+		// The body is not a reply of Palisade. It may be the error page of a proxy.
 		return &reply{status: response.StatusCode}, nil
 	}
 	return answer, nil
 }
 
-// explain says in a few words why a node did not answer.
-func explain(err error) *noReply {
+// noReplyFor turns a network error into a short reason why a node did not answer.
+func noReplyFor(err error) *noReply {
 	var (
 		unknown  x509.UnknownAuthorityError
 		hostname x509.HostnameError

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// input is a row of the tables in tests/inputs, which say what people save and type.
+// input is a row of a table in tests/inputs. These tables list the forms in which people save and type settings.
 type input struct {
 	Case, Text, Error, Secret string
 	Where                     []string
@@ -16,8 +16,8 @@ type input struct {
 	Result                    json.RawMessage
 }
 
-// forEachInput calls use for each row of a table that can stand there. use gets the input, and returns what the client makes of
-// it, or nil if nothing was given.
+// forEachInput calls use for each row of the table that applies to the place named by where. use gets the input, and
+// returns the value that the client reads from it, or nil if nothing was given.
 func forEachInput(t *testing.T, table, where string, use func(t *testing.T, text string) (any, error)) {
 	text, err := os.ReadFile(filepath.Join("../../tests/inputs", table+".json"))
 	if err != nil {

@@ -9,18 +9,22 @@ import (
 )
 
 const (
-	// How long a lock is safe to use: from when the last confirmed renewal was *sent*, for the TTL, less this, 1% of the TTL
-	// for clocks that run at different rates, and the time that the holder needs to stop.
+	// Time for delays in scheduling. safeTime subtracts it from the TTL.
 	schedulingMargin = 250 * time.Millisecond
-	// How long the caller of Unlock waits. If no node has confirmed it by then, that goes on in the background.
-	releasePatience = 3 * time.Second
+	// How long Unlock waits for a node to confirm the release. After this time, the client keeps trying in the
+	// background.
+	releaseTimeout = 3 * time.Second
 )
 
+// safeTime returns how long a lock is safe to use, counted from when the last confirmed renewal was *sent*. It
+// subtracts three things from the TTL: 1% for clocks that run at different rates, schedulingMargin, and the time that
+// the holder needs to stop.
 func safeTime(ttl, stopTime time.Duration) time.Duration {
 	return ttl - ttl/100 - schedulingMargin - stopTime
 }
 
-// lease is what the cluster grants locks to. It is renewed in the background until it is released or lost.
+// lease holds the locks of one Lock. The client renews the lease in the background until the locks are released or
+// lost.
 type lease struct {
 	client *Client
 	secret string
@@ -28,15 +32,19 @@ type lease struct {
 
 	mutex sync.Mutex
 	timer *time.Timer
-	// Ends the renewal that is under way, if there is one.
-	renewal context.CancelFunc
-	// When the next renewal is due, and why the last one failed.
+	// Cancels the running renewal. It is nil while no renewal runs.
+	cancelRenewal context.CancelFunc
+	// When the next renewal is due.
 	renewAt time.Duration
-	failure string
-	// Until when the locks are safe to use, and until when the program wants to hold them at most.
-	deadline, holdUntil time.Duration
-	// Set once the locks are granted: ends their context. From then on, a deadline that has passed is final.
-	lost func(error)
+	// Why the last renewal failed, as a suffix for error messages.
+	lastFailure string
+	// The local deadline: the locks are safe to use until this time.
+	deadline time.Duration
+	// When the maximum hold ends.
+	holdUntil time.Duration
+	// Ends the context of the locks. It is nil until markHeld sets it.
+	endContext func(error)
+	// The error that check returns after the locks were lost or released.
 	loss error
 }
 
@@ -44,114 +52,122 @@ func (c *Client) newLease(o *order) *lease {
 	return &lease{client: c, secret: newID(), order: o, holdUntil: forever}
 }
 
-// check returns an error if the locks are no longer safe to use. It reads the clock, so it is right even if the whole
-// process stood still.
+// wasGranted reports whether markHeld has succeeded. After that, the locks are lost as soon as the deadline passes.
+func (l *lease) wasGranted() bool { return l.endContext != nil }
+
+// check returns an error if the locks are no longer safe to use. It reads the clock, so the result is correct even if
+// the whole process was paused.
 func (l *lease) check() error {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	return l.checkLocked()
 }
 
+// checkLocked is like check, but the caller must hold l.mutex.
 func (l *lease) checkLocked() error {
 	if l.loss != nil {
 		return l.loss
 	}
 	if t := now(); t >= l.deadline {
-		l.lose("no node confirmed a renewal in time" + l.failure)
+		l.markLost("no node confirmed a renewal in time" + l.lastFailure)
 	} else if t >= l.holdUntil {
-		l.lose(fmt.Sprintf("it was held for longer than its maximum hold of %v", l.order.maximumHold))
-		// Free the lock when its holder has had the time to stop.
-		time.AfterFunc(l.order.stopTime, func() { l.freeInBackground("") })
+		l.markLost(fmt.Sprintf("it was held for longer than its maximum hold of %v", l.order.maximumHold))
+		// Give the holder time to stop, and then free the locks.
+		time.AfterFunc(l.order.stopTime, func() { l.revokeInBackground("") })
 	}
 	return l.loss
 }
 
-// lose is for good: a renewal that succeeds later changes nothing.
-func (l *lease) lose(why string) {
+// markLost records that the locks are lost, ends their context, and stops the renewals. The loss is final, even if a
+// renewal succeeds later.
+func (l *lease) markLost(why string) {
 	l.loss = &Error{kind: ErrLost, detail: l.order.names() + ": the lock is lost: " + why}
-	l.lost(l.loss)
-	l.stop()
-	go l.client.log(l.loss) // which may use the lock
+	l.endContext(l.loss)
+	l.stopRenewals()
+	// Log in another goroutine, because the program's logger may call a method that needs l.mutex.
+	go l.client.log(l.loss)
 }
 
-// stop ends the renewals.
-func (l *lease) stop() {
+// stopRenewals stops the timer and cancels the running renewal.
+func (l *lease) stopRenewals() {
 	if l.timer != nil {
 		l.timer.Stop()
 	}
-	if l.renewal != nil {
-		l.renewal()
+	if l.cancelRenewal != nil {
+		l.cancelRenewal()
 	}
 }
 
-// confirm moves the deadline after a renewal, or the request that created the lease.
-func (l *lease) confirm(sent time.Duration, answer *reply) {
+// extendDeadline sets the deadline and the time of the next renewal. answer is the reply to a renewal, or to the
+// request that created the lease. sent is when that request was sent.
+func (l *lease) extendDeadline(sent time.Duration, answer *reply) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	if l.lost != nil && now() >= l.deadline {
-		return // too late: others may have seen the loss
+	if l.wasGranted() && now() >= l.deadline {
+		return // The answer is too late: the program may already have seen that the locks are lost.
 	}
 	ttl := time.Duration(answer.TTLMS) * time.Millisecond
-	l.deadline = later(l.deadline, sent+safeTime(ttl, l.order.stopTime))
+	l.deadline = maxTime(l.deadline, sent+safeTime(ttl, l.order.stopTime))
 	period := time.Duration(answer.RenewAfterMS) * time.Millisecond
-	l.renewAt = sent + later(earlier(period, ttl/3), ttl/20)
-	l.failure = ""
+	l.renewAt = sent + maxTime(minTime(period, ttl/3), ttl/20)
+	l.lastFailure = ""
 }
 
-// keep renews the lease from now on.
-func (l *lease) keep() {
+// startRenewals starts to renew the lease in the background.
+func (l *lease) startRenewals() {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	l.setTimer()
 }
 
-// setTimer makes the client look at the clock again when something is due. Timers stand still while the machine is
-// suspended, so this is soon.
+// setTimer schedules handleTimer for the next renewal, the deadline or the end of the maximum hold, whichever comes
+// first. The timer is set to at most one second, because timers do not run while the machine is suspended.
 func (l *lease) setTimer() {
 	if l.loss != nil {
 		return
 	}
 	next := forever
-	if l.renewal == nil {
+	if l.cancelRenewal == nil {
 		next = l.renewAt
 	}
-	if l.lost != nil {
-		next = earlier(next, earlier(l.deadline, l.holdUntil))
+	if l.wasGranted() {
+		next = minTime(next, minTime(l.deadline, l.holdUntil))
 	}
-	pause := earlier(later(next-now(), 0), time.Second)
+	pause := minTime(maxTime(next-now(), 0), time.Second)
 	if l.timer == nil {
-		l.timer = time.AfterFunc(pause, l.look)
+		l.timer = time.AfterFunc(pause, l.handleTimer)
 	} else {
 		l.timer.Reset(pause)
 	}
 }
 
-// look does what the clock demands.
-func (l *lease) look() {
+// handleTimer checks whether the locks are lost, starts a renewal if one is due, and sets the timer again.
+func (l *lease) handleTimer() {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	if l.loss != nil || l.lost != nil && l.checkLocked() != nil {
+	if l.loss != nil || (l.wasGranted() && l.checkLocked() != nil) {
 		return
 	}
-	if l.renewal == nil && now() >= l.renewAt {
+	if l.cancelRenewal == nil && now() >= l.renewAt {
 		ctx, cancel := context.WithCancel(context.Background())
-		l.renewal = cancel
+		l.cancelRenewal = cancel
 		go func() {
 			defer cancel()
 			l.renew(ctx)
 			l.mutex.Lock()
 			defer l.mutex.Unlock()
-			l.renewal = nil
+			l.cancelRenewal = nil
 			l.setTimer()
 		}()
 	}
 	l.setTimer()
 }
 
+// renew renews the lease once. If that fails, the next renewal is due 500 ms later.
 func (l *lease) renew(ctx context.Context) {
 	l.mutex.Lock()
 	until := now() + l.client.timeout
-	if l.lost != nil {
+	if l.wasGranted() {
 		until = l.deadline
 	}
 	l.mutex.Unlock()
@@ -159,37 +175,38 @@ func (l *lease) renew(ctx context.Context) {
 		path:      "/v1/renew",
 		body:      map[string]string{"lease": l.secret},
 		until:     until,
-		attempt:   earlier(attemptTime, l.order.ttl/6),
+		attempt:   minTime(attemptTime, l.order.ttl/6),
 		isRenewal: true,
 	})
 	if err == nil {
-		l.confirm(answer.sent, answer)
+		l.extendDeadline(answer.sent, answer)
 		return
 	}
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	l.failure = fmt.Sprintf(" (%v)", err)
+	l.lastFailure = fmt.Sprintf(" (%v)", err)
 	l.renewAt = now() + 500*time.Millisecond
-	if isGone(err) && l.lost != nil && l.loss == nil {
-		l.lose("the cluster ended its lease" + l.failure)
+	if isLeaseGone(err) && l.wasGranted() && l.loss == nil {
+		l.markLost("the cluster ended its lease" + l.lastFailure)
 	}
 }
 
-// hold makes the locks count as held from now on. lost is called once if they are lost.
-func (l *lease) hold(ctx context.Context, lost func(error)) error {
+// markHeld records that the program now holds the locks, and starts the maximum hold. The lease calls endContext when
+// the locks are lost or released.
+func (l *lease) markHeld(ctx context.Context, endContext func(error)) error {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	if now() >= l.deadline {
-		// There was an outage. Only a renewal tells whether the lease is still safe.
+		// The deadline passed during an outage. Only a successful renewal shows that the lease is still safe to use.
 		l.mutex.Unlock()
 		l.renew(ctx)
 		l.mutex.Lock()
 	}
 	if now() >= l.deadline {
-		detail := l.order.names() + ": the lock was granted, but could not be renewed" + l.failure
+		detail := l.order.names() + ": the lock was granted, but could not be renewed" + l.lastFailure
 		return &Error{kind: ErrUnavailable, detail: detail, cause: ctx.Err(), uncertain: true}
 	}
-	l.lost = lost
+	l.endContext = endContext
 	if l.order.maximumHold > 0 {
 		l.holdUntil = now() + l.order.maximumHold
 	}
@@ -197,71 +214,74 @@ func (l *lease) hold(ctx context.Context, lost func(error)) error {
 	return nil
 }
 
-// release makes the locks count as released.
-func (l *lease) release() {
+// markReleased records that the program no longer holds the locks, ends their context, and stops the renewals. It sends
+// no request.
+func (l *lease) markReleased() {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
 	if l.loss == nil {
 		l.loss = &Error{kind: ErrLost, detail: l.order.names() + ": the lock has been released"}
 	}
-	if l.lost != nil {
-		l.lost(nil)
+	if l.wasGranted() {
+		l.endContext(nil)
 	}
-	l.stop()
+	l.stopRenewals()
 }
 
-// forget is called when the program has lost sight of the lock without unlocking it. It may have acquired the lock for
-// as long as it runs, so that stays held until its context ends.
-func (l *lease) forget(ctx context.Context) {
+// handleForgotten runs when the garbage collector finds a Lock that the program has not unlocked. The program may want
+// to hold the lock for as long as it runs. So the lock stays held until ctx ends.
+func (l *lease) handleForgotten(ctx context.Context) {
 	if l.check() != nil {
 		return
 	}
 	l.client.log(l.order.names(), ": the lock was forgotten, and stays held until its context or the process ends; call Unlock")
 	<-ctx.Done()
 	if l.check() == nil {
-		l.release()
-		l.freeInBackground("")
+		l.markReleased()
+		l.revokeInBackground("")
 	}
 }
 
-// end frees all that the lease holds, whatever the context. If no node confirms that soon, it returns an error and goes on in
-// the background.
-func (l *lease) end(ctx context.Context) error {
-	l.release()
-	err := l.free(ctx, "", earlier(releasePatience, l.client.timeout))
+// release frees all locks of the lease. If no node confirms this within releaseTimeout, release returns an error, and
+// the client keeps trying in the background.
+func (l *lease) release(ctx context.Context) error {
+	l.markReleased()
+	err := l.revoke(ctx, "", minTime(releaseTimeout, l.client.timeout))
 	if errors.Is(err, ErrUnavailable) {
-		l.freeInBackground("")
+		l.revokeInBackground("")
 	}
 	return err
 }
 
-// freeInBackground goes on until the lease has ended by itself. undecided is the id of a request to acquire locks whose outcome
-// is open.
-func (l *lease) freeInBackground(undecided string) {
+// revokeInBackground calls revoke in another goroutine. It tries for one TTL, because the lease expires after that
+// anyway.
+func (l *lease) revokeInBackground(undecidedID string) {
 	l.client.cleanUp(l.order.Locks, func() {
-		if err := l.free(context.Background(), undecided, l.order.ttl); err != nil {
+		if err := l.revoke(context.Background(), undecidedID, l.order.ttl); err != nil {
 			l.client.log(l.order.names(), ": what was taken becomes free after its TTL: ", err)
 		}
 	})
 }
 
-func (l *lease) free(ctx context.Context, undecided string, patience time.Duration) error {
-	until := now() + patience
-	if undecided != "" {
+// revoke asks the cluster to end the lease, which frees its locks. undecidedID is the id of an acquire request whose
+// outcome is unknown, or empty. revoke cancels that request first.
+func (l *lease) revoke(ctx context.Context, undecidedID string, timeout time.Duration) error {
+	until := now() + timeout
+	if undecidedID != "" {
 		// The request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
-		body := map[string]string{"lease": l.secret, "request_id": undecided}
+		body := map[string]string{"lease": l.secret, "request_id": undecidedID}
 		_, err := l.client.call(ctx, request{path: "/v1/cancel", body: body, until: until, isRelease: true})
-		if err != nil && !isGone(err) {
+		if err != nil && !isLeaseGone(err) {
 			return err
 		}
 	}
 	body := map[string]string{"lease": l.secret}
 	_, err := l.client.call(ctx, request{path: "/v1/leases/revoke", body: body, until: until, isRelease: true})
-	if isGone(err) {
+	if isLeaseGone(err) {
 		return nil
 	}
 	return err
 }
 
-// isGone reports whether the cluster no longer has the lease.
-func isGone(err error) bool { return hasCode(err, "lease_ended", "lease_not_found") }
+// isLeaseGone reports whether err says that the cluster no longer has the lease.
+func isLeaseGone(err error) bool { return hasCode(err, "lease_ended", "lease_not_found") }

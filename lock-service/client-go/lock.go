@@ -11,15 +11,15 @@ import (
 )
 
 const (
-	// The longest that the cluster lets a request wait. After that it queues again.
+	// The longest time that the cluster lets a request wait in a queue. After this time, the client queues again.
 	longestWait = 24 * time.Hour
-	// The longest that a node holds an HTTP request back.
-	longestPart = 50 * time.Second
-	// A wait that ended early is continued if there is as much time left.
+	// The longest time that one HTTP request waits at a node. A longer wait consists of several HTTP requests.
+	longestPoll = 50 * time.Second
+	// If a wait ends early, the client queues again only if at least this much time is left.
 	shortestNewWait = time.Second
 )
 
-// order is what to take, and how.
+// order describes which locks to acquire, and with which options. Its exported fields are the body of the HTTP request.
 type order struct {
 	Locks         []*lockOrder `json:"locks"`
 	Value         *string      `json:"value,omitempty"`
@@ -33,7 +33,7 @@ type order struct {
 	ttl, stopTime, wait, maximumHold time.Duration
 	throughOutages                   bool
 	onLeader                         func(*Holder)
-	// Of an election.
+	// Set by Lead if the program uses OnLeader. Otherwise it is nil.
 	follower *follower
 }
 
@@ -60,66 +60,67 @@ type Option func(*order)
 // TTL is how long others must wait for the lock if this process dies. Default: 15 s.
 func TTL(ttl time.Duration) Option { return func(o *order) { o.ttl = ttl } }
 
-// Wait limits how long to wait for the lock. Zero tries once. Unlike a deadline of the context, it does not limit how long
-// you can hold the lock.
-func Wait(limit time.Duration) Option { return func(o *order) { o.wait = later(limit, 0) } }
+// Wait limits how long to wait for the lock. With zero, the client tries only once. Unlike a deadline of the context,
+// Wait does not limit how long you can hold the lock.
+func Wait(limit time.Duration) Option { return func(o *order) { o.wait = maxTime(limit, 0) } }
 
-// StopTime is how long you need to stop after the lock's context has ended. The lock counts as lost so much earlier.
-// Default: 1 s.
+// StopTime is how long your work needs to stop after the lock's context has ended. If renewals fail, the lock counts as
+// lost earlier by this time. Default: 1 s.
 func StopTime(stopTime time.Duration) Option { return func(o *order) { o.stopTime = stopTime } }
 
-// MinimumHold keeps others out for this long after the grant, even if the lock is released or lost earlier. So a short job
-// does not run again on a machine whose clock is late. It is only for exclusive locks.
+// MinimumHold blocks the lock for other clients for this long after the grant, even if you release or lose it earlier.
+// This prevents a short job from running again on a machine whose clock is late. It works only for exclusive locks.
 func MinimumHold(hold time.Duration) Option {
 	return func(o *order) { o.MinimumHoldMS = milliseconds(hold) }
 }
 
-// MaximumHold is the longest time that you may hold the lock, for work that could hang. After it, the lock counts as lost, and
-// becomes free when the [StopTime] has passed as well. Default: none.
+// MaximumHold is the longest time that you may hold the lock. Use it for work that could hang. After this time, the
+// lock counts as lost. The client then waits for the [StopTime], and frees the lock. Default: none.
 func MaximumHold(hold time.Duration) Option { return func(o *order) { o.maximumHold = hold } }
 
-// OnLeader is for [Client.Lead]: it is called with the leader whenever another process has become the leader, and with nil
-// when nobody leads. It must return soon.
+// OnLeader is an option for [Client.Lead]. The client calls the function with the leader whenever another process has
+// become the leader, and with nil when nobody leads. The function must return soon.
 func OnLeader(call func(leader *Holder)) Option { return func(o *order) { o.onLeader = call } }
 
 // Value is a text that others can read with [Client.Holders] while the lock is held.
 func Value(text string) Option { return func(o *order) { o.Value = &text } }
 
-// And acquires another lock as well: all of them at once, or none.
+// And adds another lock to the request. The client acquires all locks at once, or none of them.
 func And(name string) Option {
 	return func(o *order) { o.Locks = append(o.Locks, &lockOrder{Name: name}) }
 }
 
-// Shared shares the lock that was named last with others who do.
+// Shared acquires a lock in shared mode, so other clients that use Shared can hold it at the same time. It applies to
+// the lock that was named last.
 func Shared() Option {
 	return func(o *order) { *o.last() = lockOrder{Name: o.last().Name, Mode: "shared"} }
 }
 
-// Permits takes this many of the limit permits of the lock that was named last. Everybody must name the same limit. Fencing
-// tokens of permits cannot be compared.
+// Permits acquires count permits of a lock that has limit permits in total. It applies to the lock that was named last.
+// All clients must use the same limit. Fencing tokens of permits cannot be compared.
 func Permits(count, limit int) Option {
 	return func(o *order) {
 		*o.last() = lockOrder{Name: o.last().Name, Mode: "permits", Permits: &count, Limit: &limit}
 	}
 }
 
-// ThroughOutages goes on if no node answers, instead of returning ErrUnavailable. What goes wrong is in Config.Log. A
-// request that is already in the lock's queue does so without this option.
+// ThroughOutages keeps trying if no node answers, instead of returning ErrUnavailable. The errors go to Config.Log. A
+// request that is already in the lock's queue keeps trying even without this option.
 func ThroughOutages() Option { return func(o *order) { o.throughOutages = true } }
 
 // Lock waits until the lock is free, takes it, and renews it until you call Unlock.
 //
-// The end of ctx ends the wait, and later also [Lock.Context]. To limit only the wait, use [Wait].
+// When ctx ends, the wait ends. If you already hold the lock, [Lock.Context] ends. To limit only the wait, use [Wait].
 //
-// It returns ErrHeld if the lock did not become free in time, ErrUnavailable if no node answers, and ErrRefused, for
-// example for an access token that may not acquire this lock, or if ctx comes from [Lock.Context] of the same lock,
-// which would wait for itself for ever.
+// Lock returns ErrHeld if the lock did not become free in time, and ErrUnavailable if no node answers. It returns
+// ErrRefused, for example, if the access token may not acquire this lock. It also returns ErrRefused if ctx is derived
+// from [Lock.Context] of the same lock, because the call would wait for itself forever.
 func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	o := c.newOrder(name, options)
 	if o.stopTime < 0 || o.maximumHold < 0 {
 		return nil, errors.New("the StopTime or the MaximumHold is negative")
 	}
-	// There must be half a second for a renewal, which is due after a third of the TTL.
+	// A renewal is due after a third of the TTL. It must have at least half a second before the deadline.
 	if safeTime(o.ttl, o.stopTime)-o.ttl/3 < 500*time.Millisecond {
 		smallest := (o.stopTime + schedulingMargin + 500*time.Millisecond).Seconds() / (0.99 - 1.0/3)
 		return nil, fmt.Errorf("a TTL of %v is too short to stop in %v: take %.1f s or more", o.ttl, o.stopTime, smallest+0.05)
@@ -128,8 +129,9 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 	if o.wait < forever {
 		until = now() + o.wait
 	}
-	// What an earlier Lock may have taken, whose context has ended, must not be in the way of a request that does not wait.
-	for patience := now() + releasePatience; o.wait == 0 && c.isFreeing(o.Locks) && now() < patience; {
+	// An earlier call whose context has ended may have acquired these locks, which the client now frees in the
+	// background. Let that finish first. Otherwise, a request that does not wait would find the locks held.
+	for waitUntil := now() + releaseTimeout; o.wait == 0 && c.isFreeing(o.Locks) && now() < waitUntil; {
 		if sleep(ctx, time.Millisecond) != nil {
 			break
 		}
@@ -141,7 +143,7 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 		if err == nil {
 			return lock, nil
 		}
-		left := until - now()
+		timeLeft := until - now()
 		var refusal *Error
 		switch {
 		case ctx.Err() != nil:
@@ -150,16 +152,17 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 				return nil, blocked
 			}
 			return nil, err
-		case hasCode(err, "lock_held", "held_back") && !queue && left > 0:
-			if err := c.findOwn(ctx, o); err != nil {
+		case hasCode(err, "lock_held", "held_back") && !queue && timeLeft > 0:
+			if err := c.checkSelfDeadlock(ctx, o); err != nil {
 				return nil, err
 			}
 			errors.As(o.explain(err), &blocked)
 			queue = true
 			continue
-		case errors.As(err, &refusal) && isWaitOver(refusal) && left >= shortestNewWait:
-			// After an outage, or because the cluster's settings allow no longer wait.
-		case o.throughOutages && left > 0 && c.isOutage(refusal):
+		case errors.As(err, &refusal) && isWaitOver(refusal) && timeLeft >= shortestNewWait:
+			// The wait ended early, because of an outage or because the cluster's settings limit the length of a wait.
+			// Try again.
+		case o.throughOutages && timeLeft > 0 && c.isOutage(refusal):
 			c.log("still trying: ", err)
 			queue = true
 		default:
@@ -187,14 +190,15 @@ func (c *Client) TryLock(ctx context.Context, name string, options ...Option) (*
 	return c.Lock(ctx, name, append(options[:len(options):len(options)], Wait(0))...)
 }
 
-// isWaitOver reports whether a request is no longer in the queue, though nobody refused it. If an administrator ended its
-// lease, it must not queue again.
+// isWaitOver reports whether a request has left the queue without being refused, so that it may queue again. It returns
+// false if an administrator ended the lease.
 func isWaitOver(err *Error) bool {
 	return hasCode(err, "lease_ended", "lease_not_found", "grant_ended", "wait_timeout") &&
 		err.problem.LeaseEnd != "lease_revoked_by_id"
 }
 
-// isOutage reports whether the same request may succeed later. A certificate that was never accepted is no outage.
+// isOutage reports whether the same request may succeed later. A wrong setup, such as an untrusted certificate, counts
+// as an outage only if a node has served this client before.
 func (c *Client) isOutage(err *Error) bool {
 	if err.problem != nil {
 		return err.problem.Retryable
@@ -202,25 +206,27 @@ func (c *Client) isOutage(err *Error) bool {
 	return errors.Is(err, ErrUnavailable) && (!err.misconfigured || c.accepted.Load())
 }
 
-// acquire requests the locks once, with one HTTP request after the other while it waits, all with the same ids.
+// acquire makes one attempt to get the locks. While it waits in the queue, it sends one HTTP request after another, all
+// with the same ids.
 //
-// Each lock has a lease of its own. A free lock takes one request, which also creates the lease. To queue, the lease is
-// created first and renewed during the wait, so a program that is killed leaves the queue within its TTL.
+// Each Lock has its own lease. If queue is false, a single request creates the lease and acquires the locks. If queue
+// is true, acquire creates the lease first and renews it during the wait. So a program that is killed leaves the queue
+// within its TTL.
 func (c *Client) acquire(ctx context.Context, o order, until time.Duration, queue bool) (lock *Lock, err error) {
 	lease := c.newLease(&o)
 	o.Lease, o.RequestID = lease.secret, newID()
 	if o.follower != nil {
 		o.follower.add(lease)
 	}
-	undecided := ""
+	undecidedID := ""
 	defer func() {
 		var failure *Error
 		if err == nil {
 			return
 		}
-		lease.release()
+		lease.markReleased()
 		if errors.As(err, &failure); queue || failure.uncertain {
-			lease.freeInBackground(undecided)
+			lease.revokeInBackground(undecidedID)
 		}
 	}()
 	call := request{path: "/v1/acquire"}
@@ -230,41 +236,42 @@ func (c *Client) acquire(ctx context.Context, o order, until time.Duration, queu
 		if err != nil {
 			return nil, err
 		}
-		lease.confirm(answer.began, answer)
-		lease.keep()
-		wait := earlier(later(until-now(), time.Millisecond), longestWait)
+		lease.extendDeadline(answer.began, answer)
+		lease.startRenewals()
+		wait := minTime(maxTime(until-now(), time.Millisecond), longestWait)
 		o.WaitMS = milliseconds(wait)
 		call.until = until + c.timeout
-		// A node that hangs after it has granted the lock must not hide that for long.
-		call.wait = earlier(wait, earlier(o.ttl/2, longestPart))
+		// Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of the grant
+		// soon.
+		call.wait = minTime(wait, minTime(o.ttl/2, longestPoll))
 	}
 	call.body = o
 	var answer *reply
 	for answer == nil || answer.Granted == nil || !*answer.Granted {
-		undecided = o.RequestID
+		undecidedID = o.RequestID
 		if answer, err = c.call(ctx, call); err != nil {
 			return nil, err
 		}
 	}
 	if !queue {
-		// The lease is younger than this, whichever attempt created it.
-		lease.confirm(answer.began, answer)
+		// Count from the first attempt. Any attempt may have created the lease, but not before that time.
+		lease.extendDeadline(answer.began, answer)
 	}
-	held, lost := withCause(ctx)
-	if err := lease.hold(ctx, lost); err != nil {
-		lost(nil)
+	held, endContext := withCause(ctx)
+	if err := lease.markHeld(ctx, endContext); err != nil {
+		endContext(nil)
 		return nil, err
 	}
 	handle := &handle{lease}
 	lock = &Lock{handle: handle, ctx: &lockContext{held, handle}, tokens: make(map[string]int64), first: o.Locks[0].Name}
-	runtime.SetFinalizer(handle, func(any) { go lease.forget(held) })
+	runtime.SetFinalizer(handle, func(any) { go lease.handleForgotten(held) })
 	for _, granted := range answer.Locks {
 		lock.tokens[granted.Lock] = granted.Token
 	}
 	return lock, nil
 }
 
-// explain says an error in the words of this client, not of the HTTP API.
+// explain rewrites an error of the HTTP API so that it uses the terms of this client.
 func (o *order) explain(err error) error {
 	var e *Error
 	if !errors.As(err, &e) || e.problem == nil {
@@ -297,22 +304,25 @@ type Lock struct {
 	result error
 }
 
-// handle is what a Lock and its context refer to, and nothing else. When it can be collected, nobody will unlock.
+// handle detects forgotten locks. Only a Lock and its context point to the handle. So when the garbage collector
+// finalizes the handle, the program can no longer call Unlock.
 type handle struct{ lease *lease }
 
-// Context ends when the lock is lost or unlocked, or with the context that was given to Lock. It has that one's values.
-// With Go 1.20 and later, context.Cause tells why the lock was lost.
+// Context returns a context that ends when the lock is lost or unlocked. It is derived from the context that was given
+// to [Client.Lock], so it has the same values and also ends when that context ends. With Go 1.20 and later,
+// context.Cause tells why the lock was lost.
 func (l *Lock) Context() context.Context { return l.ctx }
 
-// Check returns ErrLost if the lock is lost or unlocked. It reads the clock, so it is right even if the whole process
-// stood still until now.
+// Check returns ErrLost if the lock is lost or unlocked. It reads the clock, so the result is correct even if the whole
+// process was paused until now.
 func (l *Lock) Check() error { return l.handle.lease.check() }
 
-// Token returns the fencing token, for what you protect. For several locks, it is that of the first. If the lock is lost,
-// it is -1, which is smaller than every fencing token, so that what you protect refuses it.
+// Token returns the fencing token. Pass it to the resource that the lock protects. If you acquired several locks, Token
+// returns the fencing token of the first lock. If the lock is lost, Token returns -1. This is smaller than every
+// fencing token, so the resource refuses it.
 func (l *Lock) Token() int64 { return l.TokenOf(l.first) }
 
-// TokenOf is Token for one of several locks. It is -1 for a name that is not among them.
+// TokenOf is like Token, for one of several locks. It returns -1 if name is not one of these locks.
 func (l *Lock) TokenOf(name string) int64 {
 	if token, found := l.tokens[name]; found && l.Check() == nil {
 		return token
@@ -320,16 +330,16 @@ func (l *Lock) TokenOf(name string) int64 {
 	return -1
 }
 
-// Unlock gives the lock back. It returns ErrLost if the lock was lost before: then somebody else may have had it while you
-// worked. If no node confirms it within 3 s, it returns ErrUnavailable and goes on in the background; the lock becomes free
-// after its TTL at the latest.
+// Unlock releases the lock. It returns ErrLost if the lock was already lost. In that case, somebody else may have held
+// the lock while you worked. If no node confirms the release within 3 s, Unlock returns ErrUnavailable, and the client
+// keeps trying in the background. The lock becomes free after its TTL at the latest.
 //
-// It also does so if ctx has ended. A second call changes nothing and returns the same.
+// Unlock releases the lock even if ctx has ended. A second call changes nothing and returns the same result.
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.unlock.Do(func() {
 		runtime.SetFinalizer(l.handle, nil)
 		lost := l.Check()
-		l.result = l.handle.lease.end(withoutCancel{ctx})
+		l.result = l.handle.lease.release(withoutCancel{ctx})
 		if lost != nil {
 			l.result = lost
 		}
@@ -337,7 +347,8 @@ func (l *Lock) Unlock(ctx context.Context) error {
 	return l.result
 }
 
-// lockContext reads the clock for Err, so that a loop that asks it stops at once after the process stood still.
+// lockContext is the context of a Lock. Its Err method reads the clock. So a loop that calls Err stops at once if the
+// lock was lost while the process was paused.
 type lockContext struct {
 	context.Context
 	handle *handle
@@ -348,22 +359,22 @@ func (c *lockContext) Err() error {
 	return c.Context.Err()
 }
 
-// ownLock is the key of a lock's context, which contexts that come from it have too.
-type ownLock struct{}
+// lockContextKey is the key under which a lockContext returns itself from Value. Derived contexts inherit this value.
+type lockContextKey struct{}
 
 func (c *lockContext) Value(key any) any {
-	if key == (ownLock{}) {
+	if key == (lockContextKey{}) {
 		return c
 	}
 	return c.Context.Value(key)
 }
 
-// findOwn returns an error if a lock that was refused would wait for ever, because ctx comes from locks that keep it out. It cannot
-// outlast them: they end ctx.
-func (c *Client) findOwn(ctx context.Context, o *order) error {
+// checkSelfDeadlock returns an error if ctx is derived from locks that block the locks in o. Such a wait could never
+// succeed, because releasing the blocking locks also ends ctx.
+func (c *Client) checkSelfDeadlock(ctx context.Context, o *order) error {
 	for _, wanted := range o.Locks {
 		permits := 0
-		for own := ownOf(ctx); own != nil; own = ownOf(own.Context) {
+		for own := innermostLockContext(ctx); own != nil; own = innermostLockContext(own.Context) {
 			lease := own.handle.lease
 			if lease.client != c || lease.check() != nil {
 				continue
@@ -373,7 +384,7 @@ func (c *Client) findOwn(ctx context.Context, o *order) error {
 					continue
 				}
 				if held.Limit != nil && wanted.Limit != nil {
-					// Others may give their permits back.
+					// Count only the permits of ctx, because other holders may release theirs.
 					permits += *held.Permits
 				}
 				if held.Limit == nil || wanted.Limit == nil || permits+*wanted.Permits > *wanted.Limit {
@@ -385,9 +396,9 @@ func (c *Client) findOwn(ctx context.Context, o *order) error {
 	return nil
 }
 
-// ownOf returns the context of the innermost lock from which ctx comes, or nil.
-func ownOf(ctx context.Context) *lockContext {
-	own, _ := ctx.Value(ownLock{}).(*lockContext)
+// innermostLockContext returns the nearest lockContext from which ctx is derived, or nil.
+func innermostLockContext(ctx context.Context) *lockContext {
+	own, _ := ctx.Value(lockContextKey{}).(*lockContext)
 	return own
 }
 

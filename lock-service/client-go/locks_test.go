@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// client returns a client of the shared cluster, and a lock's name for this run of the test alone.
+// client returns a client of the shared cluster, and a lock name that only this run of the test uses.
 func client(t testing.TB) (*palisade.Client, string) {
 	name := fmt.Sprintf("%s-%d", t.Name(), time.Now().UnixNano())
 	return newClient(t, palisade.Config{Endpoints: sharedCluster(t).urls, Owner: "tests"}), name
@@ -153,7 +153,7 @@ func TestAWaiterLeavesTheQueueWhenItsContextEnds(t *testing.T) {
 		}
 		eventually(t, "it has left the queue", func() bool { return len(shared.view(t, name).Queue) == 0 })
 	}
-	// The holder's context has ended, too; the lock is free all the same.
+	// The holder's context has also ended, but Unlock still frees the lock.
 	ctx, cancel := context.WithCancel(background)
 	cancel()
 	if err := holder.Unlock(ctx); err != nil {
@@ -284,8 +284,8 @@ func TestHTTPSNeedsTheCAAndTokensCanBeReplacedWhileClientsWait(t *testing.T) {
 		t.Error(err)
 	}
 
-	// The access token is replaced while one holds the lock and one waits, first on the node and then in the clients'
-	// file.
+	// The access token is replaced while one client holds the lock and another client waits. It changes first on the
+	// node, and then in the clients' file.
 	holder := take(t, c, "billing/b")
 	waiting := make(chan error)
 	go func() {

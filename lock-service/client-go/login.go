@@ -21,10 +21,11 @@ type storedCluster struct {
 	Token     string
 }
 
-// find completes a Config without Endpoints from the environment, or else from what `palisade login` stored. If that has the
-// CA, it returns its text. docs/reference/clients.md has the rules, which are the same in all languages.
-func (c *Config) find() (pem []byte, err error) {
-	endpoints, name := variable("ENDPOINTS"), variable("CLUSTER")
+// fillFromEnvironment completes a Config that has no Endpoints. It uses the environment variables, or else the cluster
+// that `palisade login` stored. If it uses the stored CA, it returns the PEM text of this CA. docs/reference/clients.md
+// has the rules, which are the same in all languages.
+func (c *Config) fillFromEnvironment() (pem []byte, err error) {
+	endpoints, name := readVariable("ENDPOINTS"), readVariable("CLUSTER")
 	file, stored, err := readClusters()
 	if err != nil {
 		return nil, err
@@ -41,14 +42,14 @@ func (c *Config) find() (pem []byte, err error) {
 	switch {
 	case name != "" && !found:
 		return nil, fmt.Errorf("there is no cluster %q in %s; `palisade login` has stored %q", name, file, names)
-	case name != "" && endpoints != "" && !cluster.has(endpoints):
+	case name != "" && endpoints != "" && !cluster.hasEndpoints(endpoints):
 		return nil, errors.New("PALISADE_CLUSTER and PALISADE_ENDPOINTS name different clusters; set one of them")
 	case name == "" && endpoints == "":
 		return nil, errors.New("no endpoints: name the cluster's nodes, set PALISADE_ENDPOINTS, or run `palisade login`")
 	case name == "":
 		// A stored access token only goes to the cluster for which it was stored.
 		for _, name := range names {
-			if known := stored.Clusters[name]; known.has(endpoints) {
+			if known := stored.Clusters[name]; known.hasEndpoints(endpoints) {
 				cluster = known
 				break
 			}
@@ -59,7 +60,7 @@ func (c *Config) find() (pem []byte, err error) {
 		c.Endpoints = []string{endpoints}
 	}
 	if c.Token == "" && c.TokenFile == "" {
-		c.Token, c.TokenFile = variable("TOKEN"), variable("TOKEN_FILE")
+		c.Token, c.TokenFile = readVariable("TOKEN"), readVariable("TOKEN_FILE")
 		if c.TokenFile != "" {
 			c.Token = ""
 		} else if c.Token == "" {
@@ -67,7 +68,7 @@ func (c *Config) find() (pem []byte, err error) {
 		}
 	}
 	if c.CA == "" {
-		c.CA = variable("CA")
+		c.CA = readVariable("CA")
 	}
 	if c.CA == "" && cluster.CA != "" {
 		c.CA, pem = file, []byte(cluster.CA)
@@ -75,9 +76,10 @@ func (c *Config) find() (pem []byte, err error) {
 	return pem, nil
 }
 
-func variable(name string) string { return bare(os.Getenv("PALISADE_" + name)) }
+func readVariable(name string) string { return trimPadding(os.Getenv("PALISADE_" + name)) }
 
-// readClusters finds nothing if there is no file, or if it belongs to another user, whose home many services have.
+// readClusters reads the file of `palisade login`. A missing or unreadable file is not an error, because many services
+// run with the home directory of another user.
 func readClusters() (file string, stored storedClusters, err error) {
 	folder := os.Getenv("XDG_CONFIG_HOME")
 	if !filepath.IsAbs(folder) {
@@ -94,14 +96,14 @@ func readClusters() (file string, stored storedClusters, err error) {
 			err = errors.New("a cluster has no endpoints")
 		}
 	}
-	if err != nil { // whose text could quote the access token
+	if err != nil { // Replace the error, because its text could quote the access token.
 		err = fmt.Errorf("%s is damaged: remove it, and run `palisade login` again", file)
 	}
 	return file, stored, err
 }
 
-// has reports whether all these endpoints are the cluster's.
-func (s *storedCluster) has(endpoints string) bool {
+// hasEndpoints reports whether all these endpoints belong to the cluster.
+func (s *storedCluster) hasEndpoints(endpoints string) bool {
 	given, err := parseEndpoints([]string{endpoints})
 	known, _ := parseEndpoints(s.Endpoints)
 	urls := make(map[string]bool)

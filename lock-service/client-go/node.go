@@ -13,11 +13,12 @@ import (
 )
 
 const (
-	// How long a node that failed is asked after the others, at first and at most.
-	firstAside   = 500 * time.Millisecond
-	longestAside = 5 * time.Second
-	// How often a node at which requests wait must give a sign of life, and how long that may take.
-	pulse = time.Second
+	// After a node has failed, the client prefers the other nodes for a while. This backoff doubles with each further
+	// failure.
+	firstBackoff   = 500 * time.Millisecond
+	longestBackoff = 5 * time.Second
+	// How often the client probes a node at which requests wait. It is also the timeout of each probe.
+	probeInterval = time.Second
 )
 
 // node is one node of the cluster, and what the client knows of it.
@@ -26,16 +27,17 @@ type node struct {
 	client *Client
 
 	mutex sync.Mutex
-	// Until when it is asked after the others, or zero; and for how long after its next failure.
-	asideUntil, aside time.Duration
-	isProbed          bool
-	// What ends the requests that wait there.
+	// backoffUntil is when the node's backoff ends, or zero if the node works. backoff is the length of the latest
+	// backoff.
+	backoffUntil, backoff time.Duration
+	isProbing             bool
+	// The functions that cancel the requests that wait at this node.
 	waits map[*context.CancelFunc]bool
 }
 
-// next returns the node to ask among those that this round has not asked: the first that works, or else the one that
-// failed longest ago. It returns -1 after the last.
-func (c *Client) next(asked []bool) int {
+// nextNode chooses among the nodes that this round has not asked yet. It returns the number of the first node that
+// works. If none works, it chooses the node whose backoff ends first. It returns -1 if all nodes have been asked.
+func (c *Client) nextNode(asked []bool) int {
 	best, bestUntil := -1, forever
 	for i := range c.nodes {
 		number := (c.first + i) % len(c.nodes)
@@ -53,70 +55,71 @@ func (c *Client) next(asked []bool) int {
 	return best
 }
 
-// retryTime returns until when the node is asked after the others, or zero. After that time, a request in the background
-// finds out whether the node works again, so that no caller has to.
+// retryTime returns when the node's backoff ends, or zero if the node works. If this time has passed, retryTime probes
+// the node in the background, so that no caller has to wait for a node that may still be down.
 func (n *node) retryTime() time.Duration {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	if n.asideUntil != 0 && !n.isProbed && now() > n.asideUntil {
-		n.isProbed = true
+	if n.backoffUntil != 0 && !n.isProbing && now() > n.backoffUntil {
+		n.isProbing = true
 		go func() {
 			isAlive := n.isAlive()
 			n.mutex.Lock()
 			defer n.mutex.Unlock()
-			n.isProbed = false
+			n.isProbing = false
 			if isAlive {
-				n.asideUntil = 0
+				n.backoffUntil = 0
 			} else {
-				n.setAside()
+				n.startBackoff()
 			}
 		}()
 	}
-	return n.asideUntil
+	return n.backoffUntil
 }
 
-// works notes that the node served a request.
-func (n *node) works() {
+// recordSuccess records that the node served a request.
+func (n *node) recordSuccess() {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	n.asideUntil, n.aside = 0, 0
+	n.backoffUntil, n.backoff = 0, 0
 }
 
-// fails notes that the node did not serve a request. Many that fail together count as one.
-func (n *node) fails() {
+// recordFailure records that the node did not serve a request. Requests that fail together count as one failure.
+func (n *node) recordFailure() {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	if n.asideUntil == 0 {
-		n.setAside()
+	if n.backoffUntil == 0 {
+		n.startBackoff()
 	}
 }
 
-func (n *node) setAside() {
-	n.aside = earlier(later(2*n.aside, firstAside), longestAside)
-	n.asideUntil = now() + n.aside
+func (n *node) startBackoff() {
+	n.backoff = minTime(maxTime(2*n.backoff, firstBackoff), longestBackoff)
+	n.backoffUntil = now() + n.backoff
 }
 
-// isAlive asks for a sign of life. Any answer is one.
+// isAlive probes the node. Any HTTP response counts as success.
 func (n *node) isAlive() bool {
-	ctx, cancel := context.WithTimeout(context.Background(), pulse)
+	ctx, cancel := context.WithTimeout(context.Background(), probeInterval)
 	defer cancel()
-	response, err := n.client.open(ctx, n, "/healthz", nil, pulse, "")
+	response, err := n.client.open(ctx, n, "/healthz", nil, probeInterval, "")
 	if err != nil {
 		return false
 	}
 	defer response.Body.Close()
-	_, err = read(response) // all of it, so that the connection can be kept
+	_, err = read(response) // Read the whole body, so that the connection can be reused.
 	return err == nil
 }
 
-// beginWait returns a context for a request that waits at this node. It ends when the node gives no sign of life.
+// beginWait returns a context for a request that waits at this node. The context ends if the node does not answer a
+// probe. Call the returned function after the request.
 func (n *node) beginWait(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
 	if n.waits == nil {
 		n.waits = make(map[*context.CancelFunc]bool)
-		go n.watchOver()
+		go n.probeDuringWaits()
 	}
 	n.waits[&cancel] = true
 	return ctx, func() {
@@ -127,10 +130,11 @@ func (n *node) beginWait(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-// watchOver ends the requests that wait at this node when it hangs. It returns when there are none.
-func (n *node) watchOver() {
+// probeDuringWaits probes the node regularly. If the node hangs, it cancels the requests that wait there. It returns
+// when no request waits there any more.
+func (n *node) probeDuringWaits() {
 	for {
-		time.Sleep(pulse)
+		time.Sleep(probeInterval)
 		n.mutex.Lock()
 		if len(n.waits) == 0 {
 			n.waits = nil
@@ -141,7 +145,7 @@ func (n *node) watchOver() {
 		if n.isAlive() {
 			continue
 		}
-		n.fails()
+		n.recordFailure()
 		n.mutex.Lock()
 		for cancel := range n.waits {
 			(*cancel)()
@@ -153,8 +157,8 @@ func (n *node) watchOver() {
 // parseEndpoints reads addresses that are separated by commas, semicolons or spaces.
 func parseEndpoints(texts []string) ([]*node, error) {
 	var nodes []*node
-	isBetween := func(c rune) bool { return isAround(c) || c == ',' || c == ';' }
-	for _, text := range strings.FieldsFunc(strings.Join(texts, ","), isBetween) {
+	isSeparator := func(c rune) bool { return isPadding(c) || c == ',' || c == ';' }
+	for _, text := range strings.FieldsFunc(strings.Join(texts, ","), isSeparator) {
 		scheme, host, found := strings.Cut(text, "://")
 		if !found {
 			scheme, host = "http", text
@@ -165,11 +169,11 @@ func parseEndpoints(texts []string) ([]*node, error) {
 		if err == nil && parsed.Port() != "" {
 			port = parsed.Port()
 		}
-		number, notNumber := strconv.ParseUint(port, 10, 16)
+		number, portErr := strconv.ParseUint(port, 10, 16)
 		isIPv6 := err == nil && strings.Contains(parsed.Hostname(), ":")
-		if !known || err != nil || notNumber != nil || number == 0 || parsed.Hostname() == "" || parsed.Host != host ||
+		if !known || err != nil || portErr != nil || number == 0 || parsed.Hostname() == "" || parsed.Host != host ||
 			isIPv6 != strings.HasPrefix(host, "[") {
-			// Without the password that may be in it.
+			// Leave out the parts that may contain a password.
 			shown, _, _ := strings.Cut(text[strings.LastIndex(text, "@")+1:], "?")
 			return nil, fmt.Errorf("invalid endpoint %q: expected http://HOST:PORT or https://HOST:PORT", shown)
 		}

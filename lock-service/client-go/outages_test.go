@@ -80,7 +80,7 @@ func TestADeadAddressCostsManyTasksNoError(t *testing.T) {
 		c.BeginWith(0)
 		cycle(t, c, 400)
 	}
-	// As many as there are requests at a time, and those that look whether it works again.
+	// Expect one connection for each request that may run at the same time, plus the probes of the node.
 	if count := connections(); count > 100 {
 		t.Errorf("%d connections to a node that does not answer", count)
 	}
@@ -307,7 +307,7 @@ func TestAStandbyLearnsWhoLeads(t *testing.T) {
 	if err := <-standby; !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
-	// Its own term is no news to it; only that nobody leads, for a moment.
+	// The standby is not told about its own leadership. It is only told that nobody leads for a moment.
 	for len(leaders) > 0 {
 		if leader := <-leaders; leader != nil {
 			t.Error(leader)

@@ -31,15 +31,15 @@ type received struct {
 	body          map[string]any
 }
 
-// script is a number of nodes that answer with a status and a text, or close the connection for the status 0.
+// script is a set of fake nodes that answer with a status and a text. For the status 0, they close the connection.
 type script struct {
 	urls   []string
 	mutex  sync.Mutex
 	all    []received
 	answer func(received) (int, string)
-	// Instead of answer, for nodes that answer side by side.
+	// Replaces answer if the nodes must answer several requests at the same time.
 	serve func(received) (int, string)
-	// Sees every request first, if it is set.
+	// If this function is set, it is called first for every request.
 	observe func(*http.Request)
 }
 
@@ -77,7 +77,7 @@ func nodes(t *testing.T, count int, answer func(received) (int, string)) *script
 	return s
 }
 
-// to returns what was sent to a path.
+// to returns the requests that were sent to a path.
 func (s *script) to(path string) (found []received) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -121,7 +121,8 @@ func TestARequestWhoseAnswerWasLostIsRepeatedWithTheSameIDs(t *testing.T) {
 			t.Errorf("%s: %v", path, sent)
 		}
 	}
-	// The second one was sent on a connection that had been idle, so it first got a new one.
+	// The second request was sent on a connection that had been idle, so the client first retried it on a new
+	// connection.
 	if sent := s.to("/v1/acquire"); sent[0].node == sent[1].node {
 		t.Error(sent)
 	}
@@ -241,7 +242,7 @@ func TestManyCallsThatFailTogetherDoNotFloodTheCluster(t *testing.T) {
 		}()
 	}
 	calls.Wait()
-	// Each call once, and the budget: 30 retries at once, then 10 a second.
+	// Expect one request for each call, plus the retry budget: 30 retries at once, then 10 per second.
 	if sent := len(s.to("/v1/acquire")); sent > 40+30+int(10*time.Since(begin).Seconds())+1 {
 		t.Errorf("%d requests in %v", sent, time.Since(begin))
 	}

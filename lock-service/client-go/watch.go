@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// Time without any data after which the connection counts as lost. Nodes send a heartbeat every 10 s.
+	// The connection counts as lost if no data arrives for this long. Nodes send a heartbeat every 10 s.
 	longestSilence    = 15 * time.Second
 	longestWatchPause = 5 * time.Second
 )
@@ -25,28 +25,30 @@ type Event struct {
 	Owner string
 	Mode  string
 	Token int64
-	// Reason is why it ended.
+	// Reason says why the wait or the hold ended.
 	Reason string
-	// Position is for Events.After.
+	// Position identifies the event. Use it as Events.After to continue after this event.
 	Position string
 }
 
-// Events says what to watch: one lock, or all whose names begin with Prefix.
+// Events says what to watch: one lock, or all locks whose names begin with Prefix.
 type Events struct {
 	Lock   string
 	Prefix string
-	// After is the position of an earlier event. Without it, the watch begins with the next event.
+	// After is the position of an earlier event. The watch continues after that event. If After is empty, the watch
+	// reports only new events.
 	After string
 }
 
-// Watch returns the events, each once and in order. It goes on through outages, until ctx ends or the cluster refuses, for
-// example because it no longer has the events after a position. That error is the last item.
+// Watch returns the events, each once and in order. It continues through outages, until ctx ends or the cluster refuses
+// the watch. For example, the cluster refuses if it no longer has the events after a position. The last item is the
+// error that ended the watch.
 //
 // With Go 1.23 and later:
 //
 //	for event, err := range client.Watch(ctx, palisade.Events{Lock: "orders"}) {
 //
-// With earlier versions, call the result with a function that returns whether to go on.
+// With earlier versions, call the result with a function that returns true to continue.
 func (c *Client) Watch(ctx context.Context, events Events) func(yield func(Event, error) bool) {
 	return func(yield func(Event, error) bool) {
 		query := url.Values{"prefix": {events.Prefix}}
@@ -57,7 +59,7 @@ func (c *Client) Watch(ctx context.Context, events Events) func(yield func(Event
 			query.Set("after", events.After)
 		}
 		var token rejections
-		for limit := 2 * firstPause; ; limit = earlier(2*limit, longestWatchPause) {
+		for limit := 2 * firstPause; ; limit = minTime(2*limit, longestWatchPause) {
 			stopped, err := c.stream(ctx, query, &token, func(event Event) bool {
 				limit = firstPause
 				return yield(event, nil)
@@ -76,16 +78,17 @@ func (c *Client) Watch(ctx context.Context, events Events) func(yield func(Event
 	}
 }
 
-// stream reads events from one node, and notes in the query where to go on. Without an error, another node may know more.
+// stream reads events from one node. It stores the latest position in query, so that the next call continues there.
+// stopped is true if yield returned false. If stopped is false and err is nil, the caller should try another node.
 func (c *Client) stream(ctx context.Context, query url.Values, token *rejections, yield func(Event) bool) (stopped bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	silence := time.AfterFunc(attemptTime, cancel)
 	defer silence.Stop()
-	n := c.nodes[c.next(make([]bool, len(c.nodes)))]
+	n := c.nodes[c.nextNode(make([]bool, len(c.nodes)))]
 	defer func() {
 		if !stopped && err == nil {
-			n.fails()
+			n.recordFailure()
 		}
 	}()
 	bearer := c.bearer.current()
@@ -99,7 +102,7 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 		if err != nil || problem.Code == "" {
 			return false, nil
 		}
-		return false, c.final(problem, token, bearer)
+		return false, c.fatalWatchError(problem, token, bearer)
 	}
 	c.accepted.Store(true)
 	lines := bufio.NewScanner(response.Body)
@@ -126,7 +129,7 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 			if err := json.Unmarshal([]byte(data), &problem); err != nil {
 				return false, errors.New("the node ended the stream with a problem that cannot be read")
 			}
-			return false, c.final(&problem, token, bearer)
+			return false, c.fatalWatchError(&problem, token, bearer)
 		default:
 			*token = rejections{}
 			var event Event
@@ -139,8 +142,9 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 	return false, nil
 }
 
-// final returns the error that ends a watch, or nil if another node, or the same one later, may go on.
-func (c *Client) final(problem *reply, token *rejections, bearer string) error {
+// fatalWatchError returns the error that ends a watch. It returns nil if another node, or the same node later, may
+// continue the watch.
+func (c *Client) fatalWatchError(problem *reply, token *rejections, bearer string) error {
 	if problem.Retryable || problem.Code == "unauthenticated" && c.mayAccept(token, bearer) {
 		return nil
 	}

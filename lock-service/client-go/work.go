@@ -13,42 +13,47 @@ import (
 // Work is what WithLock and Lead do while they have the lock. It must return soon after ctx has ended.
 type Work func(ctx context.Context, lock *Lock) error
 
-// WithLock acquires the lock, does the work, and gives the lock back. It returns the error of the work. If the lock was lost,
-// the error is also ErrLost, even if the work returned none: then somebody else may have had the lock meanwhile.
+// WithLock acquires the lock, does the work, and releases the lock. It returns the error of the work. If the lock was
+// lost, WithLock returns an error that matches ErrLost, even if the work returned nil. In that case, somebody else may
+// have held the lock during the work.
 func (c *Client) WithLock(ctx context.Context, name string, work Work, options ...Option) (err error) {
 	_, err = c.withLock(ctx, name, work, options)
 	return err
 }
 
-// withLock also reports whether this lock was lost. The error alone could be about another one, which the work has taken.
+// withLock is like WithLock, but also reports whether this lock was lost. ErrLost alone does not show this, because the
+// work may have acquired and lost another lock.
 func (c *Client) withLock(ctx context.Context, name string, work Work, options []Option) (isLost bool, err error) {
 	lock, err := c.Lock(ctx, name, options...)
 	if err != nil {
 		return false, err
 	}
 	defer func() {
-		unlocked := lock.Unlock(ctx)
+		unlockErr := lock.Unlock(ctx)
 		var lost *Error
-		if errors.Is(unlocked, ErrLost) && errors.As(unlocked, &lost) {
+		if errors.Is(unlockErr, ErrLost) && errors.As(unlockErr, &lost) {
 			isLost, err = true, &Error{kind: ErrLost, detail: lost.detail, cause: err}
-		} else if unlocked != nil {
-			// The work is done, and must not be repeated for this.
-			c.log(name, ": ", unlocked)
+		} else if unlockErr != nil {
+			// Only log the error. The work is done, and the caller must not repeat it because the release failed.
+			c.log(name, ": ", unlockErr)
 		}
 	}()
 	return false, work(lock.Context(), lock)
 }
 
-// Lead does the work when this process has become the leader, and again after each loss, until the work returns while it
-// leads. It goes on through outages of the cluster. The leader is the holder of the lock; [Value] is what it publishes, such
-// as its address. [OnLeader] tells who leads.
+// Lead waits until this process is the leader, and then calls work. If the process loses the leadership, Lead waits and
+// calls work again. Lead returns when work returns while the process is still the leader. It keeps trying during
+// outages of the cluster.
 //
-// To resign or to stop waiting, end ctx. Lead returns the error of the work, that of ctx if it has ended, or ErrRefused, for
-// example for a wrong access token.
+// The leader is the holder of the lock. Use [Value] to publish a text about the leader, such as its address. Use
+// [OnLeader] to learn who leads.
+//
+// To resign or to stop waiting, end ctx. Lead returns the error of the work, or the error of ctx if ctx has ended. It
+// can also return ErrRefused, for example for a wrong access token.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
 	options = append(options[:len(options):len(options)], ThroughOutages())
 	if o := c.newOrder(name, options); o.onLeader != nil {
-		f := &follower{client: c, name: name, tell: o.onLeader, own: make(map[string]bool)}
+		f := &follower{client: c, name: name, onLeader: o.onLeader, own: make(map[string]bool)}
 		options = append(options, func(o *order) { o.follower = f })
 		following, stop := context.WithCancel(ctx)
 		defer stop()
@@ -67,11 +72,11 @@ func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Op
 
 // follower tells a program who leads.
 type follower struct {
-	client *Client
-	name   string
-	tell   func(*Holder)
-	mutex  sync.Mutex
-	// The ids of the program's own leases, which are no news.
+	client   *Client
+	name     string
+	onLeader func(*Holder)
+	mutex    sync.Mutex
+	// The ids of the program's own leases. The follower does not report these leases as leaders.
 	own map[string]bool
 }
 
@@ -89,9 +94,9 @@ func (f *follower) isOwn(leader *Holder) bool {
 	return f.own[leader.LeaseID]
 }
 
-// follow tells every change of the leader until ctx ends.
+// follow reports every change of the leader until ctx ends.
 func (f *follower) follow(ctx context.Context) {
-	var known int64
+	var leaderToken int64
 	for ctx.Err() == nil {
 		view, err := f.client.view(ctx, f.name)
 		if err != nil {
@@ -101,17 +106,17 @@ func (f *follower) follow(ctx context.Context) {
 			_ = sleep(ctx, time.Second)
 			continue
 		}
-		if len(view.Holders) == 0 && known != 0 {
-			known = 0
-			f.tell(nil)
-		} else if len(view.Holders) > 0 && view.Holders[0].Token != known {
+		if len(view.Holders) == 0 && leaderToken != 0 {
+			leaderToken = 0
+			f.onLeader(nil)
+		} else if len(view.Holders) > 0 && view.Holders[0].Token != leaderToken {
 			leader := &view.Holders[0]
-			known = leader.Token
+			leaderToken = leader.Token
 			if !f.isOwn(leader) {
-				f.tell(leader)
+				f.onLeader(leader)
 			}
 		}
-		// From where it was read, so that no change is missed.
+		// Wait for the next change. Start at the position of the view, so that no change is missed.
 		f.client.Watch(ctx, Events{Lock: f.name, After: view.Position})(func(event Event, err error) bool {
 			if err != nil {
 				_ = sleep(ctx, time.Second)

@@ -20,12 +20,12 @@ PALISADED = os.environ.get("PALISADED") or shutil.which("palisaded") or "palisad
 PATIENCE = 60.0
 
 
-def eventually(promise: str, look: Callable[[], T]) -> T:
-    """Waits until `look` returns something true. Errors of the network count as not yet."""
+def eventually(promise: str, condition: Callable[[], T]) -> T:
+    """Waits until `condition` returns a true value, and returns this value. Ignores network errors."""
     until = time.monotonic() + PATIENCE
     while True:
         try:
-            if found := look():
+            if found := condition():
                 return found
         except OSError:
             pass
@@ -50,10 +50,10 @@ def free_ports(count: int) -> list[int]:
 
 
 class Cluster:
-    """Nodes, each in a process that ends with this one.
+    """A set of `palisaded` processes, which end when the test process ends.
 
-    With `apart`, each is on a host of its own (a network namespace), whose cable can be pulled. This process must be in
-    a network and mount namespace of its own then.
+    With `apart`, each node is on its own host (a network namespace), whose cable can be pulled. The test process must
+    then be in its own network and mount namespace.
     """
 
     def __init__(self, nodes: int = 3, apart: bool = False) -> None:
@@ -98,7 +98,7 @@ class Cluster:
         eventually(f"node {node} is ready", ready)
 
     def leader(self) -> int:
-        """The number of the node that leads, once there is one that runs."""
+        """Waits until a running node is the leader, and returns its number."""
 
         def find() -> list[int]:
             running = [url for url, process in zip(self.urls, self.processes) if process.poll() is None]
@@ -130,7 +130,7 @@ class Cluster:
 
 
 def lay_cables(hosts: list[str]) -> None:
-    """Makes a host for each address, connected with this one by a switch."""
+    """Makes a host for each address, and connects it to this host through a switch."""
     commands = [
         "mount -t tmpfs none /run",  # where `ip netns` keeps its files
         "ip link add switch type bridge",

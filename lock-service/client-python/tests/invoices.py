@@ -1,7 +1,8 @@
-"""Mails invoices under one lock, next to other workers. A program of its own for `test_invoices`.
+"""A worker for `test_invoices`. Several workers mail invoices under one lock.
 
-The "mailbox" is a table, so that one can see how often each invoice was mailed. While an invoice is due for which the
-file `pause-N` exists, the worker waits until that is gone; at `freeze-N` it stops itself as `kill -STOP` does.
+The "mailbox" is a table, which shows how often each invoice was mailed. If the file `pause-N` exists when invoice N is
+due, the worker waits until the file is gone. If the file `freeze-N` exists, the worker stops itself, as `kill -STOP`
+does.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import palisade
 
 
 def mail(db: sqlite3.Connection, invoice: int, token: int, guarded: bool) -> bool:
-    """The guard is one row with the largest token seen. An older token aborts the transaction."""
+    """Mails an invoice. The guard, one row with the largest fencing token so far, refuses older fencing tokens."""
     with db:
         db.execute("BEGIN IMMEDIATE")
         newest = db.execute("UPDATE guard SET token = ? WHERE token <= ?", (token, token)).rowcount == 1

@@ -1,4 +1,4 @@
-"""One user of the client, driven by a judge: a request or an answer is a line of JSON on standard input or output.
+"""Uses the client as the judge commands. Requests and answers are lines of JSON on standard input and output.
 
     {"id": 1, "f": "open", "endpoints": "http://127.0.0.1:7101,...", "ca": "FILE", "token_file": "FILE"}
     {"id": 2, "f": "lock", "name": "x", "ttl_ms": 2000, "timeout_ms": 3000}
@@ -41,7 +41,7 @@ def say(line: dict[str, Any]) -> None:
 
 
 class Tally:
-    """What became of many calls, for `tasks`, `take` and `give_back`."""
+    """Counts the results of many calls, for `tasks`, `take` and `give_back`."""
 
     def __init__(self) -> None:
         self.calls = self.errors = 0
@@ -165,7 +165,7 @@ class User:
         return tally.answer()
 
     async def cycles(self, request: dict[str, Any]) -> dict[str, int]:
-        """Takes and releases locks side by side, each worker its own, and counts."""
+        """Lets each worker acquire and release its own lock in a loop, and counts the cycles."""
         until = now() + request["ms"] / 1000
 
         async def work(worker: int) -> int:
@@ -179,7 +179,7 @@ class User:
 
 
 def plant(bug: str) -> None:
-    confirm, check, renew, end = Lease._confirm, Lease.check, Lease._renew, Lease.end
+    confirm, check, renew, end = Lease._extend_deadline, Lease.check, Lease._renew, Lease.end
 
     def confirm_for_long(self: Lease, sent: float, reply: dict[str, Any]) -> None:
         confirm(self, sent, {"ttl_ms": 4 * reply["ttl_ms"], "renew_after_ms": 4 * reply["ttl_ms"]})
@@ -188,7 +188,7 @@ def plant(bug: str) -> None:
         if self._undecided is None:
             await end(self, sockets)
         else:
-            self.is_wanted, self.user = True, lambda: True
+            self.is_wanted, self.lock_ref = True, lambda: True
 
     def check_without_deadline(self: Lease) -> float:
         self.deadline = max(self.deadline, now() + 1)
@@ -199,7 +199,7 @@ def plant(bug: str) -> None:
         await renew(self, sockets)
 
     changes: dict[str, dict[str, Any]] = {
-        "renews-too-late": {"_confirm": confirm_for_long},
+        "renews-too-late": {"_extend_deadline": confirm_for_long},
         "forgets-to-cancel": {"end": end_what_is_decided},
         "believes-late-answers": {"check": check_without_deadline, "_renew": renew_after_deadline},
     }

@@ -104,7 +104,7 @@ class Elections(unittest.TestCase):
 
     def test_on_leader_is_told_that_nobody_leads(self) -> None:
         leaders: list[object] = []
-        # Nobody gets the lock for a second after its release.
+        # The minimum hold keeps the lock without a holder for a while after its release.
         with self.other.lock(self.name, minimum_hold=3):
             follower = threading.Thread(
                 target=lambda: self.client.lead(self.name, lambda _: None, on_leader=leaders.append)

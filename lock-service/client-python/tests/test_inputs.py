@@ -95,7 +95,7 @@ def _token(client: palisade.Client) -> str | None:
 
 
 def _endpoints(client: palisade.Client) -> list[str]:
-    """With all ports, as in the table."""
+    """Returns the endpoints with explicit ports, as the table writes them."""
     urls = [node.url for node in client._cluster._nodes]
     return [url if url.rpartition(":")[2].isdigit() else f"{url}:443" for url in urls]
 

@@ -71,7 +71,7 @@ class Invoices(unittest.TestCase):
         self.addCleanup(cluster.close)
         office = Office(cluster, "guarded", "pause-10", "freeze-20", "pause-40")
         self.addCleanup(office.close)
-        # The same without the guard, to show that the tokens are what helps.
+        # Run the same without the guard, to show that it is the fencing tokens that help.
         careless = Office(cluster, "careless", "freeze-20")
         self.addCleanup(careless.close)
 
@@ -80,7 +80,7 @@ class Invoices(unittest.TestCase):
         cluster.kill(killed)
         (office.folder / "pause-10").unlink()
 
-        # One worker stands still under the lock, until the other has got it and mailed the invoice.
+        # One worker is paused while it holds the lock, until the other worker has got the lock and mailed the invoice.
         for each in (office, careless):
             each.wait_for(20)
             each.resume_frozen()

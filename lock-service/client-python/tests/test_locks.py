@@ -47,7 +47,7 @@ def program(text: str, *options: str) -> subprocess.Popen[bytes]:
     source = str(Path(palisade.__file__).parent.parent)
     lines = [
         "import signal, sys",
-        # What a shell starts in the background ignores it.
+        # A process that a shell starts in the background ignores SIGINT, so restore the default handler.
         "signal.signal(signal.SIGINT, signal.default_int_handler)",
         f"sys.path.insert(0, {source!r})",
         "import palisade",
@@ -479,7 +479,7 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await self.client.holders(self.name), [])
 
 
-# Of a lock that comes and goes while the thread that renews locks finds none and ends.
+# Simulates a lease that is added and removed just when the background thread has found no leases and is about to stop.
 LOCK_AT_THE_END = """
 import asyncio
 from unittest import mock
@@ -499,7 +499,7 @@ assert not _keeper._is_keeping
 
 class Keeper(unittest.TestCase):
     def test_later_locks_are_renewed_if_one_comes_and_goes_at_the_end(self) -> None:
-        # In a process of its own, because this one renews the locks of other tests.
+        # Use a separate process, because the test process renews the locks of other tests.
         subprocess.run([sys.executable, "-c", LOCK_AT_THE_END], check=True, timeout=PATIENCE)
 
 
@@ -510,7 +510,7 @@ class Security(unittest.TestCase):
         def do(*command: str) -> subprocess.CompletedProcess[str]:
             return subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True)
 
-        # With openssl's defaults, of which Python 3.13 finds the authority wanting.
+        # Use openssl's defaults. The strict checks of Python 3.13 would reject such a CA.
         key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
         do("openssl", "req", "-x509", *key, "-subj", "/CN=API", "-keyout", "ca.key", "-out", "ca.crt")
         do("openssl", "req", *key, "-subj", "/CN=a", "-keyout", "a.key", "-out", "a.csr")

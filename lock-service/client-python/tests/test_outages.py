@@ -1,4 +1,4 @@
-"""What a program notices when nodes hang, against nodes that follow a script: nothing but a second or two."""
+"""Tests with scripted nodes that hang. A program must notice nothing but a delay of a second or two."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TASKS = 300
 
 class Outages(unittest.TestCase):
     def setUp(self) -> None:
-        # Nodes that hang wait for it.
+        # Nodes that hang wait for this event.
         self.end = threading.Event()
         self.addCleanup(self.end.set)
 
@@ -41,7 +41,7 @@ class Outages(unittest.TestCase):
         with ThreadPoolExecutor(TASKS) as threads:
             list(threads.map(take, range(TASKS)))
         self.assertLess(time.monotonic() - begin, PATIENCE)
-        # Those that were under way, and at most one attempt in each half a second after that.
+        # Expect the requests that were already running, and after them at most one attempt every half second.
         asked = [node for node, *_ in nodes.requests].count(0)
         self.assertLess(asked, 60)
 
@@ -86,7 +86,7 @@ class Outages(unittest.TestCase):
         eventually("the lock is freed", lambda: len(nodes.requests) > asked)
 
     def test_a_client_recovers_at_once_after_an_outage(self) -> None:
-        """The budget of repeats must not keep calls waiting that a node would answer."""
+        """The retry budget must not keep calls waiting that a node would answer."""
         is_back = threading.Event()
         no_leader = {"code": "no_leader", "retryable": True, "outcome": "not_applied", "detail": "no leader"}
         nodes = Nodes(self, 3, lambda *_: (200, GRANT) if is_back.is_set() else (503, no_leader))

@@ -134,7 +134,7 @@ class Retries(unittest.TestCase):
                 pass
         waited = ["/v1/acquire", "/v1/leases", "/v1/acquire", "/v1/leases/revoke"]
         free = ["/v1/acquire", "/v1/leases/revoke"]
-        # Whoever waits for long also asks for a sign of life.
+        # A client that waits for a long time also probes the node.
         asked = [path for _, path, _ in nodes.requests if path != "/healthz"]
         self.assertEqual(asked, waited + waited + free)
 
@@ -193,7 +193,7 @@ class Retries(unittest.TestCase):
             return None if path == "/v1/acquire" and len(nodes.requests) < rounds else (200, GRANT)
 
         nodes = Nodes(self, 1, answer)
-        with mock.patch.multiple(_cluster, LONGEST_PAUSE=0.0, FIRST_PAUSE=0.0, REPEATS_PER_SECOND=1e6):
+        with mock.patch.multiple(_cluster, LONGEST_PAUSE=0.0, FIRST_PAUSE=0.0, RETRIES_PER_SECOND=1e6):
             self.assertEqual(palisade.Client(nodes.urls).lock("a").acquire().token, 7)
 
     def test_stop_ends_a_wait_for_nodes_that_refuse_connections(self) -> None:
@@ -233,7 +233,7 @@ class Retries(unittest.TestCase):
             call.start()
         for call in calls:
             call.join()
-        # Each call on each node, and the budget: 30 repeats at once, then 10 a second.
+        # Expect one request for each call and node, plus the retry budget: 30 retries at once, then 10 per second.
         self.assertLessEqual(len(nodes.requests), 40 * 3 + 30 + 10 * (time.monotonic() - begin) + 1)
 
 

@@ -1,5 +1,5 @@
-// Command worker writes reports on request: POST /reports/NAME. Run as many as you like, on any machines; each report is
-// written by one of them at a time.
+// Command worker writes reports on request: POST /reports/NAME. Run as many workers as you like, on any machines. Only
+// one worker at a time writes a given report.
 //
 //	PALISADE_ENDPOINTS=http://127.0.0.1:7101,http://127.0.0.1:7102 go run . &
 //	curl -X POST localhost:8080/reports/sales
@@ -50,7 +50,8 @@ func (w *worker) ServeHTTP(answer http.ResponseWriter, request *http.Request) {
 	}
 }
 
-// compute is the work. It stops when its context ends: the lock was lost, or the client has gone.
+// compute is the work. It stops when its context ends, which means that the lock was lost or the HTTP client has
+// disconnected.
 func compute(ctx context.Context, name string) (string, error) {
 	select {
 	case <-time.After(100 * time.Millisecond):
@@ -60,7 +61,7 @@ func compute(ctx context.Context, name string) (string, error) {
 	}
 }
 
-// table plays a table of a database. Its save is this statement, which must change one row:
+// table simulates a database table. Its save method stands for this statement, which must change one row:
 //
 //	UPDATE reports SET text = $1, fence = $2 WHERE name = $3 AND fence <= $2
 type table struct {

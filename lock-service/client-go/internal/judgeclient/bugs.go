@@ -11,17 +11,19 @@ import (
 	"time"
 )
 
-// bug makes the client behave wrongly, to show that the judge finds it. Users of the client cannot reach this.
+// bug makes the client behave wrongly, to show that the judge finds the bug. Users of the client cannot reach this
+// code.
 type bug struct {
 	name string
 	base http.RoundTripper
 
 	mutex sync.Mutex
-	// Of the lock that is held, or zero.
+	// The TTL of the held lock, or zero if no lock is held.
 	ttl time.Duration
-	// The lease whose cancel was forgotten last.
+	// The lease of the last cancel request that the bug dropped.
 	forgotten string
-	// Until when it believes to hold the lock, because of answers that came late.
+	// Until this time, the program wrongly believes that it holds the lock, because it counts the TTL from when an
+	// answer arrived.
 	until time.Time
 }
 
@@ -53,7 +55,7 @@ func (b *bug) believes() bool {
 	return time.Now().Before(b.until)
 }
 
-// RoundTrip sends a request, or does something else.
+// RoundTrip sends a request, unless the bug delays or drops it.
 func (b *bug) RoundTrip(r *http.Request) (*http.Response, error) {
 	b.mutex.Lock()
 	ttl, forgotten := b.ttl, b.forgotten
@@ -66,20 +68,20 @@ func (b *bug) RoundTrip(r *http.Request) (*http.Response, error) {
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	switch {
 	case b.name == "renews-too-late" && r.URL.Path == "/v1/renew" && ttl > 0:
-		go b.later(r, body, ttl)
-		return made(r, fmt.Sprintf(`{"position":"1.0","ttl_ms":%d,"renew_after_ms":%d}`, ttl.Milliseconds(), ttl.Milliseconds()/3)), nil
+		go b.sendLater(r, body, ttl)
+		return fakeResponse(r, fmt.Sprintf(`{"position":"1.0","ttl_ms":%d,"renew_after_ms":%d}`, ttl.Milliseconds(), ttl.Milliseconds()/3)), nil
 	case b.name == "forgets-to-cancel" && r.URL.Path == "/v1/cancel":
-		lease := secret(body)
+		lease := leaseSecret(body)
 		b.mutex.Lock()
 		b.forgotten = lease
 		b.mutex.Unlock()
 		go b.renewForgotten(r, lease)
-		return made(r, `{"position":"1.0"}`), nil
-	case b.name == "forgets-to-cancel" && r.URL.Path == "/v1/leases/revoke" && secret(body) == forgotten:
-		return made(r, `{"position":"1.0"}`), nil
+		return fakeResponse(r, `{"position":"1.0"}`), nil
+	case b.name == "forgets-to-cancel" && r.URL.Path == "/v1/leases/revoke" && leaseSecret(body) == forgotten:
+		return fakeResponse(r, `{"position":"1.0"}`), nil
 	case b.name == "believes-late-answers" && r.URL.Path == "/v1/renew" && ttl > 0:
 		answer, err := b.base.RoundTrip(r)
-		// The longer it is on its way, the more often the process is paused meanwhile.
+		// Delay the answer. This makes it more likely that the process is paused before the answer arrives.
 		time.Sleep(ttl / 8)
 		if err == nil && answer.StatusCode == http.StatusOK {
 			b.mutex.Lock()
@@ -91,8 +93,8 @@ func (b *bug) RoundTrip(r *http.Request) (*http.Response, error) {
 	return b.base.RoundTrip(r)
 }
 
-// later sends the request after this long.
-func (b *bug) later(r *http.Request, body []byte, pause time.Duration) {
+// sendLater sends the request after the pause.
+func (b *bug) sendLater(r *http.Request, body []byte, pause time.Duration) {
 	time.Sleep(pause)
 	b.send(r, r.URL.Path, body)
 }
@@ -116,13 +118,13 @@ func (b *bug) send(r *http.Request, path string, body []byte) bool {
 	return answer.StatusCode != http.StatusNotFound && answer.StatusCode != http.StatusConflict
 }
 
-func secret(body []byte) string {
+func leaseSecret(body []byte) string {
 	_, rest, _ := strings.Cut(string(body), `"lease":"`)
 	lease, _, _ := strings.Cut(rest, `"`)
 	return lease
 }
 
-func made(r *http.Request, body string) *http.Response {
+func fakeResponse(r *http.Request, body string) *http.Response {
 	return &http.Response{
 		StatusCode: http.StatusOK, Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1, Request: r,
 		Header: make(http.Header), Body: io.NopCloser(strings.NewReader(body)), ContentLength: int64(len(body)),

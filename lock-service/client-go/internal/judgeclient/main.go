@@ -48,9 +48,9 @@ type user struct {
 	bug    *bug
 	lock   *palisade.Lock
 	token  int64
-	// Further locks, for measurements.
+	// The locks that takeMany has acquired, for measurements.
 	kept []*palisade.Lock
-	// Ends the lock call that is under way.
+	// Cancels the running lock call.
 	interrupt context.CancelFunc
 }
 
@@ -194,7 +194,7 @@ func (u *user) do(r request) any {
 	return usage("unknown f: " + r.F)
 }
 
-// cycles takes and releases locks side by side, each worker its own, and counts.
+// cycles lets each worker acquire and release its own lock in a loop. It returns the number of cycles of all workers.
 func (u *user) cycles(workers int, length time.Duration) any {
 	until := time.Now().Add(length)
 	results := make(chan any)
@@ -230,7 +230,7 @@ func (u *user) cycles(workers int, length time.Duration) any {
 	return message{"cycles": count}
 }
 
-// beginLock makes the context of a lock call, so that a cancel that follows finds it.
+// beginLock creates the context of a lock call before the call starts, so that the next cancel request can end it.
 func (u *user) beginLock() (context.Context, error) {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
@@ -249,7 +249,7 @@ func (u *user) beginLock() (context.Context, error) {
 
 func (u *user) take(ctx context.Context, r request) any {
 	ttl := time.Duration(r.TTLMS) * time.Millisecond
-	// A TTL of 2 s has no room for the default of 1 s.
+	// The default StopTime of 1 s is too long for a TTL of 2 s.
 	options := []palisade.Option{palisade.TTL(ttl), palisade.StopTime(ttl / 8)}
 	if r.TimeoutMS != nil {
 		options = append(options, palisade.Wait(time.Duration(*r.TimeoutMS)*time.Millisecond))
@@ -267,7 +267,7 @@ func (u *user) take(ctx context.Context, r request) any {
 	u.lock, u.token = lock, lock.Token()
 	u.bug.hold(ttl)
 	if old != nil {
-		go func() { _ = old.Unlock(context.Background()) }() // It was lost, and that was reported.
+		go func() { _ = old.Unlock(context.Background()) }() // The old lock was lost, and its loss was reported.
 	}
 	go u.report(lock, u.token)
 	return u.token

@@ -20,7 +20,8 @@ type tally struct {
 	longestGap time.Duration
 }
 
-// call does one acquire or release, and counts it. Waiting for a lock that others have says nothing about the client.
+// call runs one acquire or release, and counts it. If isWait is true, it ignores the duration, because the wait for
+// other holders says nothing about the client.
 func (t *tally) call(isWait bool, do func() error) bool {
 	begin := time.Now()
 	err := do()
@@ -45,7 +46,7 @@ func (t *tally) call(isWait bool, do func() error) bool {
 	return false
 }
 
-// grant measures the time since the lock was granted before.
+// grant measures the time since the previous grant of the lock.
 func (t *tally) grant(name string) {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
@@ -64,7 +65,7 @@ func (t *tally) answer() message {
 	}
 }
 
-// together runs work(0) to work(count-1) at the same time, and waits for all.
+// together runs work(0) to work(count-1) at the same time, and waits until all have returned.
 func together(count int, work func(number int)) {
 	var running sync.WaitGroup
 	for number := 0; number < count; number++ {
@@ -77,7 +78,7 @@ func together(count int, work func(number int)) {
 	running.Wait()
 }
 
-// tasks has many workers take and release locks. With fewer locks than workers, they queue.
+// tasks lets many workers acquire and release locks. If there are fewer locks than workers, the workers queue.
 func (u *user) tasks(r request) any {
 	if r.Workers < 1 || r.Locks < 1 {
 		return usage("tasks needs workers and locks")
@@ -125,7 +126,7 @@ func (u *user) takeMany(r request) any {
 	return t.answer()
 }
 
-// giveBack releases at the same time all that takeMany took.
+// giveBack releases all locks that takeMany acquired, at the same time.
 func (u *user) giveBack() any {
 	u.mutex.Lock()
 	locks := u.kept

@@ -1,4 +1,4 @@
-"""Locks that one holder has at a time, in a whole cluster of machines.
+"""The client of Palisade, the distributed lock service.
 
     import palisade
 
@@ -7,7 +7,9 @@
         db.execute("UPDATE invoice SET sent = true, fence = %s WHERE id = %s AND fence <= %s", ...)
         lock.check()  # raises LockLost once the lock is no longer safe to use
 
-`AsyncClient` is the same for asyncio. Read `_client.py` first, then `_lock.py`, `_lease.py` and `_cluster.py`.
+`AsyncClient` offers the same methods for asyncio.
+
+To understand the source, read `_client.py` first, then `_lock.py`, `_lease.py` and `_cluster.py`.
 """
 
 from ._client import AsyncClient, Client, Holder

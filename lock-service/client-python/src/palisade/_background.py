@@ -1,9 +1,10 @@
-"""The thread that renews the locks of this process, and frees what nobody wants any more.
+"""The background thread, which renews the leases of this process and ends the leases that are no longer needed.
 
-It runs an asyncio loop of its own, so a program that blocks its threads or its own loop keeps its locks.
+The thread runs its own asyncio loop. So a program keeps its locks even if it blocks its threads or its own loop.
 
-**It never waits for a lock that another thread takes.** An exception from a signal handler (Ctrl-C, the soft time limit
-of a task queue) can leave locks of Python code locked, for example those of `Future`, `Condition` and log handlers.
+**The thread never waits for a mutex that another thread uses.** An exception from a signal handler (Ctrl-C, the soft
+time limit of a task queue) can leave a mutex of Python code locked, for example in `Future`, `Condition` or a log
+handler.
 """
 
 from __future__ import annotations
@@ -25,12 +26,13 @@ from typing import Any, Callable
 log = logging.getLogger("palisade")
 
 # The longest time that a fork waits for this thread.
-LONGEST_PAUSE = 1.0
-# Warnings that may be written at the same time. Further ones are dropped: the handlers are stuck.
-_warnings = deque(range(100))
+LONGEST_FORK_DELAY = 1.0
+# Has one item for each further warning that may be written at the same time. If no item is left, the log handlers are
+# stuck, and new warnings are dropped.
+_warning_slots = deque(range(100))
 
 
-# Seconds on a clock that runs on while the machine is suspended and never jumps.
+# Returns the seconds on a clock that never jumps. On Linux and macOS, it keeps running while the machine is suspended.
 now: Callable[[], float] = time.monotonic
 if sys.platform == "linux":
     now = functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME)
@@ -47,23 +49,25 @@ class _Background:
         self.loop.set_exception_handler(lambda _, context: warn("%s", context))
         self.thread: int | None = None
         self.native_id = 0
-        # Interrupted or simultaneous callers can start several threads. One runs the loop, the others end.
-        self._turn = _thread.allocate_lock()
+        # Interrupted or simultaneous callers can start several threads. The thread that gets this mutex runs the loop,
+        # and the other threads end.
+        self._run_mutex = _thread.allocate_lock()
 
     def run(self) -> None:
-        if self._turn.acquire(timeout=1):
+        if self._run_mutex.acquire(timeout=1):
             threading.current_thread().name = "palisade"
             self.thread, self.native_id = threading.get_ident(), threading.get_native_id()
             try:
                 self.loop.run_forever()
             finally:
                 self.thread = None
-                self._turn.release()
+                self._run_mutex.release()
 
 
-# The first is in use.
+# Only the first item is used. Callers that race each other may append further items.
 _running: list[_Background] = []
-_of_parents: list[object] = []
+# What a forked child has inherited from its parents. See `_begin_child`.
+_inherited: list[object] = []
 
 
 def start(function: Callable[..., Coroutine[Any, Any, object]], *arguments: Any) -> None:
@@ -88,8 +92,8 @@ def pause() -> None:
     if background is None or background.thread is None or is_background():
         return
     background.loop.call_soon_threadsafe(background.loop.stop)
-    until = time.monotonic() + LONGEST_PAUSE
-    # The operating system still counts it for a moment.
+    until = time.monotonic() + LONGEST_FORK_DELAY
+    # After the loop has stopped, the operating system still counts the thread for a moment.
     while background.thread or os.path.exists(f"/proc/self/task/{background.native_id}"):
         if time.monotonic() > until:
             break
@@ -105,16 +109,16 @@ def is_background() -> bool:
     return bool(_running) and _running[0].thread == threading.get_ident()
 
 
-def aside(name: str, function: Callable[..., object], *arguments: Any) -> None:
-    """Calls what belongs to the program in a thread of its own, because it may block."""
+def call_in_thread(name: str, function: Callable[..., object], *arguments: Any) -> None:
+    """Calls a function of the program in a new thread, because the function may block."""
     thread = threading.Thread(target=function, args=arguments, name=name, daemon=True)
     with contextlib.suppress(RuntimeError):  # Python is shutting down
-        # `start` waits for locks of `threading`, so it is called in yet another thread.
+        # `Thread.start` waits for mutexes of `threading`, so call it in yet another thread.
         _thread.start_new_thread(thread.start, ())
 
 
-async def wait_aside(name: str, function: Callable[..., object], *arguments: Any) -> None:
-    """Like `aside`, but waits until the function has returned."""
+async def call_in_thread_and_wait(name: str, function: Callable[..., object], *arguments: Any) -> None:
+    """Like `call_in_thread`, but waits until the function has returned."""
     loop = asyncio.get_running_loop()
     has_returned = asyncio.Event()
 
@@ -124,7 +128,7 @@ async def wait_aside(name: str, function: Callable[..., object], *arguments: Any
         finally:
             loop.call_soon_threadsafe(has_returned.set)
 
-    aside(name, call)
+    call_in_thread(name, call)
     await has_returned.wait()
 
 
@@ -135,18 +139,22 @@ def warn(text: str, *arguments: object) -> None:
         try:
             log.warning(text, *arguments)
         finally:
-            _warnings.append(0)
+            _warning_slots.append(0)
 
     with contextlib.suppress(IndexError):
-        _warnings.pop()
-        aside("palisade-log", write)
+        _warning_slots.pop()
+        call_in_thread("palisade-log", write)
 
 
 def _begin_child() -> None:
-    """The parent's loop is kept, because deleting it would close connections that the parent still uses."""
-    global _running, _warnings
-    _of_parents.append(_running)
-    _running, _warnings = [], deque(range(100))
+    """Resets this module in a forked child.
+
+    The child keeps a reference to the parent's loop. Deleting the loop would close connections that the parent still
+    uses.
+    """
+    global _running, _warning_slots
+    _inherited.append(_running)
+    _running, _warning_slots = [], deque(range(100))
 
 
 if hasattr(os, "register_at_fork"):

@@ -1,4 +1,4 @@
-"""The clients: the same for threads and for asyncio."""
+"""`Client` for threads and `AsyncClient` for asyncio, which have the same methods."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Callable, Generic, Optional, Protocol, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
 
-from ._background import start, wait_aside
+from ._background import call_in_thread_and_wait, start
 from ._cluster import Cluster
 from ._connection import Json
 from ._election import Follower
@@ -29,7 +29,7 @@ from ._watch import AsyncEvents, Events
 
 T = TypeVar("T")
 L = TypeVar("L", bound=BaseLock)
-# The name of a host can have any bytes.
+# A host name can contain bytes that are not valid UTF-8.
 HOST = os.fsencode(socket.gethostname()).decode(errors="replace")
 
 
@@ -48,7 +48,7 @@ OnLeader = Callable[[Optional[Holder]], object]
 
 
 class Stop(Protocol):
-    """`threading.Event`, or whatever else says that the program should stop."""
+    """`threading.Event`, or any other object whose `is_set` says that the program should stop."""
 
     def is_set(self) -> bool: ...
 
@@ -67,16 +67,17 @@ class BaseClient(Generic[L]):
         owner: str | None = None,
         timeout: float = 5.0,
     ) -> None:
-        """Names the nodes of a cluster; sends nothing yet.
+        """Creates a client of a cluster. It sends nothing yet.
 
-        urls: `http://HOST:PORT` of several nodes, as a list or separated by commas. Any node answers any request.
-            Without a port, http means 7101 and https 443. By default, the cluster of the environment or of
-            `palisade login`, with its token and CA.
-        token: the bearer token, for clusters with an `--auth-file`. As a `Path`, the file that has it, which can be
-            replaced at any time.
-        ca: a PEM file with the CAs to trust for `https`; by default those of the machine.
-        owner: who takes the locks, for people; by default host and process id.
-        timeout: how long a call may take, retries included, in seconds. Waiting for a lock comes on top.
+        urls: `http://HOST:PORT` of several nodes, as a list or separated by commas. Any node answers any request. The
+            default port is 7101 for http, and 443 for https. Without `urls`, the client uses the cluster that
+            environment variables name, or that `palisade login` has stored, with its access token and CA.
+        token: the access token, for clusters with an `--auth-file`. A `Path` names a file that contains the access
+            token. The file can be replaced at any time.
+        ca: a PEM file with the CAs to trust for `https`. By default, the client trusts the CAs of the machine.
+        owner: a text that shows people who holds the locks. By default, it is the host and the process id.
+        timeout: how long a call may take, retries included, in seconds. The time spent waiting for a lock does not
+            count.
         """
         pem = None
         if urls is None:
@@ -102,22 +103,28 @@ class BaseClient(Generic[L]):
         maximum_hold: float | None = None,
         stop: Stop | None = None,
     ) -> L:
-        """Prepares a lock; `with` or `acquire` takes it. Several names are taken together or not at all.
+        """Creates a lock object. Use `with` or `acquire` to acquire the lock.
 
-        ttl: how long the lock stays taken if this process dies, in seconds.
-        timeout: how long to wait for it; 0 tries once, None waits for as long as it takes.
-        shared: share it with others who do.
-        permits, limit: take so many of the lock's `limit` permits. Everybody must name the same limit.
-        minimum_hold: nobody else gets the lock for so many seconds, even if it is released earlier.
+        If you name several locks, they are acquired together or not at all.
+
+        ttl: how long the lock stays held if this process dies, in seconds.
+        timeout: how long to wait for the lock. 0 tries once. None waits without a limit.
+        shared: hold the lock together with other clients that also set `shared`.
+        permits, limit: acquire `permits` of the lock's `limit` permits. All clients must use the same limit.
+        minimum_hold: nobody else gets the lock for this many seconds, even if you release it earlier.
         value: a text that everybody can read while the lock is held.
-        stop_time: how long you need to stop after a loss. The lock counts as lost so much earlier.
-        through_outages: go on if no node answers, instead of raising `Unavailable`.
-        lost: is called with the `LockLost` if the lock is lost: in a thread of its own, or in the asyncio loop.
-        traceparent: the W3C trace context to pass on; by default that of OpenTelemetry's current span, if there is one.
-        maximum_hold: the longest time that you may hold it. After that, it counts as lost, and is freed.
-        stop: an event, for example of `threading`, that ends the wait with `Stopped` when any thread sets it.
+        stop_time: how long your work needs to stop after the lock is lost. If renewals fail, the lock counts as lost
+            earlier by this time.
+        through_outages: keep trying if no node answers, instead of raising `Unavailable`.
+        lost: a function that is called with the `LockLost` error if the lock is lost. `Client` calls it in a new
+            thread, and `AsyncClient` calls it in the asyncio loop.
+        traceparent: the W3C trace context to send. By default, the client uses OpenTelemetry's current span, if there
+            is one.
+        maximum_hold: the longest time that you may hold the lock. After this time, the lock counts as lost, and is
+            freed.
+        stop: an event, such as `threading.Event`. When any thread sets it, the wait ends with `Stopped`.
 
-        For several locks in different modes, write some as in the HTTP API: `{"name": "stock", "mode": "shared"}`.
+        To give a lock its own mode, write it as in the HTTP API: `{"name": "stock", "mode": "shared"}`.
         """
         for each in (name, *others):
             if not isinstance(each, (str, Mapping)):
@@ -149,20 +156,23 @@ class BaseClient(Generic[L]):
 
 
 class Client(BaseClient[Lock]):
-    """A client of one cluster, for programs with threads. Make one for the whole process; forks may use it too."""
+    """A client of one cluster, for programs with threads. Make one for the whole process. Forked children may use it
+    too."""
 
     _lock_type = Lock
 
     def with_lock(
         self, name: str | Callable[..., str], *, skip: bool = False, **options: Any
     ) -> Callable[[Callable[..., T]], Callable[..., T]]:
-        """A decorator for functions that only one process may run at a time, such as tasks of Celery.
+        """A decorator for functions that only one process may run at a time, such as Celery tasks.
 
-        name: the lock, or a function that names it for the same arguments: `lambda customer: f"customers/{customer}"`.
-        skip: return None at once if somebody else is at it, instead of waiting.
-        options: those of `lock`.
+        name: the name of the lock, or a function that computes the name from the arguments of the decorated function:
+            `lambda customer: f"customers/{customer}"`.
+        skip: return None at once if somebody else holds the lock, instead of waiting.
+        options: the same options as for `lock`.
 
-        A function with a parameter `lock` gets the lock there. Its callers do not see this parameter.
+        If the decorated function has a parameter `lock`, it receives the lock object. Callers do not pass this
+        parameter.
         """
         options = {"timeout": 0, **options} if skip else options
 
@@ -181,7 +191,7 @@ class Client(BaseClient[Lock]):
                         return cast(T, None)
                     raise
 
-            takes_lock = _hide_lock(function, call)
+            takes_lock = _hide_lock_parameter(function, call)
             return call
 
         return decorate
@@ -222,33 +232,34 @@ class Client(BaseClient[Lock]):
         maximum_hold: float | None = None,
         stop: Stop | None = None,
     ) -> T | None:
-        """Calls `work` when this process has become the leader, again after each loss, until it returns.
+        """Waits until this process is the leader, calls `work`, and returns its result.
 
-        The leader is the holder of the lock `name`; `value` is what it publishes, such as its address. `work` must stop
-        when the leadership is lost, so it should call `check` often.
+        The leader is the holder of the lock `name`. If the process loses the leadership, this method waits and calls
+        `work` again. `work` must stop when the leadership is lost, so it should call `check` often.
 
-        on_leader: is called with the `Holder` whenever another process has become the leader, and with None when nobody
-            leads any more, in a thread of its own.
-        stop: an event, for example of `threading`. When any thread sets it, this stops waiting and returns None. `work`
-            must look at it too.
+        value: a text that the leader publishes, such as its address.
+        on_leader: a function that is called with the `Holder` whenever another process has become the leader, and with
+            None when nobody leads any more. It runs in a separate thread.
+        stop: an event, such as `threading.Event`. When any thread sets it, this method stops waiting and returns None.
+            `work` must check the event too.
         """
-        tell = functools.partial(wait_aside, "palisade-leader", on_leader or (lambda _: None))
+        tell = functools.partial(call_in_thread_and_wait, "palisade-leader", on_leader or (lambda _: None))
         follower = Follower(self._cluster, name, tell)
         if on_leader is not None:
-            # Without the caller's trace, because an election may go on for days.
-            contextvars.Context().run(start, follower.follow_aside)
+            # Use an empty context instead of the caller's trace, because an election may last for days.
+            contextvars.Context().run(start, follower.follow_in_background)
         try:
             while True:
                 leadership = self.lock(
                     name, value=value, ttl=ttl, through_outages=True, maximum_hold=maximum_hold, stop=stop
                 )
-                leadership._lease.on_secret = follower.add_ours
+                leadership._lease.on_secret = follower.add_own_lease
                 try:
                     with leadership:
                         return work(leadership)
                 except LockLost:
                     if not leadership._lease.is_lost:
-                        raise  # It was another lock.
+                        raise  # `work` has lost another lock, not the leadership.
                 except Stopped:
                     if leadership._lease.tokens:
                         raise
@@ -257,29 +268,37 @@ class Client(BaseClient[Lock]):
             follower.is_over = True
 
     def holders(self, name: str) -> list[Holder]:
-        """Who holds the lock now. The first is the leader, if it is an election's."""
+        """Returns who holds the lock now. If the lock is used with `lead`, the first holder is the leader."""
         return run(_holders(self._cluster, self._cluster.threads, name))
 
     def fence(self, name: str, token: int) -> str:
-        """Compares a token with the newest of the lock: `superseded` is final, `current` was true a moment ago, and
-        `unknown` was never issued."""
+        """Compares a fencing token with the newest fencing token of the lock.
+
+        Returns `superseded` if there is a newer fencing token, which is final. Returns `current` if the fencing token
+        was the newest a moment ago. Returns `unknown` if the fencing token was never issued.
+        """
         return run(_fence(self._cluster, self._cluster.threads, name, token))
 
     def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> Events:
-        """The events of one lock, or of all whose names begin with `prefix`: from the first `next` on, or after the
-        `position` of an earlier event. It goes on through outages, without gaps, until you stop reading, or any thread
-        calls its `close`."""
+        """Returns an iterator over the events of one lock, or of all locks whose names begin with `prefix`.
+
+        The watch begins with the first call of `next`. If `after` is the `position` of an earlier event, the watch
+        begins after that event instead. It continues through outages without missing an event, until you stop reading
+        or any thread calls the iterator's `close`.
+        """
         return Events(self._cluster, {"prefix": prefix} if name is None else {"lock": name}, after)
 
     def close(self) -> None:
-        """Waits a few seconds for locks that are being freed in the background, and closes idle connections. The end of
-        the process does the same."""
+        """Waits a few seconds for locks that are being freed in the background, and closes idle connections.
+
+        The same happens automatically when the process ends.
+        """
         run(finish(self._cluster.threads))
         self._cluster.threads.close()
 
 
 class AsyncClient(BaseClient[AsyncLock]):
-    """A client of one cluster, for asyncio. The methods are those of `Client`."""
+    """A client of one cluster, for asyncio. It has the same methods as `Client`."""
 
     _lock_type = AsyncLock
 
@@ -304,7 +323,7 @@ class AsyncClient(BaseClient[AsyncLock]):
                         return cast(T, None)
                     raise
 
-            takes_lock = _hide_lock(function, call)
+            takes_lock = _hide_lock_parameter(function, call)
             return call
 
         return decorate
@@ -321,7 +340,7 @@ class AsyncClient(BaseClient[AsyncLock]):
     ) -> T:
         """Like `Client.lead`. Cancels `work` when the leadership is lost. To stop, cancel the task that calls this.
 
-        on_leader: is called in this loop.
+        on_leader: a function that is called in the caller's asyncio loop.
         """
 
         async def tell(leader: Holder | None) -> None:
@@ -333,7 +352,7 @@ class AsyncClient(BaseClient[AsyncLock]):
         try:
             while True:
                 leadership = self.lock(name, value=value, ttl=ttl, through_outages=True, maximum_hold=maximum_hold)
-                leadership._lease.on_secret = follower.add_ours
+                leadership._lease.on_secret = follower.add_own_lease
                 try:
                     async with leadership:
                         return await leadership.run(work(leadership))
@@ -353,7 +372,7 @@ class AsyncClient(BaseClient[AsyncLock]):
         return await _fence(self._cluster, self._cluster.tasks(), name, token)
 
     def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> AsyncEvents:
-        """Like `Client.watch`. Its `aclose` ends it."""
+        """Like `Client.watch`. To end the watch, call the iterator's `aclose`."""
         return AsyncEvents(self._cluster, {"prefix": prefix} if name is None else {"lock": name}, after)
 
     async def close(self) -> None:
@@ -372,8 +391,11 @@ async def _fence(cluster: Cluster, sockets: Sockets, name: str, token: int) -> s
     return str(reply["verdict"])
 
 
-def _hide_lock(function: Callable[..., object], call: Callable[..., object]) -> bool:
-    """Whether the function has a parameter `lock`. `call` looks as if it had none, because Celery checks arguments."""
+def _hide_lock_parameter(function: Callable[..., object], call: Callable[..., object]) -> bool:
+    """Removes the parameter `lock` from the signature of the wrapper `call`, because Celery checks arguments.
+
+    Returns whether `function` has this parameter.
+    """
     signature = inspect.signature(function)
     seen = [parameter for parameter in signature.parameters.values() if parameter.name != "lock"]
     call.__signature__ = signature.replace(parameters=seen)  # type: ignore[attr-defined]

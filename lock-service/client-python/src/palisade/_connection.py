@@ -1,4 +1,4 @@
-"""An HTTP/1.1 connection to a node, with the answer that arrives on it."""
+"""An HTTP/1.1 connection to a node, and the parser for its responses."""
 
 from __future__ import annotations
 
@@ -10,20 +10,21 @@ from ._background import now
 
 Json = dict[str, Any]
 
-# How often a long wait looks whether it is still worth it.
-LOOK_AGAIN = 0.25
+# How often a long wait checks whether it should stop.
+CHECK_INTERVAL = 0.25
 MAX_ANSWER = 16 * 1024 * 1024
 
 
 class Connection:
-    """Reads one answer after the other. `socket.timeout` means that the time was over."""
+    """Reads one response after another. The methods raise `socket.timeout` when the time `until` has passed."""
 
     def __init__(self) -> None:
-        # What has arrived and belongs to no piece yet.
+        # The bytes that have arrived, but have not been parsed yet.
         self.unread = b""
         # Whether the answer is a stream of events, and whether the connection can serve another request after it.
         self.is_stream = self.is_reusable = False
-        # What is left of the body, or of its current chunk; None if it ends with the connection.
+        # How many bytes of the body, or of its current chunk, are left. None if the body ends when the connection
+        # closes.
         self._left: int | None = 0
         self._is_chunked = False
 
@@ -40,10 +41,10 @@ class Connection:
     def close(self) -> None:
         raise NotImplementedError
 
-    async def read_head(self, until: float, look: Callable[[], object] | None) -> int:
-        """Returns the status. Calls `look` from time to time, which may raise an exception."""
-        head = (await self._read_to(b"\r\n\r\n", until, look)).decode("latin-1")
-        # Proxies may write names in any case, and leave out the space.
+    async def read_head(self, until: float, check_stop: Callable[[], object] | None) -> int:
+        """Reads the head of a response, and returns the status. Regularly calls `check_stop`, which may raise."""
+        head = (await self._read_to(b"\r\n\r\n", until, check_stop)).decode("latin-1")
+        # Proxies may write header names in upper or lower case, and leave out the space after the colon.
         head = head.lower().replace(": ", ":")
         self._is_chunked = "\r\ntransfer-encoding:chunked" in head
         length = head.partition("\r\ncontent-length:")[2].partition("\r\n")[0]
@@ -53,10 +54,10 @@ class Connection:
         return int(head[9:12])  # after "HTTP/1.1 "
 
     async def read_piece(self, until: float) -> bytes:
-        """The next piece of the body; empty at its end. A caller who was cancelled can go on with the same piece."""
+        """Returns the next piece of the body, or empty bytes at its end. A cancelled call loses no data."""
         while self._is_chunked and not self._left:
             size = (await self._read_to(b"\r\n", until)).partition(b";")[0]
-            if size:  # or else it is the end of the chunk before
+            if size:  # An empty line is the end of the previous chunk.
                 self._left = int(size, 16)
                 if self._left == 0:
                     self._is_chunked = False
@@ -79,7 +80,7 @@ class Connection:
         return piece
 
     async def read_json(self, until: float) -> Json:
-        """The whole body; an empty object if it is something else, for example the page of a proxy."""
+        """Returns the body as a JSON object. For any other body, such as a proxy's error page, returns `{}`."""
         body = b""
         while self._left != 0 or self._is_chunked:
             body += await self.read_piece(until)
@@ -91,16 +92,16 @@ class Connection:
             return {}
         return value if isinstance(value, dict) else {}
 
-    async def _read_to(self, end: bytes, until: float, look: Callable[[], object] | None = None) -> bytes:
+    async def _read_to(self, end: bytes, until: float, check_stop: Callable[[], object] | None = None) -> bytes:
         while (size := self.unread.find(end)) < 0:
             if len(self.unread) > MAX_ANSWER:
                 raise ValueError("the answer is too long")
-            if look is None:
+            if check_stop is None:
                 await self.receive(until)
                 continue
-            look()
+            check_stop()
             try:
-                await self.receive(min(until, now() + LOOK_AGAIN))
+                await self.receive(min(until, now() + CHECK_INTERVAL))
             except socket.timeout:
                 if now() >= until:
                     raise

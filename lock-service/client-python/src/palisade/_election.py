@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 from ._background import warn
 from ._cluster import Cluster
-from ._connection import LOOK_AGAIN, Json
+from ._connection import CHECK_INTERVAL, Json
 from ._errors import Refused, Unavailable
 from ._http import Sockets
 from ._watch import Stream
@@ -20,21 +20,21 @@ from ._watch import Stream
 class Follower:
     """Follows the leaders of one election."""
 
-    def __init__(self, cluster: Cluster, name: str, tell: Callable[[Any], Awaitable[object]]) -> None:
-        self._cluster, self._name, self._tell = cluster, name, tell
-        # The ids of our own leases, which are no news.
-        self.ours: set[str] = set()
-        # Ends `follow_aside`.
+    def __init__(self, cluster: Cluster, name: str, on_leader: Callable[[Any], Awaitable[object]]) -> None:
+        self._cluster, self._name, self._on_leader = cluster, name, on_leader
+        # The ids of the program's own leases. The follower does not report these leases as leaders.
+        self.own_leases: set[str] = set()
+        # Set this to end `follow_in_background`.
         self.is_over = False
 
-    def add_ours(self, secret: str) -> None:
-        self.ours.add(hashlib.sha256(bytes.fromhex(secret)).hexdigest()[:32])
+    def add_own_lease(self, secret: str) -> None:
+        self.own_leases.add(hashlib.sha256(bytes.fromhex(secret)).hexdigest()[:32])
 
-    async def follow_aside(self) -> None:
-        """Follows them in the background thread until the election is over."""
+    async def follow_in_background(self) -> None:
+        """Runs `follow` in the background thread until `is_over` is set."""
         following = asyncio.ensure_future(self.follow(self._cluster.tasks()))
         while not self.is_over:
-            await asyncio.sleep(LOOK_AGAIN)
+            await asyncio.sleep(CHECK_INTERVAL)
         following.cancel()
 
     async def follow(self, sockets: Sockets) -> None:
@@ -49,8 +49,8 @@ class Follower:
                     newest = next(iter(reply["holders"]), None)
                     if (newest and newest["token"]) != (leader and leader["token"]):
                         leader = newest
-                        if newest is None or newest["lease_id"] not in self.ours:
-                            await self._tell(newest)
+                        if newest is None or newest["lease_id"] not in self.own_leases:
+                            await self._on_leader(newest)
                     seen, _ = await stream.next(sockets, seen or reply["position"])
                 except (Refused, Unavailable) as error:
                     if isinstance(error, Refused) and error.code != "position_gone":

@@ -1,4 +1,4 @@
-"""What can go wrong. Every error says what to do, and survives pickling, as task queues need."""
+"""The errors of this package. Each error says what to do, and can be pickled, which task queues need."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class PalisadeError(Exception):
 class Refused(PalisadeError):
     """The cluster rejected the request, which had no effect.
 
-    `code` is one of the codes in the HTTP API's reference; `problem` has all that the cluster said.
+    `code` is one of the codes in the HTTP API's reference; `problem` is the cluster's whole error reply.
     """
 
     def __init__(self, problem: dict[str, Any]) -> None:
@@ -49,4 +49,4 @@ class Stopped(PalisadeError):
 
 
 class LockLost(PalisadeError):
-    """The lock is not held, or no longer: stop using what it protects."""
+    """You no longer hold the lock, or never held it. Stop using the resource that the lock protects."""

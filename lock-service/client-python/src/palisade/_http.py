@@ -18,23 +18,31 @@ Sockets = Union[Threads, Tasks]
 
 # How long a node may take to accept a connection.
 LONGEST_CONNECT = 1.0
-# How long the body of an answer may take after its head, which comes with it.
+# How long the client waits for the body of a response after the head has arrived. Nodes send both together.
 LONGEST_BODY = 2.0
-# For how long a node is asked last after it has failed: longer each time.
-SHORTEST_REST, LONGEST_REST = 0.5, 5.0
+# After a node has failed, the client prefers the other nodes for a while. This backoff doubles with each further
+# failure.
+SHORTEST_BACKOFF, LONGEST_BACKOFF = 0.5, 5.0
 
 
 class NoAnswer(Exception):
-    """`maybe_arrived` tells whether the node may have received the request, `is_for_good` that no repeat helps, and
-    `pause` for how long the node asks to be left alone."""
+    """A node did not serve a request.
 
-    def __init__(self, reason: str, maybe_arrived: bool, is_for_good: bool = False, pause: float = 0.0) -> None:
+    maybe_arrived: whether the node may have received the request.
+    is_permanent: whether a retry is useless.
+    pause: how long the node asks the client to wait before a retry.
+    """
+
+    def __init__(self, reason: str, maybe_arrived: bool, is_permanent: bool = False, pause: float = 0.0) -> None:
         super().__init__(reason)
-        self.maybe_arrived, self.is_for_good, self.pause = maybe_arrived, is_for_good, pause
+        self.maybe_arrived, self.is_permanent, self.pause = maybe_arrived, is_permanent, pause
 
 
 class Node:
-    """Where a node is, and how it does. Threads share this without a lock: at worst, one more asks a failed node."""
+    """The address of a node, and its recent failures.
+
+    Threads share this object without a mutex. At worst, one more thread sends a request to a failed node.
+    """
 
     def __init__(self, endpoint: Endpoint, tls: ssl.SSLContext | None, ca: str | Path | None) -> None:
         self.url = str(endpoint)
@@ -46,28 +54,28 @@ class Node:
         self._failures, self._failed_at = 0, 0.0
         # Why the last request has failed.
         self.failure: NoAnswer | None = None
-        self.rests_until = 0.0
-        # When somebody last waited there in a queue, and when the node last gave no sign of life.
+        self.backoff_until = 0.0
+        # When a request last waited in a queue at this node, and when the node last failed to answer a probe.
         self.waited_at = self.hung_at = 0.0
 
-    def succeed(self) -> None:
-        if self.rests_until:
-            self._failures, self.rests_until, self.failure = 0, 0.0, None
+    def record_success(self) -> None:
+        if self.backoff_until:
+            self._failures, self.backoff_until, self.failure = 0, 0.0, None
 
-    def fail(self, sent: float, failure: NoAnswer) -> None:
-        """After a request that was sent at this time."""
+    def record_failure(self, sent: float, failure: NoAnswer) -> None:
+        """Records that a request has failed. `sent` is when the request was sent."""
         self.failure = failure
-        if sent >= self._failed_at:  # Otherwise many have failed together.
+        if sent >= self._failed_at:  # Requests that fail together count as one failure.
             self._failures, self._failed_at = self._failures + 1, now()
-            self.rest(min(SHORTEST_REST * 2 ** (self._failures - 1), LONGEST_REST))
+            self.back_off(min(SHORTEST_BACKOFF * 2 ** (self._failures - 1), LONGEST_BACKOFF))
 
-    def rest(self, seconds: float) -> None:
-        self.rests_until = max(self.rests_until, now() + seconds)
+    def back_off(self, seconds: float) -> None:
+        self.backoff_until = max(self.backoff_until, now() + seconds)
 
     def begin_attempt(self) -> None:
-        """One call finds out whether a failed node is back. Meanwhile, others ask other nodes."""
+        """Extends the backoff of a failed node, so that only one call tests whether the node works again."""
         if self._failures:
-            self.rest(2 * LONGEST_CONNECT)
+            self.back_off(2 * LONGEST_CONNECT)
 
     async def request(
         self,
@@ -76,11 +84,13 @@ class Node:
         body: str | None,
         headers: str,
         limit: float,
-        look: Callable[[], object] | None = None,
+        check_stop: Callable[[], object] | None = None,
     ) -> tuple[int, Json]:
-        """Sends a request, a POST if it has a body, and reads the answer. If that is a stream of events, its field
-        `events` is the connection."""
-        # The node answers shortly before we hang up.
+        """Sends a request, and returns the status and the reply. The request is a POST if it has a body.
+
+        If the response is a stream of events, the field `events` of the reply is the open connection.
+        """
+        # Ask the node to answer shortly before the client gives up.
         headers = f"{self._headers}{headers}palisade-timeout-ms: {max(int(limit * 900), 1)}\r\n"
         if body is None:
             data = f"GET {path} {headers}\r\n"
@@ -88,12 +98,12 @@ class Node:
             headers += f"content-type: application/json\r\ncontent-length: {len(body)}\r\n"
             data = f"POST {path} {headers}\r\n{body}"
         connection = sockets.take_idle(self) or await self._connect(sockets, min(limit, LONGEST_CONNECT))
-        # To connect has a limit of its own.
+        # Connecting has its own time limit, so `limit` starts only now.
         sent = now()
         try:
             connection.write(data.encode(), sent + limit)
-            look = look and functools.partial(self._look_at_node, sent, look)
-            status = await connection.read_head(sent + limit, look)
+            check_stop = check_stop and functools.partial(self._check_wait, sent, check_stop)
+            status = await connection.read_head(sent + limit, check_stop)
             if connection.is_stream:
                 return status, {"position": None, "events": connection}
             reply = await connection.read_json(now() + min(limit, LONGEST_BODY))
@@ -101,18 +111,18 @@ class Node:
             connection.close()
             if not isinstance(error, (OSError, EOFError, ValueError)):
                 raise
-            raise NoAnswer(f"no answer ({_words(error)})", True) from None
+            raise NoAnswer(f"no answer ({_describe_error(error)})", True) from None
         if connection.is_reusable:
             sockets.put_idle(self, connection)
         else:
             connection.close()
         return status, reply
 
-    def _look_at_node(self, sent: float, look: Callable[[], object]) -> None:
+    def _check_wait(self, sent: float, check_stop: Callable[[], object]) -> None:
         self.waited_at = now()
         if self.hung_at > sent:
             raise OSError("the node gives no sign of life")
-        look()
+        check_stop()
 
     async def _connect(self, sockets: Sockets, limit: float) -> Connection:
         until = now() + limit
@@ -135,11 +145,11 @@ class Node:
         if isinstance(failure, ssl.SSLCertVerificationError):
             raise NoAnswer(f"cannot connect ({why_not_trusted(failure, self._ca)})", False, True)
         is_http = isinstance(failure, ssl.SSLError) and "WRONG_VERSION" in str(failure)
-        why = "the node serves http, not https" if is_http else _words(failure)
+        why = "the node serves http, not https" if is_http else _describe_error(failure)
         raise NoAnswer(f"cannot connect ({why})", False, is_http)
 
 
-def _words(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     if isinstance(error, EOFError):
         return "the connection was closed"
     if isinstance(error, OSError) and (error.errno or 0) > 0:

@@ -1,4 +1,4 @@
-"""Looks after all leases of this process, in the background thread."""
+"""Renews all leases of this process, and ends the leases that are no longer needed, in the background thread."""
 
 from __future__ import annotations
 
@@ -9,29 +9,30 @@ import os
 from typing import TYPE_CHECKING
 
 from ._background import is_running, now, resume, start, warn
-from ._cluster import SIGN_OF_LIFE, Cluster
+from ._cluster import PROBE_INTERVAL, Cluster
 from ._errors import PalisadeError, Refused
 from ._http import Sockets
 
 if TYPE_CHECKING:
     from ._lease import Lease
 
-# The longest pause between two looks at the leases.
-LOOK_AGAIN = 0.25
-# How long the end of the process waits for what is being freed.
+# The longest pause between two checks of the leases.
+CHECK_INTERVAL = 0.25
+# How long `close`, or a process that ends, waits for the leases that are being freed.
 LONGEST_END = 3.0
 LEASE_IS_GONE = ("lease_ended", "lease_not_found")
 
-# By their secrets. Any thread adds and removes leases, with single operations, which need no lock.
+# The leases that the background thread renews, by secret. Any thread may add or remove a lease. Each change is a single
+# atomic operation, so it needs no mutex.
 leases: dict[str, Lease] = {}
-# The secrets of those that are being freed in the background.
+# The secrets of the leases that are being freed in the background.
 _freeing: dict[str, None] = {}
-# Only the background thread writes it.
+# Whether `_keep_all` is running. Only the background thread changes this flag.
 _is_keeping = False
 
 
-def keep(secret: str, lease: Lease) -> None:
-    """Looks after a lease until it is removed from `leases`."""
+def start_renewals(secret: str, lease: Lease) -> None:
+    """Lets the background thread renew a lease until the lease is removed from `leases`."""
     leases[secret] = lease
     if not (_is_keeping and is_running()):
         start(_keep_all)
@@ -43,31 +44,34 @@ async def _keep_all() -> None:
         return
     _is_keeping = True
     try:
-        await _look_until_there_are_none()
+        await _poll_leases()
     finally:
         _is_keeping = False
-    if leases:  # Another thread has added one before it could see that this ends.
+    if leases:  # Another thread added a lease while `_is_keeping` was still true.
         start(_keep_all)
 
 
-async def _look_until_there_are_none() -> None:
-    asked = 0.0
+async def _poll_leases() -> None:
+    probed_at = 0.0
     while leases:
         kept = list(leases.values())
-        look_again = min([now() + LOOK_AGAIN, *(lease.look() for lease in kept)])
-        if now() - asked >= SIGN_OF_LIFE:
-            asked = now()
+        next_poll = min([now() + CHECK_INTERVAL, *(lease.poll() for lease in kept)])
+        if now() - probed_at >= PROBE_INTERVAL:
+            probed_at = now()
             for cluster in {lease.cluster for lease in kept}:
-                cluster.look_after_waits()
-        # asyncio's timers stand still in suspend, so look at the clock often.
-        await asyncio.sleep(max(look_again - now(), 0.001))
+                cluster.probe_nodes_with_waits()
+        # asyncio's timers do not run while the machine is suspended, so read the clock often.
+        await asyncio.sleep(max(next_poll - now(), 0.001))
 
 
 async def free(
     sockets: Sockets, cluster: Cluster, secret: str, undecided: str | None, until: float, traceparent: str | None
 ) -> None:
-    """Ends a lease, and with it all that it holds and waits for. `undecided` is the id of an acquire whose outcome is
-    open: it may have been granted, and a minimum hold does not apply to what is cancelled."""
+    """Ends a lease, which frees its locks and removes its requests from the queues.
+
+    `undecided` is the id of an acquire request whose outcome is unknown. That request may have been granted. So this
+    function cancels it first, which frees the lock even before its minimum hold is over.
+    """
     try:
         if undecided is not None:
             cancelled = {"lease": secret, "request_id": undecided}
@@ -79,7 +83,7 @@ async def free(
 
 
 def free_later(cluster: Cluster, secret: str, undecided: str | None, ttl: float) -> None:
-    """Does the same in the background, until the lease is over anyway."""
+    """Calls `free` in the background thread. Tries for one TTL, because the lease expires after that anyway."""
 
     async def free_here() -> None:
         try:
@@ -95,7 +99,7 @@ def free_later(cluster: Cluster, secret: str, undecided: str | None, ttl: float)
 
 
 async def finish(sockets: Sockets) -> None:
-    """Waits a while for what is being freed."""
+    """Waits until the leases that are being freed have ended, but at most for `LONGEST_END`."""
     until = now() + LONGEST_END
     while (_freeing or any(not lease.is_wanted for lease in list(leases.values()))) and now() < until:
         await sockets.sleep(0.01)
@@ -115,7 +119,7 @@ def _resume() -> None:
 
 
 def _begin_child() -> None:
-    """A forked child has no leases."""
+    """Forgets the parent's leases in a forked child."""
     global _is_keeping
     _is_keeping = False
     leases.clear()

@@ -1,7 +1,8 @@
-"""Acquiring a lock, and knowing how long it is safe to use.
+"""Acquires a lock, and computes how long the lock is safe to use.
 
-Each lock has a lease of its own. A free lock takes one request, which also creates the lease. For a lock that is taken,
-the lease is created first, and renewed during the wait: a program that is killed then leaves the queue within its TTL.
+Each lock object has its own lease. If the lock is free, a single request creates the lease and acquires the lock. If
+somebody else holds the lock, the client creates the lease first and renews it during the wait. So a program that is
+killed leaves the queue within its TTL.
 """
 
 from __future__ import annotations
@@ -16,28 +17,28 @@ from typing import Any, Callable
 
 from ._background import now, warn
 from ._cluster import ATTEMPT, Cluster
-from ._connection import LOOK_AGAIN, Json
+from ._connection import CHECK_INTERVAL, Json
 from ._errors import LockHeld, LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._http import Sockets
-from ._keeper import LEASE_IS_GONE, free, free_later, keep, leases
+from ._keeper import LEASE_IS_GONE, free, free_later, leases, start_renewals
 
-# The longest that the cluster lets a request wait. After that it queues again.
+# The longest time that the cluster lets a request wait in a queue. After this time, the client queues again.
 LONGEST_WAIT = 24 * 3600.0
-# The longest that a node holds an HTTP request back.
+# The longest time that one HTTP request waits at a node. A longer wait consists of several HTTP requests.
 LONGEST_POLL = 50.0
-# How long a caller waits for a release. After that, it goes on in the background.
+# How long a caller waits for a release. After this time, the client keeps trying in the background.
 LONGEST_RELEASE = 2.0
 IS_TAKEN = ("lock_held", "held_back")
-# The wait ended early: after an outage, or because the cluster's settings allow no longer one.
+# The codes of a wait that ended early, because of an outage or because the cluster's settings limit its length.
 WAIT_IS_OVER = (*LEASE_IS_GONE, "grant_ended", "wait_timeout")
 
 
 @dataclass
 class Options:
-    """What `BaseClient.lock` explains, in seconds."""
+    """The options of a lock, which `BaseClient.lock` explains. Times are in seconds."""
 
     locks: list[Json]
-    request: Json  # its other fields, as in the HTTP API
+    request: Json  # further fields of the acquire request, as in the HTTP API
     owner: str
     ttl: float
     stop_time: float
@@ -55,12 +56,13 @@ class Options:
 class Lease:
     """The lease of one lock object.
 
-    The caller takes and ends it, and the background thread renews it. Both change it with single operations only, so
-    they need no lock, which an interrupted caller could leave locked.
+    The caller creates and ends the lease, and the background thread renews it. Both change this object only with single
+    atomic operations. So they need no mutex, which an interrupted caller could leave locked.
     """
 
     def __init__(self, cluster: Cluster, options: Options) -> None:
-        # The lease must outlast the margin, and a renewal that is due after a third of it.
+        # A renewal is due after a third of the TTL. It must have half a second before the local deadline, which
+        # `_extend_deadline` computes.
         smallest = (0.75 + options.stop_time) / (1 - 0.01 - 1 / 3)
         if options.ttl < smallest:
             raise ValueError(
@@ -68,33 +70,39 @@ class Lease:
             )
         self.cluster = cluster
         self._options = options
-        self._created = {"ttl_ms": math.ceil(options.ttl * 1000), "owner": options.owner}
+        self._lease_fields = {"ttl_ms": math.ceil(options.ttl * 1000), "owner": options.owner}
         # Called once, in the background thread, if the lock is lost. Must not block.
         self.on_loss: Callable[[LockLost], object] = lambda _: None
-        # False once the caller is done with the lock, or was interrupted. If the caller could say no more than this,
-        # the background thread ends the lease.
+        # False after the caller has finished with the lock, or was interrupted. If the caller does not manage to end
+        # the lease itself, the background thread ends it.
         self.is_wanted = True
-        # The thread or task that acquires the lock, and then the tasks for which it waits while it holds the lock.
+        # The thread or task that acquires the lock.
         self.caller: object = None
+        # The tasks that `AsyncLock.run` runs while the lock is held.
         self.work: set[asyncio.Future[Any]] = set()
-        # Returns None once the lock object is gone. No finalizer tells this, because it would swallow the exceptions of
-        # signal handlers. Such an exception can also keep Python from calling `__exit__`.
-        self.user: Callable[[], object] = lambda: True
-        self.is_block = False
+        # A weak reference, which returns None after the lock object has been deleted. A finalizer is not used, because
+        # it would swallow the exceptions of signal handlers. Such an exception can also keep Python from calling
+        # `__exit__`.
+        self.lock_ref: Callable[[], object] = lambda: True
+        # Whether the program uses the lock in a `with` statement.
+        self.is_in_with = False
         self.tokens: dict[str, int] = {}
         self.deadline = 0.0
         self._hold_until = math.inf
         self._process: int | None = None
-        # The lease's secret while there is one; the id of the acquire while its outcome is open.
+        # The lease's secret, or None if there is no lease.
         self.secret: str | None = None
-        # Is called with each secret before it is used.
+        # Called with each new secret before the secret is sent.
         self.on_secret: Callable[[str], object] = lambda _: None
+        # The id of the acquire request, as long as its outcome is unknown.
         self._undecided: str | None = None
+        # Why the lock is not held, or None while it is held.
         self._loss: str | None = "it has not been acquired"
         self._is_reported = False
+        # Why the last failed renewal failed, as a suffix for error messages.
         self._failure = ""
         self._renew_at = math.inf
-        # Until then the caller ends the lease itself.
+        # Until this time, the caller tries to end the lease, and the background thread does not interfere.
         self._caller_ends_until = 0.0
         self._was_unwanted = False
 
@@ -105,7 +113,7 @@ class Lease:
         time = now()
         left = min(self.deadline, self._hold_until) - time
         if self._loss is None and left <= 0:
-            # For good: a renewal that succeeds later changes nothing.
+            # The loss is final, even if a renewal succeeds later.
             if time >= self._hold_until:
                 self._loss = f"it was held for longer than its maximum hold of {self._options.maximum_hold} s"
             else:
@@ -119,7 +127,7 @@ class Lease:
 
     @property
     def is_lost(self) -> bool:
-        """Whether it was lost, not released."""
+        """Whether the lock is not held, for another reason than a release."""
         try:
             self.check()
         except LockLost:
@@ -132,7 +140,7 @@ class Lease:
         until = math.inf if timeout is None else now() + timeout
         wait = 0.0
         while True:
-            self._look()
+            self._check_stop()
             begin = now()
             try:
                 return await self._request(sockets, wait, until)
@@ -140,20 +148,20 @@ class Lease:
                 if not error.maybe_applied:
                     self._undecided = None
                     if not wait:
-                        self._forget()
+                        self._stop_renewals()
                         self.secret = None  # No lease was created.
                 if isinstance(error, Refused):
                     must_queue = error.code in IS_TAKEN and not wait and now() < until
-                    # If an administrator ended the lease, it must not queue again.
+                    # If an administrator ended the lease, the client must not queue again.
                     is_ended = error.code not in WAIT_IS_OVER or error.problem.get("lease_end") == "lease_revoked_by_id"
                     if not must_queue and (is_ended or until - now() < 1):
-                        raise self._explained(error) from None
+                        raise self._explain(error) from None
                     if must_queue:
                         self._refuse_to_wait_for_oneself()
                 elif self._options.through_outages:
                     warn("still trying: %s", error)
                     await self.end(sockets)
-                    # Some errors come at once, for example about certificates.
+                    # Pause, because some errors come at once, for example errors about certificates.
                     await self._sleep(sockets, max(begin + self.cluster.timeout - now(), random.random()))
                 else:
                     raise
@@ -163,18 +171,18 @@ class Lease:
             wait = min(max(until - now(), 0.001), LONGEST_WAIT)
 
     async def _request(self, sockets: Sockets, wait: float, until: float) -> None:
-        """Requests the locks, with one HTTP request after the other while it waits, all with the same ids."""
+        """Makes one attempt to get the locks. During a wait, it sends several HTTP requests with the same ids."""
         call = functools.partial(self.cluster.call, sockets, traceparent=self._options.traceparent)
         sent, secret = now(), os.urandom(16).hex()
-        # Known before anything is sent, so that an interruption ends the lease.
+        # Store the secret before sending anything, so that the lease can be ended after an interruption.
         self.secret, self._undecided = secret, None
         self.on_secret(secret)
-        keep(secret, self)
+        start_renewals(secret, self)
         if wait:
-            self._confirm(sent, await call("/v1/leases", {**self._created, "lease": secret}))
+            self._extend_deadline(sent, await call("/v1/leases", {**self._lease_fields, "lease": secret}))
         self._undecided = os.urandom(16).hex()
         ids = {"lease": secret, "request_id": self._undecided, "wait_ms": math.ceil(wait * 1000)}
-        body = {**self._created, **self._options.request, "locks": self._options.locks, **ids}
+        body = {**self._lease_fields, **self._options.request, "locks": self._options.locks, **ids}
         reply: Json = {}
         while not reply.get("granted"):
             try:
@@ -182,22 +190,23 @@ class Lease:
                     "/v1/acquire",
                     body,
                     until=until + self.cluster.timeout if wait else None,
-                    # A node that hangs after it has granted the lock must not hide that for long.
+                    # Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of
+                    # the grant soon.
                     wait=min(wait, self._options.ttl / 2, LONGEST_POLL),
-                    look=self._look if wait else None,
+                    check_stop=self._check_stop if wait else None,
                 )
             except Refused as error:
-                # An access token that is being replaced can be unknown for a while. The lease keeps the place in the
-                # queue.
+                # While an access token is being replaced, the nodes may reject it for a while. Keep trying, because the
+                # request keeps its place in the queue as long as the lease lives.
                 can_change = error.code == "unauthenticated" and self.cluster.credentials.has_file
                 if not (wait and can_change and now() < self.deadline):
                     raise
                 await self._sleep(sockets, 1)
         if not wait:
-            # The lease is younger than `sent`, whichever attempt created it.
-            self._confirm(sent, reply)
+            # Count from `sent`. Any attempt may have created the lease, but not before that time.
+            self._extend_deadline(sent, reply)
         if now() >= self.deadline:
-            # There was an outage. Only a renewal tells whether the lease is still safe.
+            # The deadline passed during an outage. Only a successful renewal shows that the lease is still safe to use.
             await self._renew(sockets)
         tokens = {hold["lock"]: hold["token"] for hold in reply["locks"]}
         if now() >= self.deadline:
@@ -206,8 +215,8 @@ class Lease:
         self.tokens = {lock["name"]: tokens[lock["name"]] for lock in self._options.locks}
         self._undecided = self._loss = None
 
-    def _look(self) -> None:
-        """Ends a wait that nobody wants any more."""
+    def _check_stop(self) -> None:
+        """Raises an exception if the program has set `stop`, or no longer wants the lock."""
         if self._options.stop is not None and self._options.stop.is_set():
             raise Stopped(f"{self._options.names}: the program has stopped waiting")
         if not self.is_wanted:
@@ -216,11 +225,11 @@ class Lease:
     async def _sleep(self, sockets: Sockets, seconds: float) -> None:
         until = now() + seconds
         while (left := until - now()) > 0:
-            self._look()
-            await sockets.sleep(min(left, LOOK_AGAIN))
+            self._check_stop()
+            await sockets.sleep(min(left, CHECK_INTERVAL))
 
     def _refuse_to_wait_for_oneself(self) -> None:
-        """Nobody else would free the lock."""
+        """Raises `LockHeld` if the caller itself holds what it would wait for, because nobody else would free it."""
         others = [
             other
             for other in list(leases.values())
@@ -228,9 +237,10 @@ class Lease:
             and (other.tokens and other.cluster is self.cluster and other.is_wanted and not other.is_lost)
         ]
         for lock in self._options.locks:
-            # How many permits nobody else can give back. Without `with`, another thread may release them.
+            # Count the permits that only this caller can release. Those are the permits held in a `with` statement,
+            # because another thread may release any other permits. A lock without permits counts as infinitely many.
             own = sum(
-                held.get("permits", 1) * other.is_block if "limit" in held and "limit" in lock else math.inf
+                held.get("permits", 1) * other.is_in_with if "limit" in held and "limit" in lock else math.inf
                 for other in others
                 for held in other._options.locks
                 if held["name"] == lock["name"]
@@ -240,19 +250,22 @@ class Lease:
                 detail = f"this {caller} already holds {lock['name']}; release it first, or use that lock"
                 raise LockHeld({"code": "already_held", "detail": detail}) from None
 
-    def look(self) -> float:
-        """Does what is due, in the background thread. Returns when something will be due."""
+    def poll(self) -> float:
+        """Ends an unwanted lease, reports a lost lock, or starts a renewal that is due.
+
+        Runs in the background thread. Returns the time at which it must be called again.
+        """
         time = now()
-        if self.user() is None and self.is_wanted:
-            if self.is_block:
+        if self.lock_ref() is None and self.is_wanted:
+            if self.is_in_with:
                 self.is_wanted = False
             else:
-                # The program may have taken it for as long as it runs.
+                # The program may want to hold the lock for as long as it runs.
                 message = "the lock %s was forgotten without a release, and stays taken until this process ends"
                 warn(message, self._options.names)
-                self.user = lambda: True
+                self.lock_ref = lambda: True
         if not self.is_wanted:
-            # At the first look, the caller may just be about to end it.
+            # Do nothing the first time, because the caller may be about to end the lease itself.
             if self._was_unwanted and time >= self._caller_ends_until:
                 self._end_later()
             self._was_unwanted = True
@@ -261,21 +274,21 @@ class Lease:
             try:
                 self.check()
             except LockLost as loss:
-                return self._report(loss)
+                return self._report_loss(loss)
         if time >= self._renew_at:
             self._renew_at = math.inf
             asyncio.get_running_loop().create_task(self._renew(self.cluster.tasks()))
         return min(self._renew_at, self.deadline if self.tokens else math.inf, self._hold_until)
 
-    def _report(self, loss: LockLost) -> float:
-        """Reports a loss once. After the longest hold, the lock is freed once the program has had time to stop."""
+    def _report_loss(self, loss: LockLost) -> float:
+        """Reports a loss once. After the maximum hold, it gives the program time to stop, and then frees the lock."""
         free_at = self._hold_until + self._options.stop_time
         if not self._is_reported:
             self._is_reported = True
             warn("%s", loss)
             self.on_loss(loss)
         if now() < self._hold_until:
-            self._forget()
+            self._stop_renewals()
         elif now() >= free_at:
             self._end_later()
         return free_at
@@ -284,13 +297,13 @@ class Lease:
         sent = now()
         held = self._loss is None
         if held and sent >= self.deadline:
-            return  # `check` reports it
+            return  # `check` reports the loss.
         try:
             reply = await self.cluster.call(
                 sockets,
                 "/v1/renew",
                 {"lease": self.secret},
-                # A loss can then say why.
+                # Give up just before the deadline, so that `LockLost` can say why the renewal failed.
                 until=self.deadline - 0.05 if held else sent + self.cluster.timeout,
                 attempt=min(ATTEMPT, self._options.ttl / 6),
                 is_renewal=True,
@@ -301,20 +314,26 @@ class Lease:
             if held and isinstance(error, Refused) and error.code in LEASE_IS_GONE:
                 self._loss = self._loss or f"the cluster ended its lease{self._failure}"
         else:
-            self._confirm(sent, reply)
+            self._extend_deadline(sent, reply)
 
-    def _confirm(self, sent: float, reply: Json) -> None:
-        """Moves the local deadline. The lease lives for its TTL from when the node *received* the renewal. The margin
-        covers clocks that differ in rate by 1%, scheduling, and the time that the holder needs to stop."""
+    def _extend_deadline(self, sent: float, reply: Json) -> None:
+        """Sets the local deadline and the time of the next renewal.
+
+        The lease lives for its TTL from when the node *received* the request, so it is safe to count from `sent`. The
+        margin covers three things: clocks whose rates differ by 1%, delays in scheduling, and the time that the holder
+        needs to stop.
+        """
         ttl = reply["ttl_ms"] / 1000
         if self._loss is None and now() >= self.deadline:
-            return  # too late: others may have seen the loss
+            return  # The reply is too late: the program may already have seen that the lock is lost.
         self.deadline = max(self.deadline, sent + ttl * 0.99 - 0.25 - self._options.stop_time)
         self._renew_at = sent + min(reply["renew_after_ms"] / 1000, ttl / 3)
 
     async def end(self, sockets: Sockets) -> None:
-        """Ends the lease, and with it all that it holds and waits for. What does not succeed soon, or is interrupted,
-        goes on in the background."""
+        """Ends the lease, which frees its locks and removes its requests from the queues.
+
+        If this does not succeed soon, or is interrupted, the background thread continues.
+        """
         if self.secret is None or self._process != os.getpid():
             return
         self._loss = self._loss or RELEASED
@@ -322,12 +341,12 @@ class Lease:
         self._caller_ends_until = until + LONGEST_RELEASE
         try:
             await free(sockets, self.cluster, self.secret, self._undecided, until, self._options.traceparent)
-            self._forget()
+            self._stop_renewals()
             self.secret = None
         except Unavailable:
             self._end_later()
         except Refused as error:
-            self._forget()
+            self._stop_renewals()
             warn("%s could not be released and becomes free after its TTL: %s", self._options.names, error)
         finally:
             self._caller_ends_until = 0.0
@@ -335,22 +354,22 @@ class Lease:
     def _end_later(self) -> None:
         if self.secret is not None:
             free_later(self.cluster, self.secret, self._undecided, self._options.ttl)
-            self._forget()
+            self._stop_renewals()
             self.secret = None
 
-    def _forget(self) -> None:
-        """The background thread no longer looks after the lease."""
+    def _stop_renewals(self) -> None:
+        """Removes the lease from those that the background thread renews."""
         leases.pop(self.secret or "", None)
 
-    def _explained(self, error: Refused) -> Refused:
-        """The error in the words of this client, not of the HTTP API."""
+    def _explain(self, error: Refused) -> Refused:
+        """Rewrites an error of the HTTP API so that it uses the terms of this client."""
         problem, timeout = error.problem, self._options.timeout
         if error.code in IS_TAKEN or error.code in WAIT_IS_OVER:
             reason = problem["detail"].partition(";")[0]
             if timeout != 0:
                 why = reason
                 if error.code in WAIT_IS_OVER:
-                    # After a colon.
+                    # In these messages, the reason follows a colon.
                     why = reason.partition(": ")[2] if "reason" in problem or "lease_end" in problem else ""
                 reason = f"{self._options.names} did not become free within {timeout} s" + (why and f": {why}")
             return LockHeld({**problem, "detail": f"{reason}; try again later, or wait longer with timeout=..."})

@@ -1,7 +1,7 @@
-"""The lock objects that programs use. Each is for one use, and a wrong call never frees what it holds.
+"""The lock objects that programs use. Each object can be acquired only once. A wrong call never frees its lock.
 
-An exception from a signal handler can end any of these methods at any point. Then the lock is no longer wanted, which
-`Lease.is_wanted` says at once, without waiting for anything.
+An exception from a signal handler can interrupt any of these methods at any point. The method then sets
+`Lease.is_wanted` to False, which needs no waiting, so that the lock is freed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Coroutine
 from types import TracebackType
 from typing import Any, Callable, TypeVar
 
-from ._background import aside, is_background
+from ._background import call_in_thread, is_background
 from ._errors import LockLost
 from ._lease import Lease
 from ._sockets import run
@@ -29,14 +29,16 @@ class BaseLock:
 
     def __init__(self, lease: Lease, lost: Lost | None) -> None:
         self._lease, self._lost = lease, lost
-        self._is_unused = threading.Lock()  # locked by the first `acquire`, for good
+        self._is_unused = threading.Lock()  # The first `acquire` locks it, and nothing unlocks it.
         self._owner: object = None
-        self._others: list[object] = []
+        # The threads or tasks whose `acquire` failed because this object had already been used.
+        self._rejected_callers: list[object] = []
 
     def check(self) -> float:
         """Returns for how many seconds the lock is safe to use even if no further renewal succeeds.
 
-        Raises `LockLost` from then on. It reads the clock, so it is right even if the whole process stood still.
+        Raises `LockLost` if the lock is no longer safe to use. It reads the clock, so the result is correct even if the
+        whole process was paused.
         """
         left = self._lease.check()
         if not self._lease.is_wanted:
@@ -54,7 +56,7 @@ class BaseLock:
 
     @property
     def token(self) -> int:
-        """The fencing token, of the lock that was named first. Raises `LockLost` like `check`."""
+        """The fencing token. For several locks, it belongs to the first lock. Raises `LockLost` like `check`."""
         return next(iter(self.tokens.values()))
 
     @property
@@ -65,26 +67,27 @@ class BaseLock:
 
     def _claim(self, caller: object) -> None:
         if not self._is_unused.acquire(blocking=False):
-            self._others.append(caller)
+            self._rejected_callers.append(caller)
             raise RuntimeError("a lock object is for one use: call client.lock(...) for each")
         self._owner = self._lease.caller = caller
-        self._lease.user = weakref.ref(self)
+        self._lease.lock_ref = weakref.ref(self)
 
-    def _may_release(self, caller: object) -> None:
-        if caller is not self._owner and caller in self._others:
+    def _check_may_release(self, caller: object) -> None:
+        if caller is not self._owner and caller in self._rejected_callers:
             raise RuntimeError("another thread or task holds this lock; acquire() has failed in this one")
 
 
 class Lock(BaseLock):
-    """A lock for programs with threads. Use it once, best with `with`."""
+    """A lock for programs with threads. Use each object only once, preferably in a `with` statement."""
 
     def acquire(self) -> Lock:
         """Waits for the lock. Raises `LockHeld` if it does not become free in time."""
         self._claim(threading.current_thread())
         try:
             self._wait()
+            # This loop makes Python raise a pending exception of a signal handler here, and not after the return.
             for _ in range(9):
-                pass  # Python raises a signal handler's exception here at the latest, and not after this method.
+                pass
             return self
         except BaseException:
             self._lease.is_wanted = False
@@ -92,13 +95,13 @@ class Lock(BaseLock):
             raise
 
     def release(self) -> None:
-        """Frees the lock. Raises `LockLost` if it was lost before: somebody else may have had it since."""
-        # Nothing is called before `try`, because an exception from a signal handler could keep the lock then.
-        if self._others:
-            self._may_release(threading.current_thread())
+        """Frees the lock. Raises `LockLost` if the lock was already lost, so somebody else may have held it."""
+        # Call as little as possible before `try`. An exception from a signal handler there would leave the lock held.
+        if self._rejected_callers:
+            self._check_may_release(threading.current_thread())
         if not self._lease.tokens:
-            self._lease.check()  # says that it has not been acquired
-        if self._lease.is_wanted:  # or else it is the second time
+            self._lease.check()  # raises `LockLost`, because the lock has not been acquired
+        if self._lease.is_wanted:  # A second `release` does nothing.
             try:
                 self._lease.check()
             finally:
@@ -106,9 +109,10 @@ class Lock(BaseLock):
                 self._end()
 
     def __enter__(self) -> Lock:
-        self._lease.is_block = True
+        self._lease.is_in_with = True
         self._claim(threading.current_thread())
-        # Not by `acquire`: Python 3.10 can raise a signal handler's exception between its end and ours.
+        # Do not call `acquire`. Python 3.10 can raise a signal handler's exception after `acquire` has returned and
+        # before `__enter__` returns.
         try:
             self._wait()
             return self
@@ -128,23 +132,24 @@ class Lock(BaseLock):
 
     def _wait(self) -> None:
         if self._lost is not None:
-            # In a thread of its own, so that it may block and use the client.
-            self._lease.on_loss = functools.partial(aside, "palisade-lost", self._lost)
+            # Call `lost` in a new thread, so that it may block and use the client.
+            self._lease.on_loss = functools.partial(call_in_thread, "palisade-lost", self._lost)
         run(self._lease.acquire(self._lease.cluster.threads))
 
     def _end(self) -> None:
-        # A finalizer may run in the background thread, which must not wait. It ends the lease anyway.
+        # A finalizer may call this in the background thread, which must not wait. That thread ends the lease later
+        # anyway.
         if not is_background():
             run(self._lease.end(self._lease.cluster.threads))
 
 
 class AsyncLock(BaseLock):
-    """A lock for asyncio. Use it once, best with `async with`."""
+    """A lock for asyncio. Use each object only once, preferably in an `async with` statement."""
 
     async def acquire(self) -> AsyncLock:
         """Waits for the lock. Raises `LockHeld` if it does not become free in time."""
         self._claim(asyncio.current_task())
-        self._lease.on_loss = functools.partial(_report, asyncio.get_running_loop(), self._lease.work, self._lost)
+        self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lease.work, self._lost)
         try:
             await self._lease.acquire(self._lease.cluster.tasks())
             return self
@@ -154,9 +159,9 @@ class AsyncLock(BaseLock):
             raise
 
     async def release(self) -> None:
-        """Frees the lock. Raises `LockLost` if it was lost before: somebody else may have had it since."""
-        if self._others:
-            self._may_release(asyncio.current_task())
+        """Frees the lock. Raises `LockLost` if the lock was already lost, so somebody else may have held it."""
+        if self._rejected_callers:
+            self._check_may_release(asyncio.current_task())
         if not self._lease.tokens:
             self._lease.check()
         if self._lease.is_wanted:
@@ -167,14 +172,14 @@ class AsyncLock(BaseLock):
                 await self._end()
 
     async def __aenter__(self) -> AsyncLock:
-        self._lease.is_block = True
+        self._lease.is_in_with = True
         return await self.acquire()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            await _stop(self._lease.work)
+            await _cancel_and_wait(self._lease.work)
         finally:
             try:
                 await self.release()
@@ -191,7 +196,7 @@ class AsyncLock(BaseLock):
         try:
             await asyncio.wait({task})
         finally:
-            await _stop({task})
+            await _cancel_and_wait({task})
             self._lease.work.discard(task)
         self.check()
         return task.result()
@@ -200,8 +205,11 @@ class AsyncLock(BaseLock):
         await self._lease.end(self._lease.cluster.tasks())
 
 
-async def _stop(work: set[asyncio.Future[Any]]) -> None:
-    """Cancels work and waits for its end, even if the caller is cancelled again: the lock is released afterwards."""
+async def _cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
+    """Cancels the tasks and waits until they have ended.
+
+    It waits even if the caller is cancelled again, because the caller releases the lock afterwards.
+    """
     cancelled = None
     while running := {task for task in work if not task.done() and task is not asyncio.current_task()}:
         for task in running:
@@ -214,8 +222,10 @@ async def _stop(work: set[asyncio.Future[Any]]) -> None:
         raise cancelled
 
 
-def _report(loop: asyncio.AbstractEventLoop, work: set[asyncio.Future[Any]], lost: Lost | None, loss: LockLost) -> None:
-    """Cancels the work and tells the program, in its own loop."""
+def _report_loss(
+    loop: asyncio.AbstractEventLoop, work: set[asyncio.Future[Any]], lost: Lost | None, loss: LockLost
+) -> None:
+    """Cancels the work and calls `lost`, both in the program's asyncio loop."""
 
     def stop() -> None:
         for task in work:

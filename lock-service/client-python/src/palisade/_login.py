@@ -1,4 +1,4 @@
-"""Finds the cluster for programs that name none: that of the environment, or else of `palisade login`.
+"""Finds the cluster if the program names none: in environment variables, or else in the file of `palisade login`.
 
 docs/reference/clients.md has the rules, which are the same in all languages.
 """
@@ -10,11 +10,11 @@ import os
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ._settings import SURROUNDINGS, decode, parse_endpoints
+from ._settings import PADDING, decode, parse_endpoints
 
 
 class Connection(NamedTuple):
-    """How to reach a cluster. `pem` has the CAs of the file `ca`, if that is not a PEM file itself."""
+    """How to reach a cluster. If `pem` is set, it contains the CAs, and `ca` is only used in error messages."""
 
     urls: str | list[str]
     token: str | Path | None
@@ -23,7 +23,10 @@ class Connection(NamedTuple):
 
 
 def find_cluster(token: str | Path | None, ca: str | Path | None) -> Connection:
-    """Adds what the program leaves open. A stored access token only goes to the cluster for which it was stored."""
+    """Finds the settings that the program has not given.
+
+    A stored access token only goes to the cluster for which it was stored.
+    """
     urls = _read_variable("ENDPOINTS")
     file, clusters, current = _read_clusters()
     name = _read_variable("CLUSTER") or (None if urls else current)
@@ -33,10 +36,10 @@ def find_cluster(token: str | Path | None, ca: str | Path | None) -> Connection:
             known = ", ".join(clusters) or "none"
             raise ValueError(f"there is no cluster {name!r} in {file}; `palisade login` has stored: {known}")
         stored = clusters[name]
-        if urls and not _has(stored, urls):
+        if urls and not _has_endpoints(stored, urls):
             raise ValueError("PALISADE_CLUSTER and PALISADE_ENDPOINTS name different clusters; set one of them")
     elif urls:
-        stored = next((cluster for cluster in clusters.values() if _has(cluster, urls)), {})
+        stored = next((cluster for cluster in clusters.values() if _has_endpoints(cluster, urls)), {})
     else:
         raise ValueError("no endpoints: name the cluster's nodes, set PALISADE_ENDPOINTS, or run `palisade login`")
     token = token or _find_token_file() or _read_variable("TOKEN") or stored.get("token")
@@ -47,23 +50,23 @@ def find_cluster(token: str | Path | None, ca: str | Path | None) -> Connection:
 
 def _read_variable(name: str) -> str | None:
     """An empty variable counts as unset."""
-    return os.environ.get(f"PALISADE_{name}", "").strip(SURROUNDINGS) or None
+    return os.environ.get(f"PALISADE_{name}", "").strip(PADDING) or None
 
 
 def _find_token_file() -> Path | None:
     name = _read_variable("TOKEN_FILE")
     if name and not Path(name).is_file():
-        # The error must not show it: it may be the access token.
+        # The error must not show the name, because the user may have given the access token by mistake.
         raise ValueError("PALISADE_TOKEN_FILE names no file; an access token itself belongs in PALISADE_TOKEN")
     return Path(name) if name else None
 
 
-def _has(cluster: dict[str, Any], urls: str) -> bool:
+def _has_endpoints(cluster: dict[str, Any], urls: str) -> bool:
     return set(parse_endpoints(urls)) <= set(parse_endpoints(cluster["endpoints"]))
 
 
 def _read_clusters() -> tuple[Path, dict[str, dict[str, Any]], str | None]:
-    """The file of `palisade login`, the clusters in it, and the name of the current one."""
+    """Returns the file of `palisade login`, the clusters in it, and the name of the current cluster."""
     folders = (Path(os.environ.get("XDG_CONFIG_HOME", "")), Path(os.environ.get("HOME", ""), ".config"))
     folder = next((folder for folder in folders if folder.is_absolute()), None)
     file = Path("clusters.json") if folder is None else folder / "palisade" / "clusters.json"
@@ -79,5 +82,5 @@ def _read_clusters() -> tuple[Path, dict[str, dict[str, Any]], str | None]:
         if all(isinstance(text, (str, type(None))) for text in (current, *texts)):
             return file, clusters, current
     except (ValueError, TypeError, AttributeError, KeyError):
-        pass  # whose message could quote the access token
+        pass  # Hide this error, because its message could quote the access token.
     raise ValueError(f"{file} is damaged: remove it, and run `palisade login` again")

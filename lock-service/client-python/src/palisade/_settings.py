@@ -14,10 +14,11 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 HTTP_PORT = 7101
-# For https without a port. A node's own port comes second: the API's usual one is behind a proxy or load balancer.
+# The ports to try for https without a port. 443 comes first, because https usually goes through a proxy or a load
+# balancer. The node's own port comes second.
 HTTPS_PORTS = (443, HTTP_PORT)
 # What editors, shells and `docker --env-file` leave around a value.
-SURROUNDINGS = string.whitespace + "\"'\ufeff\u00a0"
+PADDING = string.whitespace + "\"'\ufeff\u00a0"
 
 
 class Endpoint(NamedTuple):
@@ -37,9 +38,9 @@ class Endpoint(NamedTuple):
 
 
 def parse_endpoints(urls: str | Iterable[str]) -> list[Endpoint]:
-    """Reads a list, or a text that separates them."""
+    """Reads a list of endpoints, or one string in which commas, semicolons or spaces separate the endpoints."""
     text = urls if isinstance(urls, str) else ",".join(urls or ())
-    found = [_parse_endpoint(url) for url in re.split(f"[,;{SURROUNDINGS}]+", text) if url]
+    found = [_parse_endpoint(url) for url in re.split(f"[,;{PADDING}]+", text) if url]
     if not found:
         raise ValueError("no endpoints: name at least one node as http://HOST:PORT")
     return list(dict.fromkeys(found))
@@ -48,7 +49,8 @@ def parse_endpoints(urls: str | Iterable[str]) -> list[Endpoint]:
 def _parse_endpoint(url: str) -> Endpoint:
     expected = "expected http://HOST:PORT or https://HOST:PORT"
     if "@" in url:
-        raise ValueError(f"an endpoint has no user or password: {expected}")  # which must not be in the error
+        # Leave out the URL, because the error must not show the password.
+        raise ValueError(f"an endpoint has no user or password: {expected}")
     try:
         parts = urlsplit(url if "://" in url else f"http://{url}")
         host, port = parts.hostname, parts.port
@@ -63,26 +65,29 @@ def _parse_endpoint(url: str) -> Endpoint:
 
 
 def decode(content: bytes) -> str:
-    """A text file as editors on any system save it."""
+    """Decodes a text file. It also accepts a byte-order mark and UTF-16, which some editors write."""
     is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return content.decode("utf-16" if is_utf16 else "utf-8-sig")
 
 
 class Credentials:
-    """The access token, as a header. If it is in a file, that is read for each request, because it may be replaced."""
+    """The access token, as a header. A file is read again for each request, because it may be replaced."""
 
     def __init__(self, token: str | Path | None) -> None:
-        # An empty variable means none.
+        # `Path("")`, which an empty environment variable produces, means that there is no file.
         self._file = token if isinstance(token, Path) and token != Path() else None
         # Whether the access token may be replaced while a call waits.
         self.has_file = self._file is not None
-        given = token.strip(SURROUNDINGS) if isinstance(token, str) else ""
+        given = token.strip(PADDING) if isinstance(token, str) else ""
         self._headers = [_read_file(self._file) if self._file else _authorization(given, "token") if given else ""]
 
     def headers(self) -> list[str]:
-        """The newest, and the one before: while an access token is replaced, some nodes know only one of them."""
+        """Returns the headers of the newest access token and of the previous one.
+
+        While an access token is being replaced, some nodes know only one of the two.
+        """
         if self._file:
-            with contextlib.suppress(OSError, ValueError):  # it is just being replaced
+            with contextlib.suppress(OSError, ValueError):  # The file is probably being replaced.
                 newest = _read_file(self._file)
                 if newest != self._headers[0]:
                     self._headers = [newest, self._headers[0]]
@@ -92,7 +97,7 @@ class Credentials:
 def _read_file(file: Path) -> str:
     content = file.read_bytes()
     with contextlib.suppress(UnicodeDecodeError):
-        return _authorization(decode(content).strip(SURROUNDINGS), str(file))
+        return _authorization(decode(content).strip(PADDING), str(file))
     raise ValueError(f"{file} has no access token: it is not a text file")
 
 
@@ -103,7 +108,7 @@ def _authorization(token: str, source: str) -> str:
 
 
 def tls_context(ca: str | Path | None, content: bytes | None = None) -> ssl.SSLContext:
-    """Trusts the CAs in the file `ca`, or in its content."""
+    """Returns a context that trusts the CAs in `content`, or else in the file `ca`, or else those of the machine."""
     if not ca:
         return ssl.create_default_context()
     content = Path(ca).read_bytes() if content is None else content
@@ -111,16 +116,19 @@ def tls_context(ca: str | Path | None, content: bytes | None = None) -> ssl.SSLC
         context = ssl.create_default_context(cadata=_read_certificates(content) or b" ")
     except (ValueError, ssl.SSLError):
         raise ValueError(f"ca: {ca} has no certificate, or a damaged one; expected PEM") from None
-    # Since Python 3.13 this asks of a CA what many that were made with openssl's defaults lack.
+    # Python 3.13 and later set this flag. It rejects many CAs that were made with openssl's defaults.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    # Whatever certificate the file has is trusted, also a node's own.
+    # Trust every certificate in the file, even the certificate of a node.
     context.verify_flags |= 0x80000  # ssl.VERIFY_X509_PARTIAL_CHAIN, since Python 3.10
     return context
 
 
 def _read_certificates(content: bytes) -> bytes:
-    """Returns them in DER, one after the other. Line ends may be lost, or written as `\\n`. Comments may be in any
-    encoding, and the whole file in UTF-16."""
+    """Returns the certificates in DER, one after another.
+
+    In PEM, line breaks may be missing or written as `\\n`. Comments may be in any encoding, and the whole file may be
+    in UTF-16.
+    """
     if content.startswith(b"\x30") and b"-----BEGIN" not in content:
         return content
     _, *rest = re.sub(rb"[\0\x80-\xff]", b"", content).decode().split("-----BEGIN CERTIFICATE-----")

@@ -1,7 +1,8 @@
-"""Two ways to wait for a node: `Threads` blocks the calling thread, `Tasks` only the calling task of asyncio.
+"""Two ways to wait for a node: `Threads` blocks the calling thread, and `Tasks` blocks only the calling asyncio task.
 
-All that uses them is written once, as coroutine functions. A thread calls these with `run`: with `Threads`, every
-`await` has its result when it returns, so the coroutine never stops in between.
+The code that uses these classes is written only once, as coroutine functions. A thread calls these functions with
+`run`. This needs no event loop: with `Threads`, every `await` blocks until it has its result, so the coroutine is never
+suspended.
 """
 
 from __future__ import annotations
@@ -26,15 +27,16 @@ from ._connection import Connection
 T = TypeVar("T")
 Addresses = list[Any]
 
-# Quick requests that a client sends at the same time. Others wait for their turn, so that hundreds of threads or tasks
-# need few connections. Requests that wait in a queue of the cluster have connections of their own.
+# How many quick requests a client sends at the same time. Further requests wait for their turn, so that hundreds of
+# threads or tasks need few connections. Requests that wait in the queue of a lock do not count, and have their own
+# connections.
 PARALLEL_REQUESTS = 32
-# What a connection may have received before somebody reads it.
+# A connection stops receiving when it has more unread bytes than this.
 MAX_UNREAD = 1024 * 1024
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """Calls a coroutine function that uses `Threads`."""
+    """Runs a coroutine that uses `Threads`, and returns its result."""
     if is_background():
         work.close()
         raise RuntimeError("a finalizer cannot wait for the cluster: it may run in any thread")
@@ -47,11 +49,14 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 class Turn:
-    """Allows a quick request. Whoever has waited longest is next, or else the quick ones would starve the others."""
+    """The permission to send one quick request.
+
+    The caller that has waited longest gets the next turn. Otherwise, fast callers would starve the other callers.
+    """
 
 
 class Sockets:
-    """What `Threads` and `Tasks` have in common: the connections that are free for the next request, by node."""
+    """The base of `Threads` and `Tasks`. It stores the idle connections to each node for the next request."""
 
     def __init__(self) -> None:
         self._idle: defaultdict[object, list[Connection]] = defaultdict(list)
@@ -61,7 +66,7 @@ class Sockets:
         while True:
             try:
                 connection = idle.pop()
-            except IndexError:  # Other threads use them all.
+            except IndexError:  # No connection is idle.
                 return None
             if connection.is_open() and not connection.unread:
                 return connection
@@ -80,14 +85,15 @@ class Sockets:
 
 
 class Threads(Sockets):
-    """For the calling thread. An exception from a signal handler can end any of these functions at any point."""
+    """Blocks the calling thread. An exception from a signal handler can interrupt any of these methods at any point."""
 
     def __init__(self) -> None:
         super().__init__()
         self.process = os.getpid()
         self._free: list[Turn] = []
         self._waiting: deque[queue.SimpleQueue[Turn]] = deque()
-        # An interrupted thread can lose its turn. Python then deletes it, and another one takes its place.
+        # An interrupted thread may never give its turn back. Python then deletes the turn, and `take_turn` creates a
+        # new turn.
         self._turns: list[weakref.ref[Turn]] = []
 
     async def sleep(self, seconds: float) -> None:
@@ -121,7 +127,7 @@ class Threads(Sockets):
         found: queue.SimpleQueue[Addresses | OSError] = queue.SimpleQueue()
         _look_up(host, port, found.put)
         try:
-            return _checked(found.get(timeout=max(limit, 0)))
+            return _raise_if_error(found.get(timeout=max(limit, 0)))
         except queue.Empty:
             raise socket.timeout(f"no address within {limit:.1f} s") from None
 
@@ -210,7 +216,7 @@ class Tasks(Sockets):
         loop = asyncio.get_running_loop()
         found: asyncio.Future[Addresses | OSError] = loop.create_future()
 
-        def tell(result: Addresses | OSError) -> None:
+        def on_result(result: Addresses | OSError) -> None:
             with contextlib.suppress(RuntimeError):  # the loop has been closed
                 loop.call_soon_threadsafe(settle, result)
 
@@ -218,8 +224,8 @@ class Tasks(Sockets):
             if not found.done():
                 found.set_result(result)
 
-        _look_up(host, port, tell)
-        return _checked(await within(limit, found))
+        _look_up(host, port, on_result)
+        return _raise_if_error(await within(limit, found))
 
     async def connect(self, address: Any, host: str, tls: ssl.SSLContext | None, limit: float) -> StreamConnection:
         if self._end is None:
@@ -235,7 +241,10 @@ class Tasks(Sockets):
 
 
 class StreamConnection(Connection, asyncio.BufferedProtocol):
-    """Has a buffer of its own. For an `asyncio.Protocol`, asyncio allocates 256 KiB whenever something arrives."""
+    """A connection for asyncio.
+
+    It has its own buffer, because for a plain `asyncio.Protocol`, asyncio allocates 256 KiB whenever data arrives.
+    """
 
     _transport: asyncio.Transport
 
@@ -297,8 +306,12 @@ class StreamConnection(Connection, asyncio.BufferedProtocol):
 
 
 async def _close_with_loop(connections: set[StreamConnection]) -> AsyncIterator[None]:
-    """`asyncio.run` ends what is left of asynchronous generators before it closes the loop. This is no method, because
-    the garbage collector would then have to end it, perhaps while a call waits for a signal handler's exception."""
+    """Closes the connections when `asyncio.run` ends.
+
+    This works because `asyncio.run` closes all unfinished asynchronous generators before it closes the loop. This
+    function is not a method, because the garbage collector would then have to close the generator. That could happen
+    just when a signal handler raises an exception that is meant for a call.
+    """
     try:
         while True:
             yield
@@ -309,7 +322,7 @@ async def _close_with_loop(connections: set[StreamConnection]) -> AsyncIterator[
 
 
 async def within(seconds: float, work: asyncio.Future[T]) -> T:
-    """`asyncio.wait_for`, which before Python 3.12 can swallow a cancellation."""
+    """Like `asyncio.wait_for`, which is not used because it can swallow a cancellation before Python 3.12."""
     try:
         await asyncio.wait({work}, timeout=max(seconds, 0))
         if not work.done():
@@ -319,17 +332,17 @@ async def within(seconds: float, work: asyncio.Future[T]) -> T:
         work.cancel()
 
 
-def _look_up(host: str, port: int, tell: Callable[[Addresses | OSError], object]) -> None:
-    """Resolves a name, in a thread that nobody has to wait for: a name server may hang for minutes."""
+def _look_up(host: str, port: int, on_result: Callable[[Addresses | OSError], object]) -> None:
+    """Resolves a host name in a thread that nobody has to wait for, because a name server may hang for minutes."""
     resolve = functools.partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
 
     def resolve_name() -> None:
         try:
-            tell(resolve())
+            on_result(resolve())
         except OSError as error:
-            tell(error)
+            on_result(error)
         except UnicodeError:
-            tell(OSError(f"{host!r} is not a host name"))
+            on_result(OSError(f"{host!r} is not a host name"))
 
     try:
         addresses = resolve(flags=socket.AI_NUMERICHOST)
@@ -339,10 +352,10 @@ def _look_up(host: str, port: int, tell: Callable[[Addresses | OSError], object]
         except RuntimeError:  # Python is shutting down
             resolve_name()
     else:
-        tell(addresses)
+        on_result(addresses)
 
 
-def _checked(found: Addresses | OSError) -> Addresses:
+def _raise_if_error(found: Addresses | OSError) -> Addresses:
     if isinstance(found, OSError):
         raise found
     return found

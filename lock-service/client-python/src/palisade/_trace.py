@@ -1,4 +1,4 @@
-"""Which trace a request belongs to, as W3C's `traceparent`."""
+"""Builds the W3C header `traceparent`, which says which trace a request belongs to."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ TRACE_PARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 
 
 def header(given: str | None) -> str:
-    """The header for what the caller has given, or else for its current span. Empty without either."""
+    """Returns the header for `given`, or else for the caller's current span. Returns "" if there is neither."""
     parent = given or _current()
     return f"traceparent: {parent}\r\n" if parent and TRACE_PARENT.fullmatch(parent) else ""
 

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 from ._background import now
 from ._cluster import Cluster
-from ._connection import LOOK_AGAIN, MAX_ANSWER, Connection
+from ._connection import CHECK_INTERVAL, MAX_ANSWER, Connection
 from ._errors import Refused, Stopped, Unavailable
 from ._http import Sockets
 from ._sockets import Tasks, run
@@ -38,28 +38,30 @@ class Stream:
 
     def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._query = cluster, query
-        # Ends the stream for good, also a read that waits.
+        # Set this to end the stream permanently. It also ends a read that is waiting.
         self.is_over = False
-        # `_seen` is the position of the last event that the program got, and `_position` that of the last one that
-        # arrived.
+        # `_seen` is the position of the last event that the program got. `_position` is the position of the last event
+        # or heartbeat that arrived.
         self._seen = self._position = after
         self._connection: Connection | None = None
         self._unread = b""
         self._fields: dict[str, str] = {}
 
     async def next(self, sockets: Sockets, seen: str | None) -> tuple[str | None, Event]:
-        """The event after the position `seen`, with its own position."""
+        """Returns the position and the content of the event that follows the position `seen`."""
         if seen != self._seen:
             # The program was interrupted before it got the last event.
             self.close()
             self._seen = self._position = seen
         failures = 0
         while True:
-            self._look()
+            self._check_stop()
             try:
                 if self._connection is None:
                     query = self._query if self._position is None else {**self._query, "after": self._position}
-                    reply = await self._cluster.call(sockets, f"/v1/events?{urlencode(query)}", look=self._look)
+                    reply = await self._cluster.call(
+                        sockets, f"/v1/events?{urlencode(query)}", check_stop=self._check_stop
+                    )
                     self._connection = reply["events"]
                 kind, position, data = await self._read_event(self._connection, sockets)
             except asyncio.CancelledError:
@@ -76,7 +78,7 @@ class Stream:
                 self.close()
                 if data.get("code") != "unauthenticated":
                     raise Refused(data)
-                continue  # The token was replaced. If not, the next request is refused.
+                continue  # The access token may have been replaced. If not, the next request is refused.
             self._position = position or self._position
             if kind != "heartbeat":
                 self._seen = self._position
@@ -94,13 +96,13 @@ class Stream:
                     fields, self._fields = self._fields, {}
                     return fields.get("event", ""), fields.get("id"), json.loads(fields["data"])
             # A task is woken when its connection is closed, but a thread is not.
-            longest = MAX_SILENCE if isinstance(sockets, Tasks) else LOOK_AGAIN
+            longest = MAX_SILENCE if isinstance(sockets, Tasks) else CHECK_INTERVAL
             try:
                 piece = await connection.read_piece(min(until, now() + longest))
             except socket.timeout:
                 if now() >= until:
                     raise
-                self._look()
+                self._check_stop()
                 continue
             if not piece:
                 raise EOFError("the node ended the stream")
@@ -108,7 +110,7 @@ class Stream:
             if len(self._unread) > MAX_ANSWER:
                 raise ValueError("an event is too long")
 
-    def _look(self) -> None:
+    def _check_stop(self) -> None:
         if self.is_over:
             raise Stopped("the watch has been closed")
 
@@ -120,8 +122,10 @@ class Stream:
 
 
 class Events:
-    """An iterator that goes on after any exception. It has no finalizer, because that would swallow the exceptions of
-    signal handlers."""
+    """An iterator over events, which you can continue to use after any exception.
+
+    It has no finalizer, because a finalizer would swallow the exceptions of signal handlers.
+    """
 
     def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._stream = cluster, Stream(cluster, query, after)
@@ -144,12 +148,12 @@ class Events:
     def close(self) -> None:
         """Ends the iteration and its connection, also if another thread waits for the next event."""
         self._stream.is_over = True
-        if not self._is_reading:  # Otherwise, that thread closes it.
+        if not self._is_reading:  # Otherwise, the reading thread closes the connection.
             self._stream.close()
 
 
 class AsyncEvents:
-    """The same for asyncio."""
+    """Like `Events`, for asyncio."""
 
     def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._stream = cluster, Stream(cluster, query, after)
@@ -175,9 +179,9 @@ class AsyncEvents:
         self._stream.close()
 
 
-def _close_when_gone(user: weakref.ref[AsyncEvents], stream: Stream) -> None:
-    """Closes the stream when its user is gone. Otherwise, the event loop would keep the connection open."""
-    if user() is None:
+def _close_when_gone(iterator: weakref.ref[AsyncEvents], stream: Stream) -> None:
+    """Closes the stream after its iterator has been deleted. Otherwise, the loop would keep the connection open."""
+    if iterator() is None:
         stream.close()
     else:
-        asyncio.get_running_loop().call_later(0.5, _close_when_gone, user, stream)
+        asyncio.get_running_loop().call_later(0.5, _close_when_gone, iterator, stream)
