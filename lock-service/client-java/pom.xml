@@ -18,7 +18,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-compiler-plugin</artifactId>
-        <!-- The default of Maven 3.8 knows no modules. Debian 12 has this one. -->
+        <!-- Maven 3.8's default version of this plugin does not support modules. Debian 12 has 3.10.1. -->
         <version>3.10.1</version>
       </plugin>
     </plugins>

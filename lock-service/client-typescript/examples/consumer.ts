@@ -1,10 +1,11 @@
 /**
- * A queue consumer. Start as many as you like: the jobs of one customer are done one at a time and in order, those of
- * different customers side by side.
+ * A queue consumer. Start as many consumers as you like. The jobs of one customer run one at a time and in order. Jobs
+ * of different customers can run at the same time.
  *
  *     node consumer.js http://127.0.0.1:7101 FOLDER
  *
- * The queue is a folder with one file for each job, `CUSTOMER-NUMBER.json`. Replace `jobs`, `handle` and `rm` by yours.
+ * The queue is a folder with one file for each job, `CUSTOMER-NUMBER.json`. For your own queue, replace `jobs`,
+ * `handle` and the call of `rm`.
  */
 
 import { appendFile, readdir, readFile, rm } from "node:fs/promises";
@@ -22,15 +23,17 @@ for (const name of ["SIGINT", "SIGTERM"] as const) {
   });
 }
 
-/** The files of the jobs that are due, the oldest first. */
+/** Returns the file names of the waiting jobs. The jobs of each customer are sorted, the oldest first. */
 async function jobs(customer = ""): Promise<string[]> {
   const files = await readdir(folder);
   return files.filter((file) => file.startsWith(customer) && file.endsWith(".json")).sort();
 }
 
 /**
- * Does one job. The fencing token belongs to what the job writes: a database should refuse one that is smaller than the
- * last. A consumer can die before the job is removed, so a job may come twice.
+ * Does one job. Send the fencing token with everything that the job writes. The database should reject a write whose
+ * fencing token is lower than the highest that it has seen.
+ *
+ * A job may run twice, because a consumer can die before it has removed the job.
  */
 async function handle(job: string, token: number, signal: AbortSignal): Promise<void> {
   const order = await readFile(path.join(folder, job), { encoding: "utf8", signal });
@@ -50,7 +53,7 @@ while (!stopping.signal.aborted) {
         }
       });
     } catch (error) {
-      if (error instanceof LockHeldError) continue; // Another consumer is at it.
+      if (error instanceof LockHeldError) continue; // Another consumer works on this customer.
       if (!(error instanceof LockLostError || error instanceof UnavailableError)) throw error;
       console.error(`${customer} ${error.message}`); // The job is still in the queue.
     }

@@ -1,7 +1,8 @@
 /**
- * Acquiring a lock. Each has a lease of its own. A free lock takes one request, which also creates the lease. For a lock that
- * is taken, the lease is created first, and renewed during the wait: a program that is killed then leaves the queue within
- * its TTL.
+ * Acquires locks. Each acquire uses a lease of its own.
+ *
+ * If the lock is free, one request acquires the lock and creates the lease. If the lock is held, the client first
+ * creates the lease, and renews it while it waits. So a program that is killed leaves the queue within its TTL.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -14,41 +15,41 @@ import type { Cluster } from "./cluster.js";
 import { leaseId } from "./election.js";
 import { LockHeldError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./node.js";
-import { Lease, LEASE_IS_GONE, type LeaseOptions } from "./lease.js";
+import { Lease, LEASE_GONE_CODES, type LeaseOptions } from "./lease.js";
 import { Lock } from "./lock.js";
 import { log } from "./log.js";
 
-/** The longest that the cluster lets a request wait. After that it queues again. */
-const LONGEST_WAIT = 24 * 3600 * 1000;
-/** The longest that a node holds an HTTP request back. */
-const LONGEST_POLL = 50_000;
-const IS_TAKEN = ["lock_held", "held_back"];
-/** The wait ended early: after an outage, or because the cluster's settings allow no longer one. */
-const WAIT_IS_OVER = [...LEASE_IS_GONE, "grant_ended", "wait_timeout"];
+/** The longest time for which the cluster lets a request wait. After this time, the client joins the queue again. */
+const MAX_WAIT = 24 * 3600 * 1000;
+/** The longest time for which one HTTP request waits at a node. A longer wait needs several requests. */
+const MAX_POLL = 50_000;
+const LOCK_HELD_CODES = ["lock_held", "held_back"];
+/** These codes can end a wait before its timeout: after an outage, or because the cluster's settings limit waits. */
+const WAIT_ENDED_CODES = [...LEASE_GONE_CODES, "grant_ended", "wait_timeout"];
 
-export interface Wanted extends LeaseOptions {
-  /** What the request says about the locks, and about the lease, as in the HTTP API. */
+export interface AcquireOptions extends LeaseOptions {
+  /** The fields of the HTTP request that describe the locks. `leaseRequest` has the fields that describe the lease. */
   readonly request: Json;
   readonly leaseRequest: Json;
   readonly timeout: number;
   readonly throughOutages: boolean;
   readonly signal: AbortSignal | undefined;
   readonly traceparent: string | undefined;
-  /** Gets the id of each lease before it is used. */
-  readonly ours: Set<string> | undefined;
+  /** The id of each new lease is added to this set before the lease is used. */
+  readonly ownLeaseIds: Set<string> | undefined;
 }
 
-/** The locks that the current function holds because it, or one that called it, is the work of `withLock`. */
+/** The locks of all `withLock` and `lead` calls inside which the current function runs. */
 export const heldByCaller = new AsyncLocalStorage<readonly Lock[]>();
 
-/** Waits for the locks. If `signal` is aborted, what may have been taken is freed in the background. */
-export function acquire(cluster: Cluster, wanted: Wanted): Promise<Lock> {
+/** Waits for the locks. If `signal` is aborted, any lock that was already granted is released in the background. */
+export function acquire(cluster: Cluster, wanted: AcquireOptions): Promise<Lock> {
   const { signal } = wanted;
-  if (!signal) return take(cluster, wanted, undefined);
-  // Programs share one signal among hundreds of waits, and Node.js takes more than ten for a leak.
+  if (!signal) return acquireWithRetries(cluster, wanted, undefined);
+  // Programs share one signal among hundreds of waits. Node.js would warn of a leak above ten listeners.
   setMaxListeners(0, signal);
   const stopping = new AbortController();
-  const taking = take(cluster, wanted, stopping.signal);
+  const taking = acquireWithRetries(cluster, wanted, stopping.signal);
   return new Promise((resolve, reject) => {
     const stop = (): void => {
       const freed = taking.then((lock) => lock.release()).catch(() => undefined);
@@ -58,7 +59,7 @@ export function acquire(cluster: Cluster, wanted: Wanted): Promise<Lock> {
     };
     if (signal.aborted) stop();
     signal.addEventListener("abort", stop);
-    // Listens no longer before the program has the lock, because the signal only ends the wait.
+    // Remove the listener before the program gets the lock. The signal may end the wait, but must not release the lock.
     const stopListening = (): void => {
       signal.removeEventListener("abort", stop);
     };
@@ -66,45 +67,49 @@ export function acquire(cluster: Cluster, wanted: Wanted): Promise<Lock> {
   });
 }
 
-async function take(cluster: Cluster, wanted: Wanted, signal: AbortSignal | undefined): Promise<Lock> {
-  // An aborted wait must not be in the way of the next one.
-  await cluster.freed(wanted.names);
+async function acquireWithRetries(
+  cluster: Cluster,
+  wanted: AcquireOptions,
+  signal: AbortSignal | undefined,
+): Promise<Lock> {
+  // An aborted wait may still hold these locks. Let its release finish first.
+  await cluster.waitForReleases(wanted.names);
   const until = now() + wanted.timeout;
   let wait = 0;
   for (;;) {
     signal?.throwIfAborted();
     const lease = new Lease(cluster, wanted);
-    wanted.ours?.add(leaseId(lease.secret));
+    wanted.ownLeaseIds?.add(leaseId(lease.secret));
     const requestId = randomUUID();
     try {
-      return await request(cluster, wanted, lease, requestId, wait, until, signal);
+      return await requestLocks(cluster, wanted, lease, requestId, wait, until, signal);
     } catch (error) {
       const isDecided = error instanceof PalisadeError && !error.maybeApplied;
-      // Without a wait, a request that had no effect has created no lease.
+      // The lease must be ended unless it cannot exist: the request did not wait, and certainly had no effect.
       if (!isDecided || wait > 0) await lease.end(isDecided ? undefined : requestId);
       const left = until - now();
       if (error instanceof RefusedError) {
-        const mustQueue = IS_TAKEN.includes(error.code) && wait === 0 && left > 0;
-        // If an administrator ended the lease, it must not queue again.
-        const isOver = WAIT_IS_OVER.includes(error.code) && error.problem["lease_end"] !== "lease_revoked_by_id";
-        if (!mustQueue && !(isOver && left >= 1000)) throw explained(error, wanted);
-        if (mustQueue) refuseToWaitForOneself(cluster, wanted);
+        const mustQueue = LOCK_HELD_CODES.includes(error.code) && wait === 0 && left > 0;
+        // If an administrator revoked the lease, the client must not join the queue again.
+        const isOver = WAIT_ENDED_CODES.includes(error.code) && error.problem["lease_end"] !== "lease_revoked_by_id";
+        if (!mustQueue && !(isOver && left >= 1000)) throw toClientError(error, wanted);
+        if (mustQueue) throwIfCallerHoldsLock(cluster, wanted);
       } else if (error instanceof UnavailableError && wanted.throughOutages && left > 0) {
         log("still trying: %s", error.message);
       } else {
         throw error;
       }
-      // Pause, except after the first attempt, which did not wait: the next one joins the queue at once.
+      // Pause before the next attempt. Only if the first attempt certainly had no effect, join the queue at once.
       if (wait > 0 || !isDecided) await sleep(Math.random() * 1000);
-      wait = Math.min(Math.max(until - now(), 1), LONGEST_WAIT);
+      wait = Math.min(Math.max(until - now(), 1), MAX_WAIT);
     }
   }
 }
 
-/** Requests the locks, with one HTTP request after the other while it waits, all with the same ids. */
-async function request(
+/** Requests the locks. A long wait is a series of HTTP requests, which all carry the same lease and request id. */
+async function requestLocks(
   cluster: Cluster,
-  wanted: Wanted,
+  wanted: AcquireOptions,
   lease: Lease,
   requestId: string,
   wait: number,
@@ -119,24 +124,24 @@ async function request(
   }
   const ids = { lease: lease.secret, request_id: requestId, wait_ms: Math.ceil(wait) };
   const body = { ...wanted.leaseRequest, ...wanted.request, ...ids };
-  // A node that hangs after it has granted the lock must not hide that for long.
-  const longest = Math.min(wait, wanted.ttl / 2, LONGEST_POLL);
+  // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
+  const longest = Math.min(wait, wanted.ttl / 2, MAX_POLL);
   const options = wait > 0 ? { until: until + cluster.timeout, wait: longest, signal, traceparent } : { traceparent };
   let reply: Json;
   do reply = await cluster.call("/v1/acquire", body, options);
   while (reply["granted"] !== true);
-  // The lease is younger than `sent`, whichever attempt created it.
+  // Any of the attempts may have created the lease, but none of them was sent before `sent`.
   if (wait === 0) lease.confirm(sent, reply);
   if (!(await lease.hold())) throw new UnavailableError("the lock was granted, but could not be renewed", true);
   const tokens = new Map((reply["locks"] as { lock: string; token: number }[]).map(({ lock, token }) => [lock, token]));
   return new Lock(lease, new Map(wanted.names.map((name) => [name, tokens.get(name) as number])));
 }
 
-/** Throws if the caller itself holds one of the locks, because nobody else would free it. */
-function refuseToWaitForOneself(cluster: Cluster, { locks }: Wanted): void {
+/** Throws if the caller would wait for a lock that it holds itself. Nobody else would release that lock. */
+function throwIfCallerHoldsLock(cluster: Cluster, { locks }: AcquireOptions): void {
   const held = heldByCaller.getStore() ?? [];
   const taken = locks.find(({ name, permits = 1, limit = 0 }) => {
-    // Others may give their permits back, but not the caller.
+    // Other holders may release their permits. The caller cannot do so while it waits.
     const own = held.reduce((sum, lock) => sum + lock.permitsOf(cluster, name), 0);
     return own > 0 && own + permits > limit;
   });
@@ -145,14 +150,17 @@ function refuseToWaitForOneself(cluster: Cluster, { locks }: Wanted): void {
   throw new LockHeldError({ code: "already_held", detail });
 }
 
-/** The error in the words of this client, not of the HTTP API. */
-function explained(error: RefusedError, wanted: Wanted): RefusedError {
+/**
+ * If the lock did not become free, returns a `LockHeldError` whose advice names the options of this client. Returns
+ * other errors unchanged.
+ */
+function toClientError(error: RefusedError, wanted: AcquireOptions): RefusedError {
   const { problem, code } = error;
   let reason = problem.detail?.split(";")[0] ?? code;
-  if (WAIT_IS_OVER.includes(code)) {
+  if (WAIT_ENDED_CODES.includes(code)) {
     const why = "reason" in problem || "lease_end" in problem ? reason.split(": ").slice(1).join(": ") : "";
     reason = `${wanted.names.join(", ")} did not become free within ${wanted.timeout} ms${why && `: ${why}`}`;
-  } else if (!IS_TAKEN.includes(code)) {
+  } else if (!LOCK_HELD_CODES.includes(code)) {
     return error;
   }
   return new LockHeldError({ ...problem, detail: `${reason}; try again later, or wait longer with \`timeout\`` });

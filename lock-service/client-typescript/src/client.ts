@@ -2,7 +2,7 @@ import os from "node:os";
 
 import { acquire, heldByCaller } from "./acquire.js";
 import { Cluster } from "./cluster.js";
-import { follow } from "./election.js";
+import { reportLeaders } from "./election.js";
 import { LockLostError } from "./errors.js";
 import type { Holder, LockEvent } from "./types.js";
 import { smallestTtl } from "./lease.js";
@@ -15,55 +15,60 @@ import { watch } from "./watch.js";
 export interface ClientOptions {
   /** The access token, for clusters with an `--auth-file`. */
   readonly token?: string | undefined;
-  /** The file that has the access token. It can be replaced at any time. */
+  /** A file that contains the access token. You can replace the file at any time. */
   readonly tokenFile?: string | URL | undefined;
-  /** A PEM file with the CAs to trust for `https`, by default those of Node.js. */
+  /** A PEM file with the CAs to trust for `https`. Default: the CAs that Node.js trusts. */
   readonly ca?: string | URL | undefined;
-  /** Who acquires the locks, for people. Default: host and process id. */
+  /** A name that shows people who holds the locks. Default: host name and process id. */
   readonly owner?: string | undefined;
-  /** How long a call may take, retries included. Waiting for a lock comes on top. Default: 5000. */
+  /** How long a call may take, including retries. The wait for a lock does not count. Default: 5000. */
   readonly timeout?: number | undefined;
 }
 
 /** All times are in milliseconds. */
 export interface LockOptions {
-  /** How long to wait: 0 tries once. Default: as long as it takes. */
+  /** How long to wait for the lock. With 0, the client tries only once. Default: no limit. */
   readonly timeout?: number | undefined;
-  /** Ends the wait. What the request may have taken is freed in the background. */
+  /** Aborts the wait. If the lock was already granted, the client releases it in the background. */
   readonly signal?: AbortSignal | undefined;
   /** How long others must wait for the lock if this process dies. Default: 15000. */
   readonly ttl?: number | undefined;
-  /** Share the lock with others who do. */
+  /** Acquires a shared lock. Other programs can hold it at the same time if they also ask for a shared lock. */
   readonly shared?: boolean | undefined;
-  /** Take so many of the lock's `limit` permits. Default: 1. */
+  /** How many of the lock's `limit` permits to acquire. Default: 1. */
   readonly permits?: number | undefined;
-  /** How many permits there are. Everybody must name the same number. */
+  /** How many permits the lock has in total. All programs must give the same number. */
   readonly limit?: number | undefined;
-  /** Nobody else gets the lock for so long, even if it is released earlier. */
+  /** For this time, nobody else gets the lock, even if you release it earlier. */
   readonly minimumHold?: number | undefined;
-  /** The longest time that you may hold it. After that, it counts as lost, and is freed. Default: none. */
+  /**
+   * The longest time for which you may hold the lock. Then the lock counts as lost, and the client releases it after
+   * `stopTime`. Default: no limit.
+   */
   readonly maximumHold?: number | undefined;
   /** A text that everybody can read while the lock is held. */
   readonly value?: string | undefined;
-  /** How long you need to stop after a loss. The lock counts as lost so much earlier. Default: 1000. */
+  /**
+   * How long your work needs to stop when the lock is lost. The client reports a loss this much earlier. Default: 1000.
+   */
   readonly stopTime?: number | undefined;
-  /** Go on waiting if no node answers, instead of throwing `UnavailableError`. */
+  /** Keeps waiting if no node answers, instead of throwing `UnavailableError`. */
   readonly throughOutages?: boolean | undefined;
-  /** The W3C trace context that acquiring the lock belongs to. */
+  /** The W3C trace context to send with the requests that acquire the lock. */
   readonly traceparent?: string | undefined;
 }
 
-/** One of several locks in a mode of its own, as in the HTTP API. */
+/** A lock with its own mode, for a call that acquires several locks. The fields are the same as in the HTTP API. */
 export type LockRequest =
   | { readonly name: string; readonly mode?: "exclusive" | "shared" }
   | { readonly name: string; readonly mode: "permits"; readonly permits?: number; readonly limit: number };
 
-/** One lock, or several that are taken together or not at all. */
+/** One lock, or several locks. The client acquires all of them together, or none. */
 export type LockNames = string | readonly (string | LockRequest)[];
 
 /** All times are in milliseconds. */
 export interface LeadOptions extends LockOptions {
-  /** Is called whenever another process has become the leader, and with nothing when nobody leads any more. */
+  /** Called with the new leader whenever another process becomes the leader, and with `undefined` when nobody leads. */
   readonly onLeader?: ((leader: Holder | undefined) => void) | undefined;
 }
 
@@ -79,13 +84,14 @@ export class Client {
   private readonly owner: string;
 
   /**
-   * Names the nodes of a cluster; sends nothing yet.
+   * Creates a client. It does not connect yet.
    *
-   * @param endpoints `http://HOST:PORT` of several nodes, as a list or separated by commas. Any node answers any request.
-   *   Default: the cluster of the environment or of `palisade login`, with its access token and CA.
+   * @param endpoints `http://HOST:PORT` of several nodes, as a list or separated by commas. Every node can answer every
+   *     request. Default: the cluster that the environment variables name, or else the cluster of `palisade login`,
+   *     with its access token and CA.
    */
   constructor(endpoints?: string | readonly string[], options: ClientOptions = {}) {
-    refuseUnknown(options, CLIENT_OPTIONS);
+    rejectUnknownOptions(options, CLIENT_OPTIONS);
     const { owner, timeout = 5000 } = options;
     if (options.token !== undefined && options.tokenFile !== undefined) {
       throw new TypeError("give either `token` or `tokenFile`");
@@ -94,13 +100,15 @@ export class Client {
     const given = { token: options.token, tokenFile: options.tokenFile, ca };
     const found = endpoints === undefined ? findCluster(given) : { ...given, endpoints };
     const credentials = new Credentials(found.token, found.tokenFile);
-    this.cluster = new Cluster(found.endpoints, credentials, found.ca, duration("timeout", timeout));
+    this.cluster = new Cluster(found.endpoints, credentials, found.ca, checkDuration("timeout", timeout));
     this.owner = owner ?? `${os.hostname()}:${process.pid}`;
   }
 
   /**
-   * Waits for a lock, calls `work`, and releases the lock. If the lock is lost, `lock.signal` is aborted; when `work` has
-   * ended, this throws `LockLostError`, unless `work` failed for another reason.
+   * Waits for a lock, calls `work`, and releases the lock.
+   *
+   * If the lock is lost, `lock.signal` is aborted. After `work` has ended, `withLock` then throws `LockLostError`. If
+   * `work` failed for another reason, `withLock` throws the error of `work` instead.
    */
   withLock<T>(names: LockNames, work: (lock: Lock) => T): Promise<Awaited<T>>;
   withLock<T>(names: LockNames, options: LockOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
@@ -110,11 +118,12 @@ export class Client {
   ): Promise<Awaited<T>> {
     const [options, work] = rest.length === 1 ? [{}, rest[0]] : rest;
     if (typeof work !== "function") throw new TypeError("withLock needs a function that does the work");
-    return this.hold(await this.lock(names, options), work);
+    return this.runAndRelease(await this.lock(names, options), work);
   }
 
-  private async hold<T>(lock: Lock, work: (lock: Lock) => T): Promise<Awaited<T>> {
-    // The work may only wait for `lock.signal`, which does not keep a process alive.
+  private async runAndRelease<T>(lock: Lock, work: (lock: Lock) => T): Promise<Awaited<T>> {
+    // This timer keeps the process alive. The work might wait for nothing but `lock.signal`, and then Node.js would
+    // exit.
     const alive = setInterval(() => undefined, 2 ** 30);
     let result: Awaited<T>;
     try {
@@ -130,19 +139,21 @@ export class Client {
   }
 
   /**
-   * Waits for a lock and returns it. Use `await using`, or call `release`: nobody else can acquire a lock that you
-   * forget until the process ends. Throws `LockHeldError` if it did not become free in time.
+   * Waits for a lock and returns it. Throws `LockHeldError` if the lock does not become free in time.
+   *
+   * Use `await using`, or call `release`. If you forget to release the lock, nobody else can acquire it until your
+   * process ends.
    */
   lock(names: LockNames, options: LockOptions = {}): Promise<Lock> {
-    return this.take(names, options);
+    return this.checkAndAcquire(names, options);
   }
 
-  /** `ours` gets the ids of the leases. */
-  private async take(names: LockNames, options: LockOptions, ours?: Set<string>): Promise<Lock> {
-    refuseUnknown(options, LOCK_OPTIONS);
+  /** Checks the options and acquires the locks. Adds the id of each new lease to `ownLeaseIds`. */
+  private async checkAndAcquire(names: LockNames, options: LockOptions, ownLeaseIds?: Set<string>): Promise<Lock> {
+    rejectUnknownOptions(options, LOCK_OPTIONS);
     const { shared, permits, limit, minimumHold = 0, value, ttl = 15_000, stopTime = 1000 } = options;
-    const smallest = smallestTtl(duration("stopTime", stopTime));
-    if (duration("ttl", ttl) < smallest) {
+    const smallest = smallestTtl(checkDuration("stopTime", stopTime));
+    if (checkDuration("ttl", ttl) < smallest) {
       throw new RangeError(`a ttl of ${ttl} ms is too short to stop in ${stopTime} ms: take ${smallest} ms or more`);
     }
     const hasPermits = permits !== undefined || limit !== undefined;
@@ -159,24 +170,25 @@ export class Client {
     }
     const { maximumHold = Infinity, timeout = Infinity, traceparent, signal, throughOutages = false } = options;
     if (maximumHold === 0) throw new RangeError("`maximumHold` must be more than 0 ms");
-    // It becomes a line of the request.
+    // `traceparent` becomes an HTTP header, so it must contain only printable ASCII.
     if (/[^ -~]/.test(traceparent ?? "")) throw new TypeError("`traceparent` must be a W3C trace context");
     return acquire(this.cluster, {
       locks,
       names: locks.map(({ name }) => name),
-      request: { locks, value, minimum_hold_ms: Math.ceil(duration("minimumHold", minimumHold)) || undefined },
+      request: { locks, value, minimum_hold_ms: Math.ceil(checkDuration("minimumHold", minimumHold)) || undefined },
       leaseRequest: { ttl_ms: Math.ceil(ttl), owner: this.owner },
-      ...{ ttl, stopTime, ours, traceparent, signal, throughOutages },
-      maximumHold: maximumHold === Infinity ? maximumHold : duration("maximumHold", maximumHold),
-      timeout: timeout === Infinity ? timeout : duration("timeout", timeout),
+      ...{ ttl, stopTime, ownLeaseIds, traceparent, signal, throughOutages },
+      maximumHold: maximumHold === Infinity ? maximumHold : checkDuration("maximumHold", maximumHold),
+      timeout: timeout === Infinity ? timeout : checkDuration("timeout", timeout),
     });
   }
 
   /**
-   * Calls `work` when this process has become the leader, again after each loss, until `work` returns as the leader.
+   * Waits until this process is the leader, and calls `work`. If the leadership is lost, waits and calls `work` again.
+   * Returns when `work` returns while this process is still the leader.
    *
-   * The leader is the holder of the lock `name`; `value` is what it publishes, such as its address. `work` must stop when
-   * `leadership.signal` is aborted.
+   * The leader is the holder of the lock `name`. With the option `value`, the leader publishes a text, such as its
+   * address. `work` must stop when `leadership.signal` is aborted.
    */
   lead<T>(name: string, work: (leadership: Lock) => T): Promise<Awaited<T>>;
   lead<T>(name: string, options: LeadOptions, work: (leadership: Lock) => T): Promise<Awaited<T>>;
@@ -185,14 +197,14 @@ export class Client {
     ...rest: [(leadership: Lock) => T] | [LeadOptions, (leadership: Lock) => T]
   ): Promise<Awaited<T>> {
     const [{ onLeader, ...options }, work] = rest.length === 1 ? [{} as LeadOptions, rest[0]] : rest;
-    const ours = new Set<string>();
+    const ownLeaseIds = new Set<string>();
     const end = new AbortController();
-    if (onLeader) void follow(this.cluster, name, ours, onLeader, end.signal);
+    if (onLeader) void reportLeaders(this.cluster, name, ownLeaseIds, onLeader, end.signal);
     try {
       for (;;) {
-        const leadership = await this.take(name, { throughOutages: true, ...options }, ours);
+        const leadership = await this.checkAndAcquire(name, { throughOutages: true, ...options }, ownLeaseIds);
         try {
-          return await this.hold(leadership, work);
+          return await this.runAndRelease(leadership, work);
         } catch (error) {
           // If the leadership is not lost, the error is about another lock of `work`.
           if (!(error instanceof LockLostError && leadership.isLost)) throw error;
@@ -203,15 +215,18 @@ export class Client {
     }
   }
 
-  /** Who holds the lock now. The first is the leader, if it is an election's. */
+  /** Returns the current holders of the lock. If the lock is used for an election, the first holder is the leader. */
   async holders(name: string): Promise<Holder[]> {
     const reply = await this.cluster.call(`/v1/locks?${new URLSearchParams({ name }).toString()}`, undefined);
     return reply["holders"] as Holder[];
   }
 
   /**
-   * Compares a fencing token with the newest of the lock: `superseded` is final, `current` was true a moment ago, and
-   * `unknown` was never issued.
+   * Compares a fencing token with the newest fencing token of the lock.
+   *
+   * - `current`: it was the newest a moment ago.
+   * - `superseded`: a later holder has a higher fencing token. This result is final.
+   * - `unknown`: the cluster never issued it.
    */
   async fence(name: string, token: number): Promise<"current" | "superseded" | "unknown"> {
     const query = new URLSearchParams({ lock: name, token: String(token) });
@@ -220,34 +235,36 @@ export class Client {
   }
 
   /**
-   * The events of one lock, or of all whose names begin with `prefix`: from now on, or after the `position` of an earlier
-   * event. It goes on through outages, without gaps, until you leave the loop or abort `signal`.
+   * Yields the events of one lock, or of all locks whose names begin with `prefix`.
+   *
+   * The stream starts now. To start after an earlier event, pass its `position` as `after`. The stream continues
+   * through outages and skips no event. It ends when you leave the loop or abort `signal`.
    */
   watch(
     what: string | { readonly prefix: string },
     options: { readonly after?: string | undefined; readonly signal?: AbortSignal | undefined } = {},
   ): AsyncGenerator<LockEvent, never, undefined> {
-    refuseUnknown(options, ["after", "signal"]);
+    rejectUnknownOptions(options, ["after", "signal"]);
     const query = new URLSearchParams(typeof what === "string" ? { lock: what } : { prefix: what.prefix });
     if (options.after !== undefined) query.set("after", options.after);
     return watch(this.cluster, query, options.signal);
   }
 
   /**
-   * Waits until everything is freed that is being freed in the background, and closes idle connections. You only need it
-   * before `process.exit`. It releases no lock that you hold.
+   * Waits up to 3 s for the releases that run in the background, and closes idle connections. It does not release locks
+   * that you still hold. You need to call it only before `process.exit`.
    */
   close(): Promise<void> {
     return this.cluster.close();
   }
 }
 
-function refuseUnknown(options: object, known: readonly string[]): void {
+function rejectUnknownOptions(options: object, known: readonly string[]): void {
   const unknown = Object.keys(options).find((name) => !known.includes(name));
   if (unknown !== undefined) throw new TypeError(`unknown option \`${unknown}\`; known are ${known.join(", ")}`);
 }
 
-function duration(name: string, milliseconds: number): number {
+function checkDuration(name: string, milliseconds: number): number {
   if (!Number.isFinite(milliseconds) || milliseconds < 0)
     throw new RangeError(`\`${name}\` must be a number of milliseconds, not ${milliseconds}`);
   return milliseconds;

@@ -1,15 +1,16 @@
 import os from "node:os";
 
-/** Wall clock minus monotonic clock, when the kernel was last asked how long the machine has been up. */
+/** Wall clock minus monotonic clock, at the time when `os.uptime` was last read. */
 let difference = Date.now() - performance.now();
 const atStart = os.uptime() * 1000 - performance.now();
 let suspended = 0;
 
 /**
- * Milliseconds on a clock that never jumps back, and that counts the time for which the machine was suspended.
+ * Returns milliseconds on a clock that never goes back, and that includes the time for which the machine was suspended.
  *
- * Node.js's monotonic clock does that by itself on macOS and Windows. On Linux it stands still, but `os.uptime` does not.
- * That reads a file, so we only ask when the wall clock has moved: by a suspension, or because somebody set it.
+ * On macOS and Windows, the monotonic clock of Node.js includes that time. On Linux, only `os.uptime` does. `os.uptime`
+ * reads a file, so we call it only when the wall clock has jumped: after a suspension, or because somebody set the
+ * clock.
  */
 export function now(): number {
   const awake = performance.now();

@@ -1,7 +1,8 @@
 /**
- * One call: a request that is repeated on the cluster's nodes until there is an answer or its time is up.
+ * Sends calls to the cluster. A call is a request that is retried on the nodes until one answers or the time is up. An
+ * attempt goes to one node, and a round asks each node once.
  *
- * Nothing else in this package retries. A repeat carries the same ids, so it never has a second effect.
+ * Only this file retries failed requests. A retry carries the same ids, so it never has a second effect.
  */
 
 import type { IncomingMessage } from "node:http";
@@ -14,61 +15,67 @@ import { NoAnswer, Node, parseObject, type Json } from "./node.js";
 import { parseEndpoints, type Credentials } from "./settings.js";
 
 /**
- * How long one node may take before the next is asked. In each further round, all have twice as long. All times are in
+ * How long one node may take before the client asks the next node. The time doubles with each round. All times are in
  * milliseconds.
  */
-export const ATTEMPT = 1000;
-/** With the longest wait, less than the 60 s that a node allows. */
-const LONGEST_ATTEMPT = 8000;
+export const ATTEMPT_TIMEOUT = 1000;
+/** This time plus `MAX_POLL` (50 s) must stay below the 60 s that a node allows for a request. */
+const MAX_ATTEMPT_TIMEOUT = 8000;
 const FIRST_PAUSE = 50;
-const LONGEST_PAUSE = 1000;
+const MAX_PAUSE = 1000;
 /** The longest pause that a node may ask for. */
-const LONGEST_RETRY_AFTER = 5000;
-/** For how long a node is asked last that knows no leader, or rejects an access token. */
-const SHORT_REST = 250;
-/** How long `close` waits for what is being freed. */
-const LONGEST_END = 3000;
+const MAX_RETRY_AFTER = 5000;
 /**
- * Quick requests that a client sends at the same time. Others wait for their turn, so that hundreds of tasks need few
- * connections. Requests that wait in a queue of the cluster have connections of their own.
+ * How long the client prefers other nodes after an answer that is not final, such as "no leader" or a rejected access
+ * token.
+ */
+const SHORT_AVOID_TIME = 250;
+/** How long `close`, or the next acquire of the same lock, waits for releases that run in the background. */
+const MAX_BACKGROUND_WAIT = 3000;
+/**
+ * How many short requests a client sends at the same time. Further requests wait for their turn, so that hundreds of
+ * tasks need few connections. Requests that wait for a lock do not count: each has its own connection.
  */
 const PARALLEL_REQUESTS = 32;
 /**
- * Repeats of a whole client after all nodes were asked: so many at once, then so many a second, and one for each answer.
- * Many calls that fail together then do not multiply the load on a cluster in trouble.
+ * The retry budget, which all calls of a client share. After its first round, a call needs one retry from the budget
+ * for each attempt. The budget holds at most `MAX_RETRY_BUDGET` retries. It grows by `RETRIES_PER_SECOND`, and by one
+ * for each answer. So many calls that fail together do not multiply the load on a cluster in trouble.
  */
-const REPEATS = 30;
-const REPEATS_PER_SECOND = 10;
+const MAX_RETRY_BUDGET = 30;
+const RETRIES_PER_SECOND = 10;
 /**
- * For how long an access token that was accepted before is tried again after a node has rejected it. When access tokens
- * are replaced, the nodes and the client's file change one after the other.
+ * For this time after a node last accepted the access token, the client retries if nodes reject it. The reason: when an
+ * access token is replaced, the nodes and the client's file do not change at the same moment.
  */
-const TOKEN_PATIENCE = 30_000;
-/** Why a node answers 421. It has executed nothing. */
-const PEER_PORT = "nodes use this port for each other; clients use another one, by default from 7101 on";
+const TOKEN_RETRY_TIME = 30_000;
+/** The explanation for HTTP status 421. A node that answers with this status has not executed the request. */
+const PEER_PORT_HINT = "nodes use this port for each other; clients use another one, by default from 7101 on";
 
 export interface CallOptions {
   /** When to give up, on the clock of `now`. Default: after the client's timeout. */
   readonly until?: number | undefined;
   readonly attempt?: number;
-  /** How long a node may hold the request back because it waits in a queue, and what ends this wait. */
+  /** How long the request may wait for a lock at a node. `signal` aborts this wait. */
   readonly wait?: number;
   readonly signal?: AbortSignal | undefined;
-  /** Renewals are exempt from the budget of repeats, and have the next turn, because they keep locks held. */
+  /**
+   * Renewals keep locks held. So they need no retry budget, and are sent before other requests that wait for a turn.
+   */
   readonly isRenewal?: boolean;
   readonly traceparent?: string | undefined;
 }
 
-/** The nodes of a cluster, and which of them to ask. */
+/** Knows the nodes of a cluster, and chooses the node for each request. */
 export class Cluster {
-  /** In the order in which to ask them. */
+  /** The nodes, in the order in which the client asks them. */
   private nodes: readonly Node[];
-  private requests = 0;
+  private runningRequests = 0;
   private readonly waitingForTurn: (() => void)[] = [];
-  private repeats = REPEATS;
-  private countedAt = now();
-  private tokenIsGoodUntil = -Infinity;
-  /** What is being freed, with the names of the locks. */
+  private retryBudget = MAX_RETRY_BUDGET;
+  private budgetUpdatedAt = now();
+  private retryTokenUntil = -Infinity;
+  /** The releases that run in the background, each with the names of its locks. */
   private readonly inBackground = new Map<Promise<unknown>, readonly string[]>();
 
   constructor(
@@ -77,17 +84,19 @@ export class Cluster {
     ca: string | undefined,
     readonly timeout: number,
   ) {
-    // Whatever certificate `ca` has is trusted, also a node's own.
+    // Trust every certificate in `ca`, even if it is the certificate of a node and not of a CA.
     const secure = ca === undefined ? {} : { ca, allowPartialTrustChain: true };
     const nodes = parseEndpoints(endpoints).map(
       (endpoint) => new Node(endpoint, endpoint.isHttps ? secure : undefined),
     );
-    // Clients begin with different nodes, which spreads the load. Each stays with its node until that fails.
+    // Clients begin with different nodes, which spreads the load. A client stays with its node until the node fails.
     const first = Math.floor(Math.random() * nodes.length);
     this.nodes = [...nodes.slice(first), ...nodes.slice(0, first)];
   }
 
-  /** Returns the answer, which may be `granted: false`: still waiting. */
+  /**
+   * Sends the request, with retries, and returns the answer. `granted: false` means that the request is still waiting.
+   */
   async call(path: string, content: Json | undefined, options: CallOptions = {}): Promise<Json> {
     const { wait = 0, signal, isRenewal = false, traceparent } = options;
     const body = content && JSON.stringify(content);
@@ -95,71 +104,71 @@ export class Cluster {
     const failures = new Map<Node, NoAnswer>();
     let maybeApplied = false;
     let rejections = 0;
-    /** Each round asks all nodes. */
     let round = 0;
     let asked: Node[] = [];
     for (;;) {
-      if (round > 0 && !isRenewal) await this.takeRepeat(until);
+      if (round > 0 && !isRenewal) await this.takeRetry(until);
       const queued = now();
       if (wait === 0) await this.takeTurn(isRenewal);
       const sent = now();
       if (options.until === undefined) {
-        // To wait for a turn takes no time from a call, unless no node answered anybody meanwhile.
-        const isInVain = sent - queued > this.timeout && this.nodes.every((each) => each.failure);
-        until = isInVain ? sent : until + sent - queued;
+        // The wait for a turn does not count towards the timeout. But if that wait alone was longer than the timeout,
+        // and all nodes are failing, the call gives up.
+        const isClusterDown = sent - queued > this.timeout && this.nodes.every((each) => each.failure);
+        until = isClusterDown ? sent : until + sent - queued;
       }
-      const attempt = Math.min((options.attempt ?? ATTEMPT) * 2 ** round, LONGEST_ATTEMPT);
+      const attempt = Math.min((options.attempt ?? ATTEMPT_TIMEOUT) * 2 ** round, MAX_ATTEMPT_TIMEOUT);
       const limit = Math.min(until - sent, attempt + wait);
-      const node = this.choose(asked);
+      const node = this.chooseNode(asked);
       const token = this.credentials.read();
       let failure: NoAnswer;
       try {
-        if (limit <= 0) throw this.unavailable(failures, maybeApplied);
+        if (limit <= 0) throw this.unavailableError(failures, maybeApplied);
         const trace = traceparent ? `traceparent: ${traceparent}\r\n` : "";
         const headers = token === undefined ? trace : `authorization: Bearer ${token}\r\n${trace}`;
         const { status, reply } = await node.request({ path, body, headers, limit, isWait: wait > 0, signal });
         if (isFinal(reply)) {
-          this.succeeded(node);
+          this.recordSuccess(node);
           if (isProblem(reply) && reply["granted"] !== false) throw new RefusedError(reply);
           return reply;
         }
-        failure = describe(status, reply);
-        node.rest(SHORT_REST);
+        failure = toFailure(status, reply);
+        node.avoidFor(SHORT_AVOID_TIME);
       } catch (error) {
         signal?.throwIfAborted();
         if (!(error instanceof NoAnswer)) throw error;
         failure = error;
-        this.failed(node, sent, error);
-        // A busy machine can let this process stand still, which takes no time from a call either.
+        this.recordFailure(node, sent, error);
+        // A busy machine can pause this process. Time beyond the attempt's limit does not count towards the timeout.
         if (options.until === undefined) until += Math.max(now() - sent - limit, 0);
       } finally {
-        if (wait === 0) this.giveTurn();
+        if (wait === 0) this.endTurn();
       }
 
-      // An attempt that had little time tells less than an earlier one.
+      // If this attempt had little time, keep the node's earlier failure, which says more about the cause.
       if (limit >= attempt || !failures.has(node)) failures.set(node, failure);
       maybeApplied ||= failure.maybeArrived && body !== undefined;
       if (failure.refusal) rejections += 1;
       // Another node may accept the access token, or this node may accept it later.
       const isRejected = failure.refusal && rejections >= this.nodes.length && !this.mayAccept(token);
-      const isHopeless = this.nodes.every((each) => failures.get(each)?.isForGood);
+      const isHopeless = this.nodes.every((each) => failures.get(each)?.isPermanent);
       let pause = failure.pause;
       asked.push(node);
       if (asked.length === this.nodes.length) {
-        // Half of the time is for the next attempt.
-        const longest = Math.min(FIRST_PAUSE * 2 ** round, LONGEST_PAUSE);
+        // Leave at least half of the remaining time for the next attempt.
+        const longest = Math.min(FIRST_PAUSE * 2 ** round, MAX_PAUSE);
         pause = Math.max(pause, Math.min(longest * Math.random(), (until - now()) / 2));
         asked = [];
         round += 1;
       }
       if (isRejected || isHopeless || pause >= until - now()) {
-        throw failure.refusal && !maybeApplied ? failure.refusal : this.unavailable(failures, maybeApplied);
+        throw failure.refusal && !maybeApplied ? failure.refusal : this.unavailableError(failures, maybeApplied);
       }
       if (pause > 0) await sleep(pause);
     }
   }
 
-  private unavailable(failures: ReadonlyMap<Node, NoAnswer>, maybeApplied: boolean): UnavailableError {
+  private unavailableError(failures: ReadonlyMap<Node, NoAnswer>, maybeApplied: boolean): UnavailableError {
     const reasons = this.nodes.flatMap((node) => {
       const failure = failures.get(node) ?? node.failure;
       return failure ? `${node.endpoint.url}: ${failure.message}` : [];
@@ -169,12 +178,12 @@ export class Cluster {
 
   /** Whether an access token that was just rejected may be accepted later, or has been replaced meanwhile. */
   private mayAccept(token: string | undefined): boolean {
-    return now() < this.tokenIsGoodUntil || this.credentials.read() !== token;
+    return now() < this.retryTokenUntil || this.credentials.read() !== token;
   }
 
-  /** Opens a stream of events on one node. `NoAnswer` is worth a try on another one. */
+  /** Opens a stream of events on one node. If this throws `NoAnswer`, the caller should try again. */
   async events(query: URLSearchParams, signal: AbortSignal | undefined): Promise<IncomingMessage> {
-    const [node, sent, token] = [this.choose([]), now(), this.credentials.read()];
+    const [node, sent, token] = [this.chooseNode([]), now(), this.credentials.read()];
     try {
       const headers = token === undefined ? {} : { authorization: `Bearer ${token}` };
       const response = await node.open(`/v1/events?${query.toString()}`, headers, signal);
@@ -184,77 +193,83 @@ export class Cluster {
       if (isFinal && !(problem.code === "unauthenticated" && this.mayAccept(token))) throw new RefusedError(problem);
       throw new NoAnswer(`HTTP ${response.statusCode ?? 0}`, false);
     } catch (error) {
-      if (error instanceof NoAnswer && !signal?.aborted) this.failed(node, sent, error);
+      if (error instanceof NoAnswer && !signal?.aborted) this.recordFailure(node, sent, error);
       throw error;
     }
   }
 
-  tokenIsAccepted(): void {
-    this.tokenIsGoodUntil = now() + TOKEN_PATIENCE;
+  recordAcceptedToken(): void {
+    this.retryTokenUntil = now() + TOKEN_RETRY_TIME;
   }
 
-  /** Frees locks while nobody waits for it, but whoever takes one of `names` next. The work must not fail. */
+  /**
+   * Registers a release that runs in the background. The next acquire of a lock in `names` waits for it, and so does
+   * `close`. `work` must not reject.
+   */
   freeInBackground(names: readonly string[], work: Promise<unknown>): void {
     this.inBackground.set(work, names);
     void work.finally(() => this.inBackground.delete(work));
   }
 
-  /** Waits until these locks, or all, are no longer being freed. */
-  async freed(names?: readonly string[]): Promise<void> {
+  /** Waits for the background releases of these locks, or of all locks without `names`, but only for a limited time. */
+  async waitForReleases(names?: readonly string[]): Promise<void> {
     const work = [...this.inBackground].filter(([, others]) => !names || others.some((name) => names.includes(name)));
     if (work.length === 0) return;
     const end = new AbortController();
-    const timeout = sleep(LONGEST_END, undefined, { signal: end.signal }).catch(() => undefined);
+    const timeout = sleep(MAX_BACKGROUND_WAIT, undefined, { signal: end.signal }).catch(() => undefined);
     await Promise.race([Promise.all(work.map(([each]) => each)), timeout]);
     end.abort();
   }
 
   async close(): Promise<void> {
-    await this.freed();
+    await this.waitForReleases();
     for (const node of this.nodes) node.close();
   }
 
-  /** The node to ask next: not one of `asked`, and one that rests only if all others do. */
-  private choose(asked: readonly Node[]): Node {
+  /** Returns the next node that is not in `asked`. Returns an avoided node only if all remaining nodes are avoided. */
+  private chooseNode(asked: readonly Node[]): Node {
     const time = now();
     const left = this.nodes.filter((node) => !asked.includes(node));
     const node =
-      left.find(({ restsUntil }) => restsUntil <= time) ?? left.sort((a, b) => a.restsUntil - b.restsUntil)[0];
+      left.find(({ avoidUntil }) => avoidUntil <= time) ?? left.sort((a, b) => a.avoidUntil - b.avoidUntil)[0];
     if (!node) throw new TypeError("all nodes were asked");
     node.beginAttempt();
     return node;
   }
 
-  private succeeded(node: Node): void {
-    node.succeed();
-    this.tokenIsAccepted();
-    this.repeats = Math.min(this.repeats + 1, REPEATS);
+  private recordSuccess(node: Node): void {
+    node.recordSuccess();
+    this.recordAcceptedToken();
+    this.retryBudget = Math.min(this.retryBudget + 1, MAX_RETRY_BUDGET);
   }
 
-  private failed(node: Node, sent: number, failure: NoAnswer): void {
-    node.fail(sent, failure);
+  private recordFailure(node: Node, sent: number, failure: NoAnswer): void {
+    node.recordFailure(sent, failure);
     this.nodes = [...this.nodes.filter((each) => each !== node), node];
   }
 
   private async takeTurn(isUrgent: boolean): Promise<void> {
-    if (this.requests < PARALLEL_REQUESTS) this.requests += 1;
+    if (this.runningRequests < PARALLEL_REQUESTS) this.runningRequests += 1;
     else await new Promise<void>((resolve) => this.waitingForTurn[isUrgent ? "unshift" : "push"](resolve));
   }
 
-  private giveTurn(): void {
+  private endTurn(): void {
     const next = this.waitingForTurn.shift();
     if (next) next();
-    else this.requests -= 1;
+    else this.runningRequests -= 1;
   }
 
   /** Waits until the budget allows another attempt. */
-  private async takeRepeat(until: number): Promise<void> {
+  private async takeRetry(until: number): Promise<void> {
     for (;;) {
       const time = now();
-      this.repeats = Math.min(this.repeats + ((time - this.countedAt) / 1000) * REPEATS_PER_SECOND, REPEATS);
-      this.countedAt = time;
-      if (this.repeats >= 1 || time >= until) {
-        this.repeats -= 1;
+      this.retryBudget = Math.min(
+        this.retryBudget + ((time - this.budgetUpdatedAt) / 1000) * RETRIES_PER_SECOND,
+        MAX_RETRY_BUDGET,
+      );
+      this.budgetUpdatedAt = time;
+      if (this.retryBudget >= 1 || time >= until) {
+        this.retryBudget -= 1;
         return;
       }
       await sleep(Math.min(20 + 80 * Math.random(), until - time));
@@ -267,25 +282,26 @@ function isProblem(reply: Json): reply is Json & Problem {
 }
 
 /**
- * Whether no repeat is needed. The body decides, not the status: "still waiting" and fence checks have several. Every
- * answer has a position, and only errors have a code.
+ * Whether the reply ends the call, so that no retry is needed. The body decides, because "still waiting" and fence
+ * checks can come with several HTTP statuses. Every successful reply has a `position`, and only errors have a `code`.
  */
 function isFinal(reply: Json): boolean {
   if (reply["granted"] === false) return true;
   if (!isProblem(reply)) return "position" in reply;
-  // `held_back` means: queue, do not try.
+  // `held_back` is marked as retryable, but the client must join the queue instead of retrying.
   return reply.code !== "unauthenticated" && (!reply.retryable || reply.code === "held_back");
 }
 
-/** What to do about an answer that is not final. */
-function describe(status: number, reply: Json): NoAnswer {
-  if (status === 421) return new NoAnswer(PEER_PORT, false);
+/** Turns an answer that is not final into a failure, which also says how long to pause before the next attempt. */
+function toFailure(status: number, reply: Json): NoAnswer {
+  if (status === 421) return new NoAnswer(PEER_PORT_HINT, false);
   if (!isProblem(reply)) return new NoAnswer(`HTTP ${status}, not from Palisade`, true);
   const failure = new NoAnswer(new RefusedError(reply).message, reply.outcome === "unknown");
   if (reply.code === "unauthenticated") failure.refusal = new RefusedError(reply);
-  // Another node may well know a leader. If one is overloaded, the others are too.
+  // Without a leader or after a deadline, ask the next node at once: it may know a leader. Otherwise pause, because if
+  // one node is overloaded, the other nodes are too.
   else if (reply.code !== "no_leader" && reply.code !== "deadline_exceeded") {
-    failure.pause = Math.min(reply.retry_after_ms ?? 0, LONGEST_RETRY_AFTER);
+    failure.pause = Math.min(reply.retry_after_ms ?? 0, MAX_RETRY_AFTER);
   }
   return failure;
 }

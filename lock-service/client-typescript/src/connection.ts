@@ -2,8 +2,8 @@ import { once } from "node:events";
 import net from "node:net";
 import tls from "node:tls";
 
-const LONGEST_ANSWER = 16 * 1024 * 1024;
-const NOTHING = Buffer.alloc(0);
+const MAX_ANSWER_BYTES = 16 * 1024 * 1024;
+const EMPTY = Buffer.alloc(0);
 
 export interface Answer {
   readonly status: number;
@@ -11,35 +11,35 @@ export interface Answer {
 }
 
 /**
- * A connection that speaks HTTP/1.1, for one request at a time. With `node:http`, a lock and its release take twice the CPU
- * time.
+ * An HTTP/1.1 connection, for one request at a time. The client does not use `node:http` here, because acquiring and
+ * releasing a lock would take twice the CPU time.
  */
 export class Connection {
-  private received = NOTHING;
+  private received = EMPTY;
   private end: ((answer: Answer | Error) => void) | undefined;
 
   private constructor(private readonly socket: net.Socket) {
     let failure = new Error("the connection was closed");
     socket.on("data", (data) => {
       this.received = this.received.length === 0 ? data : Buffer.concat([this.received, data]);
-      if (this.received.length > LONGEST_ANSWER) this.close(new Error("it is too long"));
-      else this.read(false);
+      if (this.received.length > MAX_ANSWER_BYTES) this.close(new Error("it is too long"));
+      else this.parseAnswer(false);
     });
     socket.on("timeout", () => {
       const { end } = this;
-      // What has arrived is read first: after the event loop was blocked, that can be the answer.
+      // Let Node.js read pending data first. If the event loop was blocked, the answer may have arrived already.
       setImmediate(() => {
         if (end && end === this.end) this.close(new Error("it took too long"));
       });
     });
     socket.on("error", (error) => (failure = error));
     socket.on("close", () => {
-      this.read(true);
+      this.parseAnswer(true);
       this.end?.(failure);
     });
   }
 
-  /** Connects within so many milliseconds, with TLS if there are options for it. */
+  /** Connects within `limit` milliseconds. Uses TLS if `secure` is given. */
   static async open(
     host: string,
     port: number,
@@ -62,7 +62,7 @@ export class Connection {
     return this.socket.writable;
   }
 
-  /** Sends a request. The node may be silent for so many milliseconds. */
+  /** Sends a request and returns the answer. Fails if the node sends nothing for `limit` milliseconds. */
   send(request: string, limit: number): Promise<Answer> {
     return new Promise((resolve, reject) => {
       this.end = (answer) => {
@@ -83,7 +83,7 @@ export class Connection {
   }
 
   /** Ends the request if its answer is complete. */
-  private read(isClosed: boolean): void {
+  private parseAnswer(isClosed: boolean): void {
     const headEnd = this.received.indexOf("\r\n\r\n");
     if (headEnd < 0) return;
     const head = this.received.toString("latin1", 0, headEnd).toLowerCase();
@@ -92,7 +92,7 @@ export class Connection {
     const isChunked = head.includes("\r\ntransfer-encoding: chunked");
     const body = isChunked ? joinChunks(rest) : rest.length >= length ? rest : undefined;
     if (!body) return;
-    this.received = NOTHING;
+    this.received = EMPTY;
     if (head.includes("\r\nconnection: close")) this.close();
     this.end?.({ status: Number(head.slice(9, 12)), body: body.toString() });
   }

@@ -13,30 +13,30 @@ export function leaseId(secret: string): string {
 }
 
 /**
- * Calls `tell` whenever another process has become the leader, or nobody leads any more, until `signal` is aborted. `ours`
- * has the ids of our own leases.
+ * Calls `onLeader` whenever another process becomes the leader, or nobody leads any more. Runs until `signal` is
+ * aborted. A leader whose lease is in `ownLeaseIds` is this process, and is not reported.
  */
-export async function follow(
+export async function reportLeaders(
   cluster: Cluster,
   name: string,
-  ours: ReadonlySet<string>,
-  tell: (leader: Holder | undefined) => void,
+  ownLeaseIds: ReadonlySet<string>,
+  onLeader: (leader: Holder | undefined) => void,
   signal: AbortSignal,
 ): Promise<void> {
   let token: number | undefined;
-  const look = async (): Promise<string> => {
+  const checkLeader = async (): Promise<string> => {
     const reply = await cluster.call(`/v1/locks?${new URLSearchParams({ name }).toString()}`, undefined);
     const [leader] = reply["holders"] as Holder[];
     if (leader?.token !== token && !signal.aborted) {
       token = leader?.token;
-      if (!leader || !ours.has(leader["lease_id"] as string)) tell(leader);
+      if (!leader || !ownLeaseIds.has(leader["lease_id"] as string)) onLeader(leader);
     }
     return reply["position"] as string;
   };
   for (;;) {
     try {
-      const query = new URLSearchParams({ lock: name, after: await look() });
-      for await (const event of watch(cluster, query, signal)) if (event.type !== "queued") await look();
+      const query = new URLSearchParams({ lock: name, after: await checkLeader() });
+      for await (const event of watch(cluster, query, signal)) if (event.type !== "queued") await checkLeader();
     } catch (error) {
       if (signal.aborted) return;
       if (!(error instanceof PalisadeError)) throw error;

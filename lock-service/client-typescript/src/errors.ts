@@ -1,4 +1,4 @@
-/** What a node says about a request that it rejected. The HTTP API's reference has all fields. */
+/** A node's description of why it rejected a request. The reference of the HTTP API lists all fields. */
 export interface Problem {
   readonly code: string;
   readonly detail?: string;
@@ -13,11 +13,11 @@ export interface Problem {
 /** The base of all errors of this package, except `TypeError` and `RangeError` for wrong arguments. */
 export class PalisadeError extends Error {
   override name = "PalisadeError";
-  /** Whether the request may have had its effect, because an answer was lost. */
+  /** True if an answer was lost, so that the request may have had an effect. */
   readonly maybeApplied: boolean = false;
 }
 
-/** The cluster rejected the request, which had no effect. */
+/** The cluster rejected the request. The request had no effect. */
 export class RefusedError extends PalisadeError {
   override name = "RefusedError";
   /** One of the codes in the HTTP API's reference. */
@@ -29,7 +29,7 @@ export class RefusedError extends PalisadeError {
   }
 }
 
-/** Somebody else has the lock, and it did not become free within `timeout`. */
+/** Somebody else holds the lock, and the lock did not become free within `timeout`. */
 export class LockHeldError extends RefusedError {
   override name = "LockHeldError";
 }

@@ -1,4 +1,4 @@
-/** Locks that one holder has at a time, in a whole cluster of machines. Read `client.ts` first, then `acquire.ts`. */
+/** The client of Palisade, a distributed lock service. To learn the code, read `client.ts` first, then `acquire.ts`. */
 
 export { Client } from "./client.js";
 export type { ClientOptions, LeadOptions, LockNames, LockOptions, LockRequest } from "./client.js";

@@ -2,38 +2,38 @@ import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 
 import { now } from "./clock.js";
-import { ATTEMPT, type Cluster } from "./cluster.js";
+import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
 import { LockLostError, PalisadeError, RefusedError } from "./errors.js";
 import type { Json } from "./node.js";
 import { log, warn } from "./log.js";
 
-export const LEASE_IS_GONE: readonly string[] = ["lease_ended", "lease_not_found"];
+export const LEASE_GONE_CODES: readonly string[] = ["lease_ended", "lease_not_found"];
 
-/** The share of a TTL that is not used, because the clocks of client and cluster can run at different rates. */
+/** The client does not use this fraction of a TTL, because its clock and the cluster's can run at different rates. */
 const RATE_DIFFERENCE = 0.01;
 /**
- * Milliseconds that are not used: for late timers, and because the time of a suspension is only known in hundredths of
- * a second.
+ * The client does not use these milliseconds of a TTL either. Timers can fire late, and the length of a suspension is
+ * known only to a hundredth of a second.
  */
 const SCHEDULING_MARGIN = 250;
-/** How long a caller waits for a release. After that, it goes on in the background. */
-const LONGEST_RELEASE = 2000;
+/** How long a caller waits for a release. After this time, the release continues in the background. */
+const MAX_RELEASE_WAIT = 2000;
 /** The longest time between two checks of the leases. */
 const MAX_CHECK_INTERVAL = 250;
 
 /**
- * The smallest TTL that works. A renewal is due after a third of it. Then half a second is left for the renewal, and
- * `stopTime` for the program to stop.
+ * Returns the smallest TTL that works. A renewal is due after a third of the TTL. The rest must cover the safety
+ * margins, half a second for the renewal, and `stopTime` for the program to stop.
  */
 export function smallestTtl(stopTime: number): number {
   return Math.ceil((SCHEDULING_MARGIN + 500 + stopTime) / (1 - RATE_DIFFERENCE - 1 / 3));
 }
 
-/** A lock as a request names it. */
+/** One lock of an acquire request. */
 export interface RequestedLock {
   readonly name: string;
   readonly permits?: number | undefined;
-  /** Only locks with permits have it. */
+  /** Set only for locks with permits. */
   readonly limit?: number | undefined;
 }
 
@@ -45,12 +45,12 @@ export interface LeaseOptions {
   readonly maximumHold: number;
 }
 
-/** The lease of one lock: it renews itself, and knows how long the lock is safe to use. */
+/** The lease of one `Lock` object. It renews itself, and knows how long its locks are safe to use. */
 export class Lease {
   readonly secret = randomBytes(16).toString("hex");
   /** Why the lock is not safe to use any more. */
   loss: LockLostError | undefined;
-  /** Is called once, with the loss. */
+  /** Called once, when the lock is lost. */
   onLoss: ((loss: LockLostError) => void) | undefined;
   /** Whether the lease holds the locks. While it still waits for them, a late renewal is not a loss. */
   private isHolding = false;
@@ -65,32 +65,35 @@ export class Lease {
     private readonly options: LeaseOptions,
   ) {}
 
-  /** How many permits of a lock the lease is for. All of them, if the lock is exclusive or shared. */
+  /**
+   * Returns how many permits of the lock this lease asked for: `Infinity` if the lock is exclusive or shared, and 0 if
+   * the lease did not ask for this lock.
+   */
   permitsOf(name: string): number {
     const lock = this.options.locks.find((each) => each.name === name);
     return lock ? (lock.limit === undefined ? Infinity : (lock.permits ?? 1)) : 0;
   }
 
   /**
-   * For how many milliseconds the locks are safe to use if no further renewal succeeds. Reports the loss if none are
-   * left.
+   * Returns for how many milliseconds the locks are safe to use if no further renewal succeeds. If no time is left,
+   * reports the locks as lost.
    */
   remainingMs(): number {
     const time = now();
     const left = Math.min(this.deadline, this.holdUntil) - time;
-    // For good: a renewal that succeeds later changes nothing.
+    // The loss is final, even if a renewal succeeds later.
     if (left <= 0 && this.isHolding) {
       const wasTooLong = time >= this.holdUntil;
       const maximum = `it was held for longer than its maximum hold of ${this.options.maximumHold} ms`;
-      this.lose(wasTooLong ? maximum : `no node confirmed a renewal in time${this.failure}`);
+      this.markLost(wasTooLong ? maximum : `no node confirmed a renewal in time${this.failure}`);
     }
     return left;
   }
 
-  /** Begins to hold the locks. Returns false if the lease may be over. */
+  /** Marks the locks as held, after the cluster has granted them. Returns false if the lease may have expired. */
   async hold(): Promise<boolean> {
-    // The time ran out during an outage, or while this process was paused. Only a renewal tells whether the lease is
-    // still safe.
+    // The local deadline can have passed during an outage, or while this process was paused. Then only a renewal shows
+    // whether the lease still exists.
     if (this.remainingMs() <= 0) await this.renew();
     this.isHolding = this.remainingMs() > 0;
     this.holdUntil = now() + this.options.maximumHold;
@@ -98,11 +101,12 @@ export class Lease {
   }
 
   /**
-   * Moves the deadline. The lease lives for its TTL from when the node *received* the renewal, so we count from before it
-   * was sent.
+   * Moves the local deadline after a node has confirmed the lease. The TTL starts when the node *receives* the request.
+   * The client does not know that moment, so it counts from `sent`, which is earlier.
    */
   confirm(sent: number, reply: Json): void {
-    if (this.isEnded || (this.isHolding && this.remainingMs() <= 0)) return; // Too late: others may have seen the loss.
+    // A confirmation after the deadline is too late: the program may have seen the loss already.
+    if (this.isEnded || (this.isHolding && this.remainingMs() <= 0)) return;
     const ttl = reply["ttl_ms"] as number;
     this.deadline = Math.max(
       this.deadline,
@@ -113,15 +117,15 @@ export class Lease {
   }
 
   /**
-   * Ends the lease, and with it all that it holds and waits for. Never fails, and takes two seconds at most. If no node
-   * has confirmed it by then, it tries again in the background until the TTL is over.
+   * Ends the lease, which releases its locks and ends its waits. Never fails, and takes two seconds at most. If no node
+   * has confirmed the end by then, the client keeps trying in the background for one TTL.
    */
   async end(undecidedRequest?: string): Promise<void> {
     if (this.isEnded) return;
     this.isEnded = true;
     this.isHolding = false;
     leases.delete(this);
-    if (await this.releaseOnCluster(undecidedRequest, now() + LONGEST_RELEASE)) return;
+    if (await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) return;
     const rest = this.releaseOnCluster(undecidedRequest, now() + this.options.ttl).then((isFree) => {
       const names = this.options.names.join(", ");
       if (!isFree) warn(`${names} could not be released, and becomes free after ${this.options.ttl} ms${this.failure}`);
@@ -130,8 +134,8 @@ export class Lease {
   }
 
   /**
-   * Warns that the program has lost its `Lock` object without a release. The lock stays held, because the program may
-   * need it until it ends.
+   * Warns that the `Lock` object was garbage-collected without a release. The lock stays held, because the program may
+   * rely on the lock until the process ends.
    */
   reportForgotten(): void {
     if (!leases.has(this)) return;
@@ -139,12 +143,12 @@ export class Lease {
     warn(`the lock ${names} was forgotten without a release, and stays taken until this process ends`);
   }
 
-  /** Reports a loss, and renews or ends the lease if it is time. Returns when to call this again. */
+  /** Reports a loss, renews the lease or ends it, whichever is due. Returns the time of the next check. */
   checkDeadlines(): number {
     this.remainingMs();
     const time = now();
     if (this.loss) {
-      // After the longest hold, the lock is freed once the program has had time to stop.
+      // After the maximum hold, the program gets `stopTime` to stop. Then the client releases the lock.
       const endAt = time >= this.holdUntil ? this.holdUntil + this.options.stopTime : -Infinity;
       if (time < endAt) return endAt;
       leases.delete(this);
@@ -165,7 +169,7 @@ export class Lease {
       return true;
     } catch (error) {
       this.failure = ` (${(error as Error).message})`;
-      return isGone(error);
+      return isLeaseGone(error);
     }
   }
 
@@ -173,7 +177,7 @@ export class Lease {
     const sent = now();
     // The last attempt ends shortly before the deadline, so that the message of a loss can contain its error.
     const until = this.isHolding ? this.deadline - 50 : sent + this.cluster.timeout;
-    const attempt = Math.min(ATTEMPT, this.options.ttl / 6);
+    const attempt = Math.min(ATTEMPT_TIMEOUT, this.options.ttl / 6);
     this.renewAt = Infinity;
     try {
       const options = { until, attempt, isRenewal: true };
@@ -182,7 +186,7 @@ export class Lease {
       if (!(error instanceof PalisadeError)) throw error;
       this.failure = ` (${error.message})`;
       this.renewAt = now() + 500;
-      if (this.isHolding && isGone(error)) this.lose(`the cluster ended its lease${this.failure}`);
+      if (this.isHolding && isLeaseGone(error)) this.markLost(`the cluster ended its lease${this.failure}`);
     }
   }
 
@@ -190,7 +194,7 @@ export class Lease {
     return new LockLostError(`${this.options.names.join(", ")}: the lock is not held: ${reason}`);
   }
 
-  private lose(reason: string): void {
+  private markLost(reason: string): void {
     if (this.loss) return;
     this.loss = this.lostError(reason);
     log("%s", this.loss.message);
@@ -198,10 +202,10 @@ export class Lease {
   }
 }
 
-/** All leases that are renewed. One timer looks after them, which does not keep the process alive. */
+/** All leases that are being renewed. One timer checks all of them. The timer does not keep the process alive. */
 const leases = new Set<Lease>();
 let timer: NodeJS.Timeout | undefined;
-/** Renewals can go on for days, so they do not belong to the trace of whoever acquired the lock. */
+/** Renewals can continue for days. They run in their own async context, outside the trace that acquired the lock. */
 const ownContext = new AsyncResource("palisade-client");
 
 function startRenewing(lease: Lease): void {
@@ -212,13 +216,13 @@ function startRenewing(lease: Lease): void {
 function scheduleCheck(delay: number): void {
   timer = setTimeout(() => {
     timer = undefined;
-    // Timers stand still while the machine is suspended, so look at the clock often.
+    // Timers stop while the machine is suspended, so read the clock often.
     let next = now() + MAX_CHECK_INTERVAL;
     for (const lease of leases) next = Math.min(next, lease.checkDeadlines());
     if (leases.size > 0) scheduleCheck(Math.max(next - now(), 1));
   }, delay).unref();
 }
 
-function isGone(error: unknown): boolean {
-  return error instanceof RefusedError && LEASE_IS_GONE.includes(error.code);
+function isLeaseGone(error: unknown): boolean {
+  return error instanceof RefusedError && LEASE_GONE_CODES.includes(error.code);
 }

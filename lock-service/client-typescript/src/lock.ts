@@ -4,7 +4,7 @@ import type { Cluster } from "./cluster.js";
 import { LockLostError } from "./errors.js";
 import type { Lease } from "./lease.js";
 
-// What programs without `@types/node` and TypeScript's `dom` library do not have.
+// These declarations let programs compile that have neither `@types/node` nor TypeScript's `dom` library.
 declare global {
   interface SymbolConstructor {
     readonly asyncDispose: unique symbol;
@@ -17,18 +17,19 @@ declare global {
   }
 }
 
-/** Warns of locks that the program has thrown away without a release. */
+/** Warns when a `Lock` is garbage-collected without a release. */
 const forgotten = new FinalizationRegistry((lease: Lease) => {
   lease.reportForgotten();
 });
 
 /**
- * A lock, or several, that this process holds. It is renewed in the background until it is released.
+ * One or several locks that this process holds. The client renews their lease in the background until you release them.
  *
- * Every use looks at the clock, so it is right even if the event loop was blocked or the whole process stood still.
+ * Every use of this object reads the clock. So it notices a loss even if the event loop was blocked or the whole
+ * process was paused.
  */
 export class Lock {
-  /** Belongs to the lease as well, which must not refer to the lock. */
+  /** The lease refers to this controller. It must not refer to the `Lock`, or a forgotten `Lock` is never collected. */
   private aborting: AbortController | undefined;
   private releasing: Promise<void> | undefined;
   private hasThrown = false;
@@ -41,7 +42,7 @@ export class Lock {
     forgotten.register(this, lease, lease);
   }
 
-  /** The fencing token, of the lock that was named first. Throws `LockLostError` like `check`. */
+  /** The fencing token. With several locks, it belongs to the first lock that you named. Throws like `check`. */
   get token(): number {
     this.check();
     return this.tokens.values().next().value as number;
@@ -56,8 +57,8 @@ export class Lock {
   }
 
   /**
-   * Returns for how many milliseconds the lock is safe to use even if no further renewal succeeds. Throws `LockLostError`
-   * from then on.
+   * Returns for how many milliseconds the lock is safe to use even if no further renewal succeeds. Throws
+   * `LockLostError` if the lock is lost or released.
    */
   check(): number {
     const left = this.lease.remainingMs();
@@ -75,31 +76,37 @@ export class Lock {
     return !this.lease.loss && !this.releasing;
   }
 
-  /** Is aborted when the lock is lost, with the `LockLostError` as its reason. Not when it is released. */
+  /**
+   * A signal that is aborted when the lock is lost, with the `LockLostError` as its reason. A release does not abort
+   * it.
+   */
   get signal(): AbortSignal {
     if (!this.aborting) {
       const { lease } = this;
       const aborting = new AbortController();
-      // Programs pass it to everything that they call, and Node.js takes more than ten listeners for a leak.
+      // Programs pass the signal to many functions. Node.js would warn of a leak above ten listeners.
       setMaxListeners(0, aborting.signal);
       this.aborting = aborting;
       if (lease.loss) aborting.abort(lease.loss);
       lease.onLoss = (loss) => {
         aborting.abort(loss);
       };
-      lookFirst(aborting.signal, () => lease.remainingMs());
+      checkDeadlineOnUse(aborting.signal, () => lease.remainingMs());
     }
     this.lease.remainingMs();
     return this.aborting.signal;
   }
 
-  /** Frees the lock. Throws `LockLostError` if it was lost before: somebody else may have had it since. */
+  /** Releases the lock. Throws `LockLostError` if the lock was already lost: somebody else may have held it since. */
   release(): Promise<void> {
-    this.releasing ??= this.free();
+    this.releasing ??= this.checkAndEndLease();
     return this.releasing;
   }
 
-  /** Like `release`, but only throws a loss that the program cannot know yet, so that it never hides another error. */
+  /**
+   * Like `release`, but throws `LockLostError` only if the program has not been told of the loss yet. A second error
+   * for the same loss would hide the error that the program has thrown.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     this.lease.remainingMs();
     const isKnown = this.hasThrown || this.aborting?.signal.aborted === true;
@@ -110,18 +117,18 @@ export class Lock {
     }
   }
 
-  /** @internal Whether it was lost, not released. */
+  /** @internal Whether the lock was lost. A release is not a loss. */
   get isLost(): boolean {
     this.lease.remainingMs();
     return this.lease.loss !== undefined;
   }
 
-  /** @internal How many permits of a lock of this cluster are held. See `Lease.permitsOf`. */
+  /** @internal How many permits of the lock `name` in `cluster` this object holds. See `Lease.permitsOf`. */
   permitsOf(cluster: Cluster, name: string): number {
     return this.lease.cluster === cluster && this.held ? this.lease.permitsOf(name) : 0;
   }
 
-  private async free(): Promise<void> {
+  private async checkAndEndLease(): Promise<void> {
     try {
       this.check();
     } finally {
@@ -131,19 +138,22 @@ export class Lock {
   }
 }
 
-/** Makes a signal look at the clock before it says that it is not aborted: a blocked event loop runs no timers. */
-function lookFirst(signal: AbortSignal, look: () => void): void {
+/**
+ * Makes `aborted` and `throwIfAborted` call `checkDeadline` first. Timers alone would abort the signal too late,
+ * because a blocked event loop runs no timers.
+ */
+function checkDeadlineOnUse(signal: AbortSignal, checkDeadline: () => void): void {
   const isAborted = () => Reflect.get(AbortSignal.prototype, "aborted", signal);
   Object.defineProperties(signal, {
     aborted: {
       get: () => {
-        look();
+        checkDeadline();
         return isAborted();
       },
     },
     throwIfAborted: {
       value: () => {
-        look();
+        checkDeadline();
         AbortSignal.prototype.throwIfAborted.call(signal);
       },
     },

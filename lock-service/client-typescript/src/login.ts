@@ -1,4 +1,6 @@
-/** Which cluster a client uses if the program names none: that of the environment, or else of `palisade login`. */
+/**
+ * Finds the cluster if the program names none: in the environment variables, or else in the file of `palisade login`.
+ */
 
 import path from "node:path";
 
@@ -10,15 +12,18 @@ interface StoredCluster {
   readonly token: string | undefined;
 }
 
-interface Given {
+interface GivenSettings {
   readonly token: string | undefined;
   readonly tokenFile: string | URL | undefined;
   /** The text of a PEM file. */
   readonly ca: string | undefined;
 }
 
-/** Adds what the program leaves open. docs/reference/clients.md has the rules, which are the same in all languages. */
-export function findCluster(given: Given): Given & { readonly endpoints: string | readonly string[] } {
+/**
+ * Fills in the settings that the program did not give. The rules are the same in all languages: see
+ * docs/reference/clients.md.
+ */
+export function findCluster(given: GivenSettings): GivenSettings & { readonly endpoints: string | readonly string[] } {
   const variable = (name: string) => withoutQuotes(process.env[`PALISADE_${name}`] ?? "") || undefined;
   const endpoints = variable("ENDPOINTS");
   const { file, clusters, current } = readClusters();
@@ -29,11 +34,11 @@ export function findCluster(given: Given): Given & { readonly endpoints: string 
     throw new TypeError(`there is no cluster "${name}" in ${file}; \`palisade login\` has stored: ${known}`);
   }
   if (endpoints !== undefined) {
-    if (stored && !has(stored, endpoints)) {
+    if (stored && !hasEndpoints(stored, endpoints)) {
       throw new TypeError("PALISADE_CLUSTER and PALISADE_ENDPOINTS name different clusters; set one of them");
     }
     // A stored access token only goes to the cluster for which it was stored.
-    stored ??= [...clusters.values()].find((cluster) => has(cluster, endpoints));
+    stored ??= [...clusters.values()].find((cluster) => hasEndpoints(cluster, endpoints));
   }
   const nodes = endpoints ?? stored?.endpoints;
   if (nodes === undefined) {
@@ -46,19 +51,22 @@ export function findCluster(given: Given): Given & { readonly endpoints: string 
   return { endpoints: nodes, token, tokenFile, ca: given.ca ?? (caFile ? readCertificates(caFile) : stored?.ca) };
 }
 
-function has(cluster: StoredCluster, endpoints: string): boolean {
+function hasEndpoints(cluster: StoredCluster, endpoints: string): boolean {
   const known = parseEndpoints(cluster.endpoints).map(({ url }) => url);
   return parseEndpoints(endpoints).every(({ url }) => known.includes(url));
 }
 
-interface Stored {
+interface ClustersFile {
   readonly file: string;
   readonly clusters: ReadonlyMap<string, StoredCluster>;
   readonly current: string | undefined;
 }
 
-/** The file of `palisade login`. There is none for many services, which have the home of another user. */
-function readClusters(): Stored {
+/**
+ * Reads the file of `palisade login`. A missing or unreadable file counts as empty, because many services run with the
+ * home directory of another user.
+ */
+function readClusters(): ClustersFile {
   const { XDG_CONFIG_HOME = "", HOME = "" } = process.env;
   const folder = path.isAbsolute(XDG_CONFIG_HOME) ? XDG_CONFIG_HOME : path.join(HOME, ".config");
   const file = path.join(folder, "palisade", "clusters.json");
@@ -71,23 +79,23 @@ function readClusters(): Stored {
   }
   try {
     const { current, clusters = {} } = JSON.parse(text) as { current?: unknown; clusters?: object };
-    const found = new Map(Object.entries(clusters).map(([name, cluster]) => [name, checked(cluster)]));
-    return { file, clusters: found, current: optional(current) };
+    const found = new Map(Object.entries(clusters).map(([name, cluster]) => [name, parseStoredCluster(cluster)]));
+    return { file, clusters: found, current: optionalString(current) };
   } catch {
-    // Its message could quote the access token.
+    // Drop the original error, because its message could quote the access token.
     throw new TypeError(`${file} is damaged: remove it, and run \`palisade login\` again`);
   }
 }
 
-function checked(cluster: unknown): StoredCluster {
+function parseStoredCluster(cluster: unknown): StoredCluster {
   const { endpoints, ca, token } = cluster as Record<string, unknown>;
   const isList = Array.isArray(endpoints) && endpoints.every((endpoint) => typeof endpoint === "string");
   if (!isList) throw new TypeError("no endpoints");
-  const certificates = optional(ca);
-  return { endpoints, ca: certificates && parseCertificates(certificates), token: optional(token) };
+  const certificates = optionalString(ca);
+  return { endpoints, ca: certificates && parseCertificates(certificates), token: optionalString(token) };
 }
 
-function optional(value: unknown): string | undefined {
+function optionalString(value: unknown): string | undefined {
   if (value === undefined || value === null || typeof value === "string") return value ?? undefined;
   throw new TypeError("not a text");
 }

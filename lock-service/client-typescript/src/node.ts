@@ -1,4 +1,4 @@
-/** Sends requests to one node, and remembers how it does. Nothing here retries. */
+/** Sends requests to one node, and remembers the node's failures. Nothing here retries. */
 
 import http from "node:http";
 import https from "node:https";
@@ -12,28 +12,31 @@ import type { Endpoint } from "./settings.js";
 export type Json = Record<string, unknown>;
 
 /** How long a node may take to accept a connection. All times are in milliseconds. */
-const LONGEST_CONNECT = 1000;
-/** How often a node at which somebody waits must give a sign of life. */
-const SIGN_OF_LIFE = 1000;
+const CONNECT_TIMEOUT = 1000;
+/**
+ * While requests wait at a node, the client checks this often that the node is alive. The node must answer within the
+ * same time.
+ */
+const HEALTH_CHECK_INTERVAL = 1000;
 /** For how long the client prefers other nodes after a node has failed. The time grows with each failure. */
-const SHORTEST_REST = 500;
-const LONGEST_REST = 5000;
-/** Connections to one node that stay open for the next requests. */
-const MAX_IDLE = 32;
+const MIN_AVOID_TIME = 500;
+const MAX_AVOID_TIME = 5000;
+/** How many idle connections to one node stay open for later requests. */
+const MAX_IDLE_CONNECTIONS = 32;
 
-/** The node gave no answer that counts. */
+/** An attempt failed: the node gave no answer, or an answer that is not final. */
 export class NoAnswer extends Error {
-  /** For how long the node asks to be left alone. */
+  /** How long the node asked the client to wait before the next attempt. */
   pause = 0;
-  /** The node rejects our access token, perhaps only for now. */
+  /** Set if the node rejected the access token. The node may accept it later. */
   refusal: RefusedError | undefined;
 
   constructor(
     reason: string,
     /** Whether the node may have received the request. */
     readonly maybeArrived: boolean,
-    /** Whether no repeat helps, because the node's certificate was not accepted. */
-    readonly isForGood = false,
+    /** Whether retries are useless, because the client did not accept the node's certificate. */
+    readonly isPermanent = false,
   ) {
     super(reason);
   }
@@ -41,29 +44,29 @@ export class NoAnswer extends Error {
 
 export interface Request {
   readonly path: string;
-  /** JSON, which makes it a POST. */
+  /** The body as JSON. A request with a body is a POST. */
   readonly body?: string | undefined;
-  /** Complete lines of a header, with their ends. */
+  /** Additional header lines. Each ends with `\r\n`. */
   readonly headers?: string;
-  /** How long the node may take, once it is connected. */
+  /** How long the node may take to answer, after the connection is open. */
   readonly limit: number;
   /** Whether the request waits in a queue of the cluster. */
   readonly isWait?: boolean;
   readonly signal?: AbortSignal | undefined;
 }
 
-/** Where a node is, how it does, and the connections to it. */
+/** One node: its address, its recent failures, and the connections to it. */
 export class Node {
-  /** Until then, the client asks this node after all others. */
-  restsUntil = 0;
+  /** Until this time, the client avoids this node: it asks all other nodes first. */
+  avoidUntil = 0;
   /** Why the last request has failed. */
   failure: NoAnswer | undefined;
   private failures = 0;
   private failedAt = -Infinity;
   private readonly idle: Connection[] = [];
-  /** Those of requests that wait in queues. */
+  /** The connections of the requests that wait for a lock at this node. */
   private readonly waits = new Set<Connection>();
-  private waitTimer: NodeJS.Timeout | undefined;
+  private healthTimer: NodeJS.Timeout | undefined;
   private readonly headers: string;
 
   constructor(
@@ -73,42 +76,42 @@ export class Node {
     this.headers = `host: ${endpoint.authority}\r\nuser-agent: palisade-typescript\r\n`;
   }
 
-  succeed(): void {
-    this.failures = this.restsUntil = 0;
+  recordSuccess(): void {
+    this.failures = this.avoidUntil = 0;
     this.failure = undefined;
   }
 
-  /** After a request that was sent at this time. */
-  fail(sent: number, failure: NoAnswer): void {
+  /** Records the failure of a request that was sent at the time `sent`. */
+  recordFailure(sent: number, failure: NoAnswer): void {
     this.failure = failure;
-    if (sent < this.failedAt) return; // Many have failed together.
+    if (sent < this.failedAt) return; // Requests that fail together count as one failure.
     this.failedAt = now();
-    this.rest(Math.min(SHORTEST_REST * 2 ** this.failures, LONGEST_REST));
+    this.avoidFor(Math.min(MIN_AVOID_TIME * 2 ** this.failures, MAX_AVOID_TIME));
     this.failures += 1;
   }
 
-  rest(milliseconds: number): void {
-    this.restsUntil = Math.max(this.restsUntil, now() + milliseconds);
+  avoidFor(milliseconds: number): void {
+    this.avoidUntil = Math.max(this.avoidUntil, now() + milliseconds);
   }
 
-  /** One call finds out whether a failed node is back. Meanwhile, others ask other nodes. */
+  /** If the node has failed before, only this attempt tests whether it works again. Meanwhile, other calls avoid it. */
   beginAttempt(): void {
-    if (this.failures > 0) this.rest(2 * LONGEST_CONNECT);
+    if (this.failures > 0) this.avoidFor(2 * CONNECT_TIMEOUT);
   }
 
   /** Sends a request and reads the whole answer. */
   async request({ path, body, headers, limit, isWait, signal }: Request): Promise<{ status: number; reply: Json }> {
     let connection = this.idle.pop();
     while (connection && !connection.isOpen) connection = this.idle.pop();
-    const current = connection ?? (await this.connect(Math.min(limit, LONGEST_CONNECT)));
+    const current = connection ?? (await this.connect(Math.min(limit, CONNECT_TIMEOUT)));
     const stop = (): void => {
       current.close();
     };
     signal?.addEventListener("abort", stop);
     if (signal?.aborted) stop();
-    if (isWait) this.expectSignsOfLife(current);
+    if (isWait) this.startHealthChecks(current);
     try {
-      // The node answers shortly before we hang up.
+      // `palisade-timeout-ms` makes the node answer shortly before the client would close the connection.
       const common = `${this.headers}${headers ?? ""}palisade-timeout-ms: ${Math.max(Math.floor(limit * 0.9), 1)}\r\n`;
       const content = `content-type: application/json\r\ncontent-length: ${Buffer.byteLength(body ?? "")}\r\n`;
       const answer = await current.send(
@@ -117,7 +120,7 @@ export class Node {
           : `POST ${path} HTTP/1.1\r\n${common}${content}\r\n${body}`,
         limit,
       );
-      if (this.idle.length < MAX_IDLE) this.idle.push(current);
+      if (this.idle.length < MAX_IDLE_CONNECTIONS) this.idle.push(current);
       else current.close();
       return { status: answer.status, reply: parseObject(answer.body) };
     } catch (error) {
@@ -136,7 +139,7 @@ export class Node {
   ): Promise<http.IncomingMessage> {
     const { url, isHttps } = this.endpoint;
     return new Promise((resolve, reject) => {
-      const options = { ...this.secure, agent: false, headers, signal, timeout: LONGEST_CONNECT };
+      const options = { ...this.secure, agent: false, headers, signal, timeout: CONNECT_TIMEOUT };
       const request = (isHttps ? https : http).get(url + path, options, resolve);
       request.on("timeout", () => request.destroy(new Error("it took too long")));
       request.on("error", (error) => {
@@ -145,7 +148,7 @@ export class Node {
     });
   }
 
-  /** Closes the connections that nobody uses. */
+  /** Closes the idle connections. */
   close(): void {
     for (const connection of this.idle.splice(0)) connection.close();
   }
@@ -161,24 +164,27 @@ export class Node {
     }
   }
 
-  /** Ends a waiting request if the node hangs, because such a node keeps its connections open. */
-  private expectSignsOfLife(connection: Connection): void {
+  /**
+   * Closes the connection of a waiting request if the node stops answering `/healthz`. A node that hangs keeps its
+   * connections open, so the request would not fail soon by itself.
+   */
+  private startHealthChecks(connection: Connection): void {
     this.waits.add(connection);
-    this.waitTimer ??= setInterval(() => {
+    this.healthTimer ??= setInterval(() => {
       const waits = [...this.waits];
       if (waits.length === 0) {
-        clearInterval(this.waitTimer);
-        this.waitTimer = undefined;
+        clearInterval(this.healthTimer);
+        this.healthTimer = undefined;
         return;
       }
-      this.request({ path: "/healthz", limit: SIGN_OF_LIFE }).catch(() => {
+      this.request({ path: "/healthz", limit: HEALTH_CHECK_INTERVAL }).catch(() => {
         for (const each of waits) each.close(new Error("the node gives no sign of life"));
       });
-    }, SIGN_OF_LIFE).unref();
+    }, HEALTH_CHECK_INTERVAL).unref();
   }
 }
 
-/** Returns an empty object for anything else, such as the page of a proxy. */
+/** Parses a JSON object. Returns an empty object for any other text, such as the error page of a proxy. */
 export function parseObject(text: string): Json {
   try {
     const value: unknown = JSON.parse(text);

@@ -1,4 +1,4 @@
-/** Reads what people configure, in the forms in which they type and save it. tests/inputs lists these forms. */
+/** Parses endpoints, access tokens and CA files. tests/inputs lists the spellings and encodings that are accepted. */
 
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
@@ -14,7 +14,7 @@ export interface Endpoint {
   readonly authority: string;
 }
 
-/** Reads a list, or a text that separates them. */
+/** Parses endpoints from a list, or from a text in which commas, semicolons or spaces separate them. */
 export function parseEndpoints(endpoints: string | readonly string[]): Endpoint[] {
   const text = typeof endpoints === "string" ? endpoints : endpoints.join();
   const found = text.split(/[\s,;"']+/).filter((each) => each !== "");
@@ -26,7 +26,7 @@ function parseEndpoint(endpoint: string): Endpoint {
   const text = endpoint.includes("://") ? endpoint : `http://${endpoint}`;
   const [, scheme, host, given] = /^(https?):\/\/(\[[\da-f:.]+\]|[^\s/:?#@[\]]+)(?::(\d+))?\/*$/i.exec(text) ?? [];
   if (scheme === undefined || host === undefined || Number(given ?? 1) < 1 || Number(given ?? 1) > 65535) {
-    const shown = endpoint.replace(/^(.*:\/\/)?.*@/, "$1...@"); // without a password
+    const shown = endpoint.replace(/^(.*:\/\/)?.*@/, "$1...@"); // Hides a password.
     throw new TypeError(
       `${JSON.stringify(shown)} is not the address of a node; expected http://HOST:PORT or https://HOST:PORT`,
     );
@@ -38,12 +38,12 @@ function parseEndpoint(endpoint: string): Endpoint {
   return { url, isHttps: protocol === "https", host: host.replace(/^\[|\]$/g, ""), port, authority };
 }
 
-/** Variables can have quotes, for example those from `docker --env-file`. */
+/** Removes quotes and spaces around a value. `docker --env-file`, for example, leaves quotes in variables. */
 export function withoutQuotes(text: string): string {
   return text.replace(/^[\s"']+|[\s"']+$/g, "");
 }
 
-/** Reads a text file as editors on any system save it: also with a byte-order mark, and in UTF-16. */
+/** Reads a text file in UTF-8 or UTF-16. A byte-order mark, which some editors write, selects the encoding. */
 export function readText(file: string | URL): string {
   return decodeText(readFileSync(file));
 }
@@ -58,7 +58,7 @@ export function readCertificates(file: string | URL): string {
   const content = readFileSync(file);
   try {
     const isDer = content[0] === 0x30 && !content.includes("-----BEGIN");
-    // Comments can be in any encoding, and the whole file in UTF-16.
+    // Keep only ASCII bytes, because comments can have any encoding, and the whole file can be UTF-16.
     const ascii = content.filter((byte) => byte > 0 && byte < 128).toString();
     return isDer ? new X509Certificate(content).toString() : parseCertificates(ascii);
   } catch {
@@ -66,7 +66,7 @@ export function readCertificates(file: string | URL): string {
   }
 }
 
-/** Line ends may be lost, or written as `\n`. */
+/** Parses PEM certificates, even if their line breaks are missing or written as `\n`. */
 export function parseCertificates(text: string): string {
   const [, ...rest] = text.split("-----BEGIN CERTIFICATE-----");
   const bodies = rest.map((each) => each.split("-----END CERTIFICATE-----")[0]?.replace(/\s|\\r|\\n/g, "") ?? "");
@@ -75,7 +75,9 @@ export function parseCertificates(text: string): string {
   return bodies.map((body) => new X509Certificate(Buffer.from(body, "base64")).toString()).join("");
 }
 
-/** The access token. If it is in a file, that is read for each request, because it may be replaced. */
+/**
+ * Provides the access token. If it comes from a file, each request reads the file again, because it may be replaced.
+ */
 export class Credentials {
   private current: string | undefined;
 
@@ -92,7 +94,7 @@ export class Credentials {
       try {
         this.current = checkToken(readText(this.file));
       } catch {
-        // It is just being replaced.
+        // The file is probably being replaced. Use the last valid access token.
       }
     }
     return this.current;
@@ -103,7 +105,7 @@ function readTokenFile(file: string | URL): string {
   try {
     return readText(file);
   } catch (error) {
-    // The error must not show the name: it may be the access token.
+    // The error must not show the file name: the user may have passed the access token itself by mistake.
     const { code = "" } = error as NodeJS.ErrnoException;
     throw new TypeError(
       `cannot read the file with the access token (${code}); \`tokenFile\` and PALISADE_TOKEN_FILE take its name, ` +

@@ -1,4 +1,6 @@
-/** What the cluster tells programs. This file imports nothing, so that its types need no others. */
+/**
+ * The types of the data that the cluster returns. This file imports nothing, so programs need no other types to use it.
+ */
 
 /** Who holds a lock. The HTTP API's reference has all fields. */
 export interface Holder {

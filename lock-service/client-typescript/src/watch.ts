@@ -1,4 +1,4 @@
-/** The events of locks, as one stream over many connections: each event once, in order. */
+/** Streams the events of locks, and reconnects when necessary. Each event comes once, in order. */
 
 import { setMaxListeners } from "node:events";
 import type { IncomingMessage } from "node:http";
@@ -10,10 +10,10 @@ import type { LockEvent } from "./types.js";
 
 /** Milliseconds without any data after which the connection counts as lost. Nodes send a heartbeat every 10 s. */
 const MAX_SILENCE_MS = 15_000;
-const LONGEST_PAUSE = 5000;
-const LONGEST_LINE = 16 * 1024 * 1024;
+const MAX_PAUSE = 5000;
+const MAX_LINE_LENGTH = 16 * 1024 * 1024;
 
-/** Yields the events. After a lost connection, it asks another node for the events after the last one. */
+/** Yields the events. If the connection is lost, reconnects and continues after the last event that it received. */
 export async function* watch(
   cluster: Cluster,
   query: URLSearchParams,
@@ -32,14 +32,14 @@ export async function* watch(
           throw new RefusedError(problem);
         }
         failures = 0;
-        cluster.tokenIsAccepted();
+        cluster.recordAcceptedToken();
         if (type !== "heartbeat") yield data as LockEvent;
       }
     } catch (error) {
       if (error instanceof RefusedError) throw error;
     }
     failures += 1;
-    const pause = Math.random() * Math.min(50 * 2 ** failures, LONGEST_PAUSE);
+    const pause = Math.random() * Math.min(50 * 2 ** failures, MAX_PAUSE);
     await sleep(pause, undefined, { signal }).catch(() => undefined);
   }
 }
@@ -50,7 +50,7 @@ interface Message {
   readonly data: unknown;
 }
 
-/** Server-sent events. */
+/** Parses the response as server-sent events. */
 async function* messages(response: IncomingMessage): AsyncGenerator<Message, void, undefined> {
   let fields = new Map<string, string>();
   for await (const line of lines(response)) {
@@ -69,11 +69,11 @@ async function* lines(response: IncomingMessage): AsyncGenerator<string, void, u
   response.setEncoding("utf8");
   response.setTimeout(MAX_SILENCE_MS, () => response.destroy());
   let rest = "";
-  // The end of this loop closes the connection.
+  // Leaving this loop closes the connection.
   for await (const piece of response) {
     const complete = (rest + String(piece)).split("\n");
     rest = complete.pop() ?? "";
-    if (rest.length > LONGEST_LINE) throw new Error("an event is too long");
+    if (rest.length > MAX_LINE_LENGTH) throw new Error("an event is too long");
     for (const line of complete) yield line.replace(/\r$/, "");
   }
 }

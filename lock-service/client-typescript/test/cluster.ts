@@ -9,16 +9,16 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 export const PALISADED =
   process.env["PALISADED"] ?? assert.fail("PALISADED must be the path of the program to test with");
-/** Only a test that has failed waits so many milliseconds. */
-export const PATIENCE = 60_000;
+/** A timeout in milliseconds that is so long that only a failing test reaches it. */
+export const TEST_TIMEOUT = 60_000;
 
-/** Waits until `look` returns something true. Errors count as not yet. */
-export async function eventually<T>(promise: string, look: () => T | Promise<T>): Promise<NonNullable<T>> {
-  const until = performance.now() + PATIENCE;
+/** Waits until `condition` returns a truthy value. If it throws, it is called again. */
+export async function eventually<T>(description: string, condition: () => T | Promise<T>): Promise<NonNullable<T>> {
+  const until = performance.now() + TEST_TIMEOUT;
   let last: unknown;
   while (performance.now() < until) {
     try {
-      const found = await look();
+      const found = await condition();
       if (found) return found;
       last = found;
     } catch (error) {
@@ -26,10 +26,10 @@ export async function eventually<T>(promise: string, look: () => T | Promise<T>)
     }
     await sleep(20);
   }
-  assert.fail(`never came true: ${promise} (${String(last)})`);
+  assert.fail(`never came true: ${description} (${String(last)})`);
 }
 
-/** Ports that outgoing connections do not use, so they stay free until the nodes listen. */
+/** Finds free ports below the range that outgoing connections use, so the ports stay free until the nodes listen. */
 export async function freePorts(count: number): Promise<number[]> {
   const found = new Set<number>();
   while (found.size < count) {
@@ -51,14 +51,14 @@ export async function freePorts(count: number): Promise<number[]> {
   return [...found];
 }
 
-/** Reads JSON, with a client that is not the one under test. */
+/** Gets JSON with `fetch`, independently of the client under test. */
 export async function get(url: string): Promise<Record<string, unknown>> {
   const response = await fetch(url, { signal: AbortSignal.timeout(2000) });
   assert.ok(response.ok, `${url}: HTTP ${response.status}`);
   return JSON.parse((await response.text()) || "{}") as Record<string, unknown>;
 }
 
-/** Real `palisaded` processes on loopback, which end with this one. */
+/** A cluster of real `palisaded` processes on loopback. They end when the test process ends. */
 export class Cluster {
   readonly folder = mkdtempSync(path.join(tmpdir(), "palisade-typescript-"));
   readonly processes: ChildProcess[] = [];
@@ -97,7 +97,7 @@ export class Cluster {
     return node;
   }
 
-  /** The node that leads. */
+  /** Returns the process of the leader. */
   async leader(): Promise<ChildProcess> {
     const running = this.processes.findIndex((node) => node.exitCode === null && node.signalCode === null);
     const { name } = await eventually("the cluster has a leader", async () => {

@@ -1,4 +1,4 @@
-/** Settings in the forms in which people type and save them, from the table that all clients share. */
+/** Tests how the client parses settings, with the tables in tests/inputs that the clients of all languages share. */
 
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -30,14 +30,17 @@ after(() => {
   rmSync(folder, { recursive: true });
 });
 
-/** Reads each row's input, and compares the result or the error. `nothing` is what no input means. */
-function check(table: string, place: string, read: (input: Buffer) => unknown, nothing?: unknown): void {
+/**
+ * Calls `read` with the input of each row, and compares the result or the error. A row without a result expects
+ * `defaultResult`.
+ */
+function check(table: string, place: string, read: (input: Buffer) => unknown, defaultResult?: unknown): void {
   const rows = JSON.parse(readFileSync(new URL(`../../../../tests/inputs/${table}`, import.meta.url), "utf8")) as Row[];
   for (const row of rows.filter(({ where }) => where?.includes(place) ?? true)) {
     const input = row.base64 === undefined ? Buffer.from(row.text ?? "") : Buffer.from(row.base64, "base64");
     const { error, secret } = row;
     if (error === undefined) {
-      assert.deepEqual(read(input), row.result ?? nothing, row.case);
+      assert.deepEqual(read(input), row.result ?? defaultResult, row.case);
       continue;
     }
     const isRight = ({ message }: Error) => message.includes(error) && !(secret && message.includes(secret));
@@ -47,8 +50,8 @@ function check(table: string, place: string, read: (input: Buffer) => unknown, n
 
 const urls = (endpoints: string | readonly string[]): string[] => parseEndpoints(endpoints).map(({ url }) => url);
 
-/** What a program without arguments uses, with these variables. */
-function find(variables: Record<string, string>): { endpoints: string[]; token: string | undefined } {
+/** Returns the settings that `new Client()` would use with these environment variables. */
+function settingsWith(variables: Record<string, string>): { endpoints: string[]; token: string | undefined } {
   Object.assign(process.env, variables);
   try {
     const found = findCluster({ token: undefined, tokenFile: undefined, ca: undefined });
@@ -64,7 +67,7 @@ void test("access tokens", () => {
     return new Credentials(undefined, file).read();
   });
   check("access-tokens.json", "variable", (input) => {
-    return find({ PALISADE_ENDPOINTS: "a", PALISADE_TOKEN: input.toString() }).token;
+    return settingsWith({ PALISADE_ENDPOINTS: "a", PALISADE_TOKEN: input.toString() }).token;
   });
 });
 
@@ -72,14 +75,19 @@ void test("endpoints", () => {
   check("endpoints.json", "program", (input) => urls(input.toString()));
   writeFileSync(clusters, '{"current": "main", "clusters": {"main": {"endpoints": ["stored"]}}}');
   const stored = ["http://stored:7101"];
-  check("endpoints.json", "variable", (input) => find({ PALISADE_ENDPOINTS: input.toString() }).endpoints, stored);
+  check(
+    "endpoints.json",
+    "variable",
+    (input) => settingsWith({ PALISADE_ENDPOINTS: input.toString() }).endpoints,
+    stored,
+  );
 });
 
 void test("names of files", () => {
   writeFileSync(file, "sesame");
   check("file-names.json", "variable", (input) => {
     const name = input.toString().replace("FILE", file);
-    return find({ PALISADE_ENDPOINTS: "a", PALISADE_TOKEN_FILE: name }).token && "FILE";
+    return settingsWith({ PALISADE_ENDPOINTS: "a", PALISADE_TOKEN_FILE: name }).token && "FILE";
   });
 });
 
@@ -94,7 +102,7 @@ void test("the file of palisade login", () => {
   check("clusters-files.json", "file", (input) => {
     writeFileSync(clusters, input);
     try {
-      return find({});
+      return settingsWith({});
     } catch (error) {
       if ((error as Error).message.startsWith("no nodes")) return undefined;
       throw error;

@@ -1,7 +1,8 @@
 /**
- * A program that uses the client, for the judge that compares the clients of all languages. It reads requests as lines
- * of JSON from standard input, and writes the answers to standard output. PLANTED_BUG makes it behave wrongly, to show
- * that the judge finds that.
+ * The program through which the judge tests this client. The judge compares the clients of all languages.
+ *
+ * The program reads requests as lines of JSON from standard input, and writes the answers to standard output.
+ * PLANTED_BUG turns on a deliberate bug, to show that the judge finds it.
  */
 
 import { createInterface } from "node:readline";
@@ -26,7 +27,7 @@ interface Request {
   count: number;
 }
 
-/** What became of many calls, for `tasks`, `take` and `give_back`. */
+/** Counts calls and errors, and measures the longest call, for `tasks`, `take` and `give_back`. */
 class Tally {
   private calls = 0;
   private errors = 0;
@@ -70,7 +71,7 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     if (waiting || lock?.held) throw new TypeError("it has a lock, or waits for one");
     waiting = new AbortController();
     try {
-      // A lost lock, whose lease may live on for a while.
+      // Release the previous lock. If it was lost, its lease may still exist.
       await lock?.release().catch(() => undefined);
       const options = { ttl: ttl_ms, timeout: timeout_ms, stopTime: ttl_ms / 8, signal: waiting.signal };
       const taken = (lock = await client.lock(name, options));
@@ -100,7 +101,7 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return {};
   },
 
-  /** Takes and releases locks side by side, each worker its own, and counts. */
+  /** Each worker acquires and releases its own lock in a loop. Returns the total number of cycles. */
   async cycles({ workers, ms }) {
     const until = now() + ms;
     let cycles = 0;
@@ -111,7 +112,7 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return { cycles };
   },
 
-  /** Each worker takes and releases a lock again and again, which it may share with others. */
+  /** Each worker acquires and releases a lock in a loop. With fewer locks than workers, workers compete for a lock. */
   async tasks({ workers, locks, prefix, ms }) {
     if (!client) throw new TypeError("open comes first");
     const user = client;
@@ -182,7 +183,7 @@ switch (process.env["PLANTED_BUG"] ?? "") {
   case "":
     break;
   case "renews-too-late":
-    // It takes the TTL for three times as long as it is.
+    // The client believes that the TTL is three times as long as it is.
     Lease.prototype.confirm = function (sent, reply) {
       const [ttl, renewal] = [reply["ttl_ms"] as number, reply["renew_after_ms"] as number];
       confirm.call(this, sent, { ...reply, ttl_ms: 3 * ttl, renew_after_ms: 3 * renewal });
@@ -194,7 +195,7 @@ switch (process.env["PLANTED_BUG"] ?? "") {
     };
     break;
   case "believes-late-answers":
-    // It counts the TTL from when it got around to the answer, not from the request.
+    // The client counts the TTL from when it handles the answer, not from when it sent the request.
     Lease.prototype.confirm = function (sent, reply) {
       confirm.call(this, sent, reply);
       const ttl = reply["ttl_ms"] as number;

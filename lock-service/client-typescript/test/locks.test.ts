@@ -1,4 +1,4 @@
-/** What a lock promises, on a real cluster. */
+/** Tests the guarantees of locks on a real cluster. */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -9,17 +9,17 @@ import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, RefusedError, type Lock } from "../src/index.js";
-import { Cluster, eventually, freePorts, get, PALISADED, PATIENCE } from "./cluster.js";
+import { Cluster, eventually, freePorts, get, PALISADED, TEST_TIMEOUT } from "./cluster.js";
 
 let cluster: Cluster;
 let client: Client;
-/** The work under a lock can only wait for the same lock with another client. */
+/** A second client. Inside `withLock`, the same client refuses to wait for the lock that the work already holds. */
 let other: Client;
 
 before(async () => {
   cluster = await Cluster.start();
-  client = new Client(cluster.urls, { owner: "tests", timeout: PATIENCE });
-  other = new Client(cluster.urls, { timeout: PATIENCE });
+  client = new Client(cluster.urls, { owner: "tests", timeout: TEST_TIMEOUT });
+  other = new Client(cluster.urls, { timeout: TEST_TIMEOUT });
 });
 
 after(() => cluster.close());
@@ -43,16 +43,16 @@ async function revoke(name: string): Promise<void> {
   assert.ok(response.ok);
 }
 
-async function aborted(signal: AbortSignal): Promise<void> {
+async function waitForAbort(signal: AbortSignal): Promise<void> {
   await eventually("the loss is noticed", () => signal.aborted);
 }
 
-async function renewed(lock: Lock): Promise<void> {
+async function waitForRenewal(lock: Lock): Promise<void> {
   const left = lock.check();
   await eventually("it is renewed", () => lock.check() > left);
 }
 
-void test("a lock has one holder, and a later one has a larger token", async () => {
+void test("a lock has one holder, and the next holder has a higher fencing token", async () => {
   const first = await client.withLock("one", { value: "10.0.0.1:80" }, async (lock) => {
     await assert.rejects(client.lock("one", { timeout: 0 }), (error: Error) => {
       assert.ok(error instanceof LockHeldError);
@@ -111,18 +111,18 @@ void test("a loss aborts the signal, and is thrown at the end unless the work fa
   const lost = client.withLock("loss/1", options, async (lock) => {
     const { signal } = lock;
     await revoke("loss/1");
-    await aborted(signal);
+    await waitForAbort(signal);
     assert.ok(signal.reason instanceof LockLostError);
     assert.equal(lock.held, false);
   });
   // Most functions that take a signal throw an AbortError.
   const stopped = client.withLock("loss/2", options, async ({ signal }) => {
     await revoke("loss/2");
-    await sleep(PATIENCE, undefined, { signal });
+    await sleep(TEST_TIMEOUT, undefined, { signal });
   });
   const failed = client.withLock("loss/3", options, async ({ signal }) => {
     await revoke("loss/3");
-    await aborted(signal);
+    await waitForAbort(signal);
     throw new RangeError("something else");
   });
   await Promise.all([
@@ -132,7 +132,7 @@ void test("a loss aborts the signal, and is thrown at the end unless the work fa
   ]);
 });
 
-void test("a blocked event loop is refused at its first use of the lock", async () => {
+void test("the first use of a lock after a blocked event loop notices the loss", async () => {
   const uses: ((lock: Lock, signal: AbortSignal) => unknown)[] = [
     (lock) => lock.token,
     (_, signal) => {
@@ -173,7 +173,7 @@ void test("the leader is called again after a loss, and resigns by returning", a
     terms.push(leadership.token);
     if (terms.length === 1) {
       await revoke("leader");
-      await aborted(leadership.signal);
+      await waitForAbort(leadership.signal);
     }
     return "resigned";
   });
@@ -182,7 +182,7 @@ void test("the leader is called again after a loss, and resigns by returning", a
   assert.deepEqual(await client.holders("leader"), []);
 });
 
-void test("a watch reports each event once, and goes on after any of them", async () => {
+void test("a watch reports each event once, and can resume after any event", async () => {
   await client.withLock("watched", () => undefined);
   const seen: string[] = [];
   let position = "";
@@ -202,7 +202,7 @@ void test("a watch reports each event once, and goes on after any of them", asyn
   await assert.rejects(gone, (error) => error instanceof RefusedError && error.code === "position_gone");
 });
 
-void test("https needs the CA, and a token can be replaced while locks are held and waited for", async () => {
+void test("https needs the CA, and an access token can be replaced while locks are held and waited for", async () => {
   const run = (program: string, ...options: string[]): string =>
     execFileSync(program, options, { cwd: cluster.folder, encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] });
   const file = (name: string): string => path.join(cluster.folder, name);
@@ -229,7 +229,7 @@ void test("https needs the CA, and a token can be replaced while locks are held 
   const first = await secure.lock("billing/a", lockOptions);
   const waiting = secure.lock("billing/a", lockOptions);
 
-  // As the handbook says: the nodes first, then the clients, then the nodes forget the old one.
+  // The handbook's order: the nodes add the new access token, the clients switch, and the nodes remove the old one.
   const newEntry = makeToken("new.token");
   writeFileSync(file("tokens.toml"), entry + newEntry);
   node.kill("SIGHUP");
@@ -240,7 +240,7 @@ void test("https needs the CA, and a token can be replaced while locks are held 
   renameSync(file("new.token"), file("old.token"));
   writeFileSync(file("tokens.toml"), newEntry);
   node.kill("SIGHUP");
-  await renewed(first);
+  await waitForRenewal(first);
   await first.release();
   await (await waiting).release();
 
@@ -257,14 +257,14 @@ void test("https needs the CA, and a token can be replaced while locks are held 
   await assert.rejects(new Client(wrongScheme, { timeout: 500 }).lock("a"), /http, not https/);
 });
 
-void test("a killed leader costs no lock, and a waiter goes on waiting", async () => {
+void test("holders and waiters are not affected when the leader is killed", async () => {
   const lock = await client.lock("leader killed", { ttl: 6000 });
   const waiting = client.lock("leader killed", { ttl: 6000 });
   await eventually("it waits", () => queueLength("leader killed"));
   const leader = await cluster.leader();
   leader.kill("SIGKILL");
   await once(leader, "exit");
-  await renewed(lock);
+  await waitForRenewal(lock);
   const { token } = lock;
   await lock.release();
   const next = await waiting;

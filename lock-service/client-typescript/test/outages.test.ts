@@ -1,4 +1,4 @@
-/** What a program notices when nodes hang, against nodes that follow a script: nothing but a second or two. */
+/** Tests that nodes that hang only delay a program by a second or two. Many of these tests use scripted nodes. */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, type Holder } from "../src/index.js";
-import { Cluster, eventually, PATIENCE } from "./cluster.js";
+import { Cluster, eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
 const TASKS = 300;
@@ -18,20 +18,20 @@ const take = (client: Client, times: number): Promise<void>[] =>
 /** An answer that never comes. */
 const hang = (): Promise<undefined> => new Promise(() => undefined);
 
-void test("a hung node costs many calls a second together", async (t) => {
+void test("many calls succeed although one node hangs", async (t) => {
   const nodes = await ScriptedNodes.start(t, 3, ({ node }) => (node === 0 ? hang() : [200, GRANT]));
   const begin = performance.now();
   const tasks: Promise<void>[] = [];
   // Clients begin with different nodes.
   for (let count = 0; count < 6; count += 1)
-    tasks.push(...take(new Client(nodes.urls, { timeout: PATIENCE }), TASKS / 6));
+    tasks.push(...take(new Client(nodes.urls, { timeout: TEST_TIMEOUT }), TASKS / 6));
   await Promise.all(tasks);
-  assert.ok(performance.now() - begin < PATIENCE);
+  assert.ok(performance.now() - begin < TEST_TIMEOUT);
 });
 
 void test("many tasks share few connections", async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, () => [200, GRANT]);
-  const client = new Client(nodes.urls, { timeout: PATIENCE });
+  const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
   await Promise.all(take(client, TASKS));
   assert.ok(nodes.connections <= 64, `${nodes.connections} connections`);
 });
@@ -43,13 +43,13 @@ void test("a wait leaves a hung node, and keeps its ids", async (t) => {
     if (path === "/v1/acquire") hung ??= node;
     return hung === node ? hang() : [200, path === "/v1/acquire" ? GRANT : LEASE];
   });
-  await new Client(nodes.urls, { timeout: PATIENCE }).withLock("a", () => undefined);
+  await new Client(nodes.urls, { timeout: TEST_TIMEOUT }).withLock("a", () => undefined);
   const [first, second] = nodes.to("/v1/acquire").filter(({ body }) => body["wait_ms"] !== 0);
   assert.deepEqual(first?.body, second?.body);
   assert.notEqual(first?.node, second?.node);
 });
 
-void test("a wait that many attempts lose asks for no more than a minute", async (t) => {
+void test("the timeout of a wait stays within a minute after many retries", async (t) => {
   let lost = 0;
   const nodes = await ScriptedNodes.start(t, 1, ({ path, body }) => {
     if (path === "/v1/acquire" && body["wait_ms"] === 0) return [409, TAKEN];
@@ -57,7 +57,7 @@ void test("a wait that many attempts lose asks for no more than a minute", async
     return [200, GRANT];
   });
   await new Client(nodes.urls).withLock("a", () => undefined);
-  // Nodes refuse a request that wants more.
+  // Nodes reject a request whose timeout is longer than a minute.
   const times = nodes.to("/v1/acquire").map(({ headers }) => Number(headers["palisade-timeout-ms"]));
   assert.ok(times.length > 10 && Math.max(...times) <= 60_000, times.join());
 });
@@ -65,9 +65,9 @@ void test("a wait that many attempts lose asks for no more than a minute", async
 void test("a renewal does not queue behind other requests", async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, async ({ path }) => {
     if (path !== "/v1/renew") await sleep(500);
-    return [200, { ...GRANT, ttl_ms: 10 * PATIENCE, renew_after_ms: 100 }];
+    return [200, { ...GRANT, ttl_ms: 10 * TEST_TIMEOUT, renew_after_ms: 100 }];
   });
-  const client = new Client(nodes.urls, { timeout: PATIENCE });
+  const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
   const lock = await client.lock("a");
   const tasks = take(client, 100);
   await eventually("it is renewed", () => nodes.to("/v1/renew").length);
@@ -76,31 +76,31 @@ void test("a renewal does not queue behind other requests", async (t) => {
   await lock.release();
 });
 
-void test("a release that no node confirms goes on in the background", async (t) => {
+void test("a release that no node confirms continues in the background", async (t) => {
   let isBack = false;
   const nodes = await ScriptedNodes.start(t, 2, ({ path }) =>
     path === "/v1/acquire" || isBack ? [200, GRANT] : undefined,
   );
-  const client = new Client(nodes.urls, { timeout: PATIENCE });
+  const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
   const lock = await client.lock("a");
   const begin = performance.now();
   await lock.release();
-  assert.ok(performance.now() - begin < PATIENCE);
+  assert.ok(performance.now() - begin < TEST_TIMEOUT);
   const asked = nodes.requests.length;
   isBack = true;
   await client.close();
   assert.ok(nodes.requests.length > asked);
 });
 
-void test("hundreds of waits share a signal without a warning, and an aborted one frees the lock at once", async (t) => {
+void test("hundreds of waits share a signal without a warning, and an aborted wait frees the lock at once", async (t) => {
   const cluster = await Cluster.start();
   t.after(() => cluster.close());
   const warnings: Error[] = [];
   const listen = (warning: Error): number => warnings.push(warning);
   process.on("warning", listen);
   t.after(() => process.off("warning", listen));
-  const client = new Client(cluster.urls, { timeout: PATIENCE });
-  const holder = await new Client(cluster.urls, { timeout: PATIENCE }).lock("shared signal");
+  const client = new Client(cluster.urls, { timeout: TEST_TIMEOUT });
+  const holder = await new Client(cluster.urls, { timeout: TEST_TIMEOUT }).lock("shared signal");
   const stopping = new AbortController();
   const waits = Array.from({ length: 100 }, () => client.lock("shared signal", { signal: stopping.signal }));
   const ends = Promise.allSettled(waits);
@@ -114,7 +114,7 @@ void test("hundreds of waits share a signal without a warning, and an aborted on
     const aborted = client.lock(`again/${count}`, { signal: stop.signal });
     if (count % 2) await sleep(Math.random() * 3);
     stop.abort();
-    // Unless it was quicker.
+    // The lock may have been acquired before the abort.
     await aborted.then((lock) => lock.release()).catch(() => undefined);
     await (await client.lock(`again/${count}`, { timeout: 0 })).release();
   }
@@ -125,15 +125,15 @@ void test("a maximum hold ends the lock, and lead only reacts to its own loss", 
   const cluster = await Cluster.start();
   t.after(() => cluster.close());
   const [client, other] = [
-    new Client(cluster.urls, { timeout: PATIENCE }),
-    new Client(cluster.urls, { timeout: PATIENCE }),
+    new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
+    new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
   ];
   const lock = await client.lock("long", { maximumHold: 1000 });
   await eventually("the loss is reported", () => lock.signal.aborted);
   assert.match(String(lock.signal.reason), /longer than its maximum hold of 1000 ms/);
   const begin = performance.now();
   await (await other.lock("long")).release();
-  assert.ok(performance.now() - begin < PATIENCE, "before the end of its TTL");
+  assert.ok(performance.now() - begin < TEST_TIMEOUT, "before the end of its TTL");
 
   let terms = 0;
   const failed = client.lead("election", () => {
@@ -144,10 +144,10 @@ void test("a maximum hold ends the lock, and lead only reacts to its own loss", 
   assert.equal(terms, 1);
 });
 
-void test("work is told that it waits for its own lock or permits", async (t) => {
+void test("work that waits for its own lock or permits gets already_held", async (t) => {
   const cluster = await Cluster.start();
   t.after(() => cluster.close());
-  const client = new Client(cluster.urls, { timeout: PATIENCE });
+  const client = new Client(cluster.urls, { timeout: TEST_TIMEOUT });
   const isToldSo = (error: unknown): boolean => error instanceof LockHeldError && error.code === "already_held";
   for (const [name, options] of Object.entries({ exclusive: {}, permits: { permits: 2, limit: 3 } })) {
     const nested = client.withLock(name, options, () => client.lock(name, { ...options, timeout: 5000 }));
@@ -163,7 +163,7 @@ void test("many functions can listen to the signal of a lock without a warning",
   const listen = (warning: Error): number => warnings.push(warning);
   process.on("warning", listen);
   t.after(() => process.off("warning", listen));
-  await new Client(cluster.urls, { timeout: PATIENCE }).withLock("signal", ({ signal }) =>
+  await new Client(cluster.urls, { timeout: TEST_TIMEOUT }).withLock("signal", ({ signal }) =>
     Promise.all(Array.from({ length: 20 }, () => sleep(10, undefined, { signal }))),
   );
   assert.deepEqual(warnings, []);
@@ -173,8 +173,8 @@ void test("onLeader names other leaders, and tells when nobody leads", async (t)
   const cluster = await Cluster.start();
   t.after(() => cluster.close());
   const [client, other] = [
-    new Client(cluster.urls, { timeout: PATIENCE }),
-    new Client(cluster.urls, { timeout: PATIENCE }),
+    new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
+    new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
   ];
   const leaders: (Holder | undefined)[] = [];
   // Nobody gets the lock for a while after its release.

@@ -1,4 +1,4 @@
-/** The package as its users install it, with the example that they copy. */
+/** Installs the package as users do, and runs the example consumer with it. */
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -21,7 +21,7 @@ void test("three consumers of the installed package do the jobs of each customer
   npm("install", "--prefix", program, "--offline", "--no-audit", "--no-fund", path.join(cluster.folder, archive));
   copyFileSync(path.join(import.meta.dirname, "../examples/consumer.js"), path.join(program, "consumer.js"));
 
-  // Its types need neither `@types/node` nor the `dom` library, and projects with CommonJS find them.
+  // The package's types must compile without `@types/node` and the `dom` library, in a CommonJS project.
   const compilerOptions = { module: "commonjs", lib: ["es2022"], types: [], strict: true, noEmit: true };
   writeFileSync(path.join(program, "tsconfig.json"), JSON.stringify({ compilerOptions, files: ["types.ts"] }));
   writeFileSync(

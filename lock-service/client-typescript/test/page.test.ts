@@ -1,4 +1,4 @@
-/** The examples of the handbook's page are correct TypeScript, and run as they are, one after the other. */
+/** Compiles the examples of docs/reference/typescript.md, and runs them one after the other. */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -7,8 +7,8 @@ import { test } from "node:test";
 
 import { Cluster } from "./cluster.js";
 
-/** What the page leaves to its readers. */
-const OWN = `
+/** Definitions that the examples use, but that the page does not show. */
+const DEFINITIONS = `
 const work = async (signal: AbortSignal, token: number) => { signal.throwIfAborted(); console.log("token", token); };
 const left = [true, true, false];
 const workToDo = () => left.shift();
@@ -25,10 +25,10 @@ void test("the examples of the handbook's page run", async (t) => {
   const page = readFileSync(new URL("../../docs/reference/typescript.md", root), "utf8");
   const [first = "", ...rest] = [...page.matchAll(/```ts\n(.*?)```/gs)].map((block) => block[1] ?? "");
   assert.ok(rest.length > 1);
-  let program = [OWN, first, ...rest.map((block) => `{\n${block}}\n`)].join("\n");
+  let program = [DEFINITIONS, first, ...rest.map((block) => `{\n${block}}\n`)].join("\n");
   for (const [node, url] of cluster.urls.entries()) program = program.replace(`http://127.0.0.1:710${node + 1}`, url);
 
-  // Below the package, so that its name is known there.
+  // The folder is inside the package, so that the examples can import the package by its name.
   const folder = new URL("build/page/", root);
   rmSync(folder, { recursive: true, force: true });
   mkdirSync(folder);

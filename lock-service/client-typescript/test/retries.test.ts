@@ -1,4 +1,4 @@
-/** What the client does when nodes fail, against nodes that follow a script. */
+/** Tests what the client does when nodes fail. The nodes follow a script. */
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -28,7 +28,7 @@ void test("a request whose answer was lost is repeated with the same ids on the 
   }
 });
 
-void test("a free lock takes one request, and a taken one is waited for with a lease that lives", async (t) => {
+void test("a free lock needs one request, and a wait creates its lease first", async (t) => {
   const answers: [number, unknown][] = [
     [409, { code: "lock_held", detail: "a is held by b" }],
     [409, { granted: false, code: "still_waiting", retryable: true }],
@@ -42,13 +42,13 @@ void test("a free lock takes one request, and a taken one is waited for with a l
   for (const expected of ["acquire leases acquire acquire leases/revoke", "acquire leases/revoke"]) {
     nodes.requests.length = 0;
     await client.withLock("a", () => undefined);
-    // Whoever waits for long also asks for a sign of life.
+    // During a long wait, the client also sends health checks.
     const asked = nodes.requests.filter(({ path }) => path !== "/healthz");
     assert.equal(asked.map(({ path }) => path.replace("/v1/", "")).join(" "), expected);
   }
 });
 
-void test("what an acquire with an unknown outcome may have taken is freed in the background", async (t) => {
+void test("an acquire with an unknown outcome is cancelled in the background", async (t) => {
   const nodes = await ScriptedNodes.start(t, 2, ({ path }) => (path === "/v1/acquire" ? undefined : [200, LEASE]));
   const client = new Client(nodes.urls, { timeout: 500 });
   await assert.rejects(client.lock("a"), (error) => error instanceof UnavailableError && error.maybeApplied);
@@ -67,7 +67,7 @@ void test("an answer that comes after the deadline grants nothing", async (t) =>
   await assert.rejects(new Client(nodes.urls).lock("a", { ttl: 2700 }), /granted, but could not be renewed/);
 });
 
-void test("a machine that was suspended is refused at its first use of the lock", async (t) => {
+void test("the first use of a lock after a suspension notices the loss", async (t) => {
   if (process.platform !== "linux") {
     t.skip("the monotonic clock counts suspension here");
     return;
@@ -83,7 +83,7 @@ void test("a machine that was suspended is refused at its first use of the lock"
   await assert.rejects(lock.release(), LockLostError);
 });
 
-void test("a token that is replaced while a request is under way is read again", async (t) => {
+void test("an access token that is replaced during a request is read again", async (t) => {
   const folder = mkdtempSync(path.join(os.tmpdir(), "palisade-typescript-"));
   t.after(() => {
     rmSync(folder, { recursive: true });
@@ -104,9 +104,9 @@ void test("a token that is replaced while a request is under way is read again",
   await client.withLock("a", () => undefined);
 });
 
-void test("an answer that arrived while the event loop was blocked counts", async (t) => {
+void test("an answer that arrived while the event loop was blocked is used", async (t) => {
   const nodes = await ScriptedNodes.start(t, 1, ({ path }) => {
-    // After the answer is sent, and before the client can read it.
+    // Block the event loop after the answer is sent, and before the client can read it.
     if (path === "/v1/acquire") setImmediate(block);
     return [200, GRANT];
   });

@@ -14,7 +14,7 @@ export interface Received {
 export const LEASE = { ttl_ms: 15000, renew_after_ms: 5000, position: "1.0" };
 export const GRANT = { ...LEASE, granted: true, locks: [{ lock: "a", token: 7 }] };
 
-/** Gets each request and returns status and body, or undefined to close the connection without an answer. */
+/** Returns the status and the body for a request. `undefined` closes the connection without an answer. */
 export type Script = (request: Received) => [number, unknown] | undefined | Promise<[number, unknown] | undefined>;
 
 /** Nodes that follow a script. */

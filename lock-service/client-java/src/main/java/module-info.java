@@ -1,4 +1,4 @@
-/** Locks that one holder has at a time, in a whole cluster of machines. */
+/** The client of Palisade, a distributed lock service. */
 module palisade.client {
     exports palisade.client;
 }

@@ -18,17 +18,17 @@ import org.junit.jupiter.api.DynamicTest;
 import org.junit.jupiter.api.TestFactory;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Settings as people save and type them: the tables in tests/inputs. */
+/** Tests how the client parses settings, with the tables in tests/inputs that the clients of all languages share. */
 final class InputsTest {
     @TempDir
     Path folder;
 
-    /** What the client makes of an input, or null if nothing was given. */
+    /** Parses an input as the client does. Returns null if the input counts as not given. */
     interface Reader {
         Object read(byte[] input) throws Exception;
     }
 
-    /** A test for each row of a table that can stand there. */
+    /** Creates a test for each row of the table that applies to {@code where}: a file, a variable or the program. */
     private static Stream<DynamicTest> rows(String table, String where, Reader reader) throws Exception {
         List<Map<String, Object>> rows = Json.objects(Json.read(Files.readString(Path.of("../../tests/inputs", table + ".json"))));
         return rows.stream()
@@ -52,7 +52,7 @@ final class InputsTest {
         return Files.write(folder.resolve("file"), content);
     }
 
-    /** What the client finds with these variables, and with a program that names endpoints or none. */
+    /** Returns the settings of a client with these environment variables and these endpoints, which may be none. */
     private Settings settings(Map<String, String> variables, String... endpoints) {
         Map<String, String> environment = new HashMap<>(variables);
         environment.putIfAbsent("XDG_CONFIG_HOME", folder.toString());
@@ -64,7 +64,7 @@ final class InputsTest {
     }
 
     private static List<String> urls(Settings settings) {
-        // The tables name every port.
+        // The URLs in the tables always have a port, like those of the nodes.
         return settings.nodes().stream().map(node -> node.url).toList();
     }
 
@@ -89,7 +89,7 @@ final class InputsTest {
     Stream<DynamicTest> ca_files() throws Exception {
         return rows("ca-files", "file", input -> {
             Path file = save(input);
-            Trust.in(file, null);
+            Trust.sslContext(file, null);
             return (long) Trust.certificates(TextFile.read(file)).size();
         });
     }
@@ -115,7 +115,7 @@ final class InputsTest {
         });
     }
 
-    /** Null if there are no settings. */
+    /** Returns the result of {@code settings}, or null if it fails because no endpoints are given. */
     private static Object orNull(Callable<Object> settings) throws Exception {
         try {
             return settings.call();

@@ -27,7 +27,7 @@ class JsonTest {
     }
 
     @Test
-    void a_text_that_is_no_unicode_stays_distinguishable() {
+    void an_unpaired_surrogate_is_escaped() {
         assertEquals("\"\\ud83d\"", Json.write("\ud83d"));
     }
 

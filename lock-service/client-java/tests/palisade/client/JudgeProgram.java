@@ -20,9 +20,10 @@ import java.util.function.LongConsumer;
 import java.util.stream.LongStream;
 
 /**
- * A program that uses the client, for the judge that compares the clients of all languages. It reads requests as lines
- * of JSON from standard input, and writes the answers to standard output. {@code PLANTED_BUG} makes it behave wrongly,
- * to show that the judge finds that.
+ * The program through which the judge tests this client. The judge compares the clients of all languages.
+ *
+ * <p>The program reads requests as lines of JSON from standard input, and writes the answers to standard output.
+ * {@code PLANTED_BUG} turns on a deliberate bug, to show that the judge finds it.
  */
 final class JudgeProgram {
     private static final String BUG = System.getenv().getOrDefault("PLANTED_BUG", "");
@@ -30,7 +31,7 @@ final class JudgeProgram {
     private PalisadeClient client;
     private HeldLock lock;
     private Thread taking;
-    /** Further locks, for measurements. */
+    /** The locks that {@link #takeMany} has acquired. */
     private final Queue<HeldLock> kept = new ConcurrentLinkedQueue<>();
 
     private JudgeProgram() {}
@@ -153,7 +154,7 @@ final class JudgeProgram {
                 .onLost(loss -> print(Map.of("event", "lost", "token", token.join(), "message", loss.getMessage())));
         if (request.get("ttl_ms") != null) {
             long ttl = Json.number(request, "ttl_ms");
-            // The shortest TTLs leave less time to stop than the default.
+            // Very short TTLs need a stop time below the default.
             wanted.ttl(Duration.ofMillis(ttl)).stopTime(Duration.ofMillis(Math.min(ttl / 8, 1_000)));
         }
         if (request.get("timeout_ms") != null) {
@@ -165,7 +166,7 @@ final class JudgeProgram {
         return Map.of("token", token.join());
     }
 
-    /** Takes and releases locks side by side, each thread its own, and counts. */
+    /** Each thread acquires and releases its own lock in a loop. Returns the total number of cycles. */
     private long cycles(long workers, long time) throws InterruptedException {
         long until = BootClock.now() + time;
         LongAdder cycles = new LongAdder();
@@ -189,14 +190,16 @@ final class JudgeProgram {
         return cycles.sum();
     }
 
-    /** Has many threads take and release locks. With fewer locks than threads, they queue. */
+    /**
+     * Each thread acquires and releases a lock in a loop. With fewer locks than threads, threads compete for a lock.
+     */
     private Map<String, Object> tasks(Map<String, Object> request) throws InterruptedException {
         long workers = Json.number(request, "workers");
         long locks = Json.number(request, "locks");
         long until = BootClock.now() + Json.number(request, "ms");
         boolean isShared = locks < workers;
         Tally tally = new Tally();
-        together(workers, worker -> {
+        runInParallel(workers, worker -> {
             String name = Json.text(request, "prefix") + worker % locks;
             while (BootClock.now() < until) {
                 HeldLock[] taken = new HeldLock[1];
@@ -213,15 +216,15 @@ final class JudgeProgram {
     private Map<String, Object> takeMany(Map<String, Object> request) throws InterruptedException {
         Duration ttl = Duration.ofMillis(Json.number(request, "ttl_ms"));
         Tally tally = new Tally();
-        together(Json.number(request, "count"), number ->
+        runInParallel(Json.number(request, "count"), number ->
                 tally.call(false, () -> kept.add(client.lock(Json.text(request, "prefix") + number).ttl(ttl).acquire())));
         return tally.answer(false);
     }
 
-    /** Releases at the same time all that {@link #takeMany} took. */
+    /** Releases all locks of {@link #takeMany} at the same time. */
     private Map<String, Object> giveBack() throws InterruptedException {
         Tally tally = new Tally();
-        together(kept.size(), number -> tally.call(false, kept.remove()::close));
+        runInParallel(kept.size(), number -> tally.call(false, kept.remove()::close));
         return tally.answer(false);
     }
 
@@ -232,8 +235,8 @@ final class JudgeProgram {
         return thread;
     }
 
-    /** Runs {@code work} with 0 to {@code count - 1} at the same time, and waits for all. */
-    private static void together(long count, LongConsumer work) throws InterruptedException {
+    /** Runs {@code work} in one thread for each number from 0 to {@code count - 1}, and waits for all threads. */
+    private static void runInParallel(long count, LongConsumer work) throws InterruptedException {
         for (Thread thread : LongStream.range(0, count).mapToObj(number -> start(() -> work.accept(number))).toList()) {
             thread.join();
         }
@@ -252,7 +255,10 @@ final class JudgeProgram {
         private final Set<String> messages = new LinkedHashSet<>();
         private final Map<String, Long> granted = new HashMap<>();
 
-        /** Does one acquire or release. Waiting for a lock that others have says nothing about the client. */
+        /**
+         * Runs one acquire or release. A wait for another holder is not timed, because it says nothing about the
+         * client.
+         */
         boolean call(boolean isWait, Work work) {
             long begin = BootClock.now();
             String error = null;
@@ -275,7 +281,7 @@ final class JudgeProgram {
             return error == null;
         }
 
-        /** Measures the time since the lock was granted before. */
+        /** Measures the time since the previous grant of this lock. */
         synchronized void grant(String name) {
             long now = BootClock.now();
             longestGap = Math.max(longestGap, now - granted.getOrDefault(name, now));
@@ -337,7 +343,8 @@ final class JudgeProgram {
             int factor = BUG.equals("renews-too-late") ? 6 : 1;
             super.confirm(sent, factor * ttl, factor * renewAfter);
             if (BUG.equals("believes-late-answers")) {
-                // The longer the answer is on its way, the more often the process is paused meanwhile.
+                // The bug counts the TTL from a delayed answer. A long delay makes it likelier that a pause falls into
+                // it.
                 cluster.background.execute(() -> believe(ttl));
             }
         }
@@ -372,7 +379,7 @@ final class JudgeProgram {
                 } catch (RefusedException itHasEnded) {
                     return;
                 } catch (UnavailableException | InterruptedException error) {
-                    // It may still live.
+                    // The lease may still exist.
                 }
                 pause(300);
             }
@@ -382,7 +389,7 @@ final class JudgeProgram {
             try {
                 Thread.sleep(time);
             } catch (InterruptedException nobodyDoesThis) {
-                // Then it goes on earlier.
+                // The thread only continues earlier.
             }
         }
     }

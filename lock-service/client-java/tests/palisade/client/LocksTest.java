@@ -8,7 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
-import static palisade.client.TestCluster.PATIENCE;
+import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
 import java.io.File;
@@ -33,7 +33,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInfo;
 
-/** What a lock promises, on a real cluster. */
+/** Tests the guarantees of locks on a real cluster. */
 class LocksTest {
     private static TestCluster cluster;
     private static final ExecutorService THREADS = threads();
@@ -41,7 +41,7 @@ class LocksTest {
     private PalisadeClient client;
     private String name;
 
-    /** Virtual threads where Java has them. */
+    /** Uses virtual threads if this version of Java has them. */
     private static ExecutorService threads() {
         try {
             return (ExecutorService) Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
@@ -68,7 +68,7 @@ class LocksTest {
     }
 
     @Test
-    void a_lock_has_one_holder_and_a_later_one_has_a_larger_token() throws Exception {
+    void the_next_holder_has_a_higher_fencing_token() throws Exception {
         long token;
         try (var first = client.lock(name).acquire()) {
             token = first.token();
@@ -108,7 +108,7 @@ class LocksTest {
     }
 
     @Test
-    void it_is_renewed_while_it_is_held_and_while_it_is_waited_for() throws Exception {
+    void the_leases_of_holders_and_waiters_are_renewed() throws Exception {
         Future<HeldLock> waiter;
         try (var holder = client.lock(name).ttl(ofSeconds(3)).acquire()) {
             waiter = THREADS.submit(() -> client.lock(name).ttl(ofSeconds(3)).timeout(ChronoUnit.FOREVER.getDuration()).acquire());
@@ -147,7 +147,7 @@ class LocksTest {
     }
 
     @Test
-    void a_minimum_hold_keeps_the_next_out() throws Exception {
+    void a_minimum_hold_blocks_the_lock_after_its_release() throws Exception {
         client.lock(name).minimumHold(ofSeconds(60)).acquire().close();
         assertThrows(LockHeldException.class, () -> client.lock(name).timeout(ZERO).acquire());
     }
@@ -162,10 +162,10 @@ class LocksTest {
         String message = assertThrows(LockLostException.class, lock::token).getMessage();
         assertTrue(message.contains("the cluster ended its lease"), message);
         assertThrows(LockLostException.class, lock::close);
-        lock.close(); // A second time is harmless.
+        lock.close(); // A second call does nothing.
         assertEquals(1, reported.size());
 
-        // An error of the work comes first.
+        // If the work throws, its exception is thrown, and the loss is attached as a suppressed exception.
         var error = assertThrows(ArithmeticException.class, () -> {
             try (var other = client.lock(name).acquire()) {
                 cluster.revoke(name);
@@ -177,7 +177,7 @@ class LocksTest {
     }
 
     @Test
-    void a_holder_that_reaches_no_node_learns_it_and_a_call_says_why() throws Exception {
+    void an_unreachable_cluster_causes_a_loss_with_a_reason() throws Exception {
         List<LockLostException> reported = Collections.synchronizedList(new ArrayList<>());
         try (var others = new TestCluster(1).ready()) {
             PalisadeClient client = PalisadeClient.builder(others.urls.get(0)).timeout(ofSeconds(1)).build();
@@ -200,17 +200,17 @@ class LocksTest {
         waiter.join();
         assertEquals(0, cluster.waiters(name));
 
-        // An interrupt of the work does not keep its lock from being released.
+        // An interrupted thread can still release its lock.
         Thread.currentThread().interrupt();
         lock.close();
         assertTrue(Thread.interrupted());
         assertEquals(0, cluster.holders(name));
 
         for (int round = 0; round < 50; round++) {
-            // Before, while and after the request is on its way.
+            // The interrupt comes before, during or after the request.
             Thread taker = new Thread(() -> assertThrows(InterruptedException.class, () -> {
                 client.lock(name).ttl(ofHours(1)).acquire().close();
-                Thread.sleep(PATIENCE);
+                Thread.sleep(TEST_TIMEOUT);
             }));
             taker.start();
             Thread.sleep(0, 100_000 * round % 1_000_000);
@@ -266,7 +266,7 @@ class LocksTest {
     }
 
     @Test
-    void a_watch_reports_each_event_once_and_goes_on_after_any_of_them() throws Exception {
+    void a_watch_resumes_after_any_event() throws Exception {
         client.lock(name).acquire().close();
         String first;
         try (var events = client.watch(name).after("1.0")) {
@@ -344,7 +344,7 @@ class LocksTest {
                     .onLeader(leader -> leaders.add(Optional.ofNullable(leader)))
                     .lead(leadership -> {
                         leads.countDown();
-                        Thread.sleep(PATIENCE);
+                        Thread.sleep(TEST_TIMEOUT);
                         return null;
                     })));
             standby.start();
@@ -355,7 +355,7 @@ class LocksTest {
         standby.interrupt();
         standby.join();
         assertEquals(0, cluster.holders(name));
-        // Its own term is no news to it; only that nobody leads, for a moment.
+        // The standby is not told that it leads itself. It may be told that nobody leads, between the two leaders.
         assertTrue(leaders.stream().allMatch(Optional::isEmpty), leaders.toString());
     }
 
@@ -406,7 +406,7 @@ class LocksTest {
     }
 
     @Test
-    void https_needs_the_authority_and_a_cluster_with_tokens_one_of_them() throws Exception {
+    void a_secure_cluster_needs_the_ca_and_an_access_token() throws Exception {
         Path folder = Files.createDirectory(cluster.folder.resolve("tls"));
         run(folder, "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=API -keyout ca.key -out ca.crt");
         run(folder, "openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=a -keyout a.key -out a.csr");

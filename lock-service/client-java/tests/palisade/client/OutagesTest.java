@@ -23,13 +23,13 @@ import org.junit.jupiter.api.Test;
 import palisade.client.ScriptedNodes.Answer;
 import palisade.client.ScriptedNodes.Request;
 
-/** What programs notice of a node that fails: nothing. */
+/** Tests that programs get no error when a node fails. */
 class OutagesTest {
     private static Answer granted(Request request) {
         return Answer.of(200, request.path().equals("/v1/acquire") ? GRANT : LEASE);
     }
 
-    /** Has many threads take and release a lock of their own, and returns what failed. */
+    /** Starts threads that each acquire and release a lock of their own. Returns their errors. */
     private static Queue<Throwable> cycle(PalisadeClient client, int threads) throws InterruptedException {
         Queue<Throwable> errors = new ConcurrentLinkedQueue<>();
         List<Thread> running = IntStream.range(0, threads).mapToObj(number -> new Thread(() -> {
@@ -47,8 +47,8 @@ class OutagesTest {
     }
 
     @Test
-    void a_dead_address_costs_many_threads_no_error() throws Exception {
-        // Connections to it end in the queue of the system, without an answer.
+    void a_dead_address_causes_no_error_in_many_threads() throws Exception {
+        // The system queues the connections to the silent socket, and nobody ever answers them.
         try (var nodes = new ScriptedNodes(2, OutagesTest::granted);
                 var silent = new ServerSocket(0, 1_000, InetAddress.getLoopbackAddress())) {
             for (String dead : List.of("http://127.0.0.1:1", "http://127.0.0.1:" + silent.getLocalPort())) {
@@ -114,7 +114,7 @@ class OutagesTest {
     }
 
     @Test
-    void a_release_goes_on_in_the_background_until_it_is_confirmed() throws Exception {
+    void a_release_continues_in_the_background_until_it_is_confirmed() throws Exception {
         boolean[] isDown = {false};
         try (var nodes = new ScriptedNodes(1, request -> isDown[0] && request.path().equals("/v1/leases/revoke")
                 ? Answer.problem(503, "no_leader", true) : granted(request))) {
@@ -122,7 +122,7 @@ class OutagesTest {
             isDown[0] = true;
             long begin = BootClock.now();
             lock.close();
-            assertTrue(BootClock.now() - begin < TestCluster.PATIENCE / 2, "the caller waits for a short time");
+            assertTrue(BootClock.now() - begin < TestCluster.TEST_TIMEOUT / 2, "the caller waits for a short time");
             isDown[0] = false;
             int tried = nodes.at("/v1/leases/revoke").size();
             eventually("it is tried again", () -> nodes.at("/v1/leases/revoke").size() > tried);

@@ -17,9 +17,9 @@ import javax.tools.ToolProvider;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** The examples of the handbook's page, {@code docs/reference/java.md}, work as they are. */
+/** Compiles and runs the examples of {@code docs/reference/java.md}. */
 class PageTest {
-    private static final String SURROUNDINGS = """
+    private static final String PROGRAM_TEMPLATE = """
             import java.nio.file.Path;
             %s
             public class Page {
@@ -34,8 +34,8 @@ class PageTest {
             """;
 
     /**
-     * Two instances of a service. What {@code @EnableScheduling} and {@code @EnableAspectJAutoProxy} add stands here by name,
-     * because Debian's Spring cannot subclass configurations with Java 17.
+     * Starts two instances of a service. It lists the beans that {@code @EnableScheduling} and
+     * {@code @EnableAspectJAutoProxy} would add, because Debian's Spring cannot subclass configurations with Java 17.
      */
     private static final String SERVICE = """
 
@@ -64,7 +64,7 @@ class PageTest {
     }
 
     @Test
-    void its_examples_run(@TempDir Path folder) throws Exception {
+    void the_examples_run(@TempDir Path folder) throws Exception {
         List<String> statements = examples.stream()
                 .filter(block -> !block.contains("springframework") && !block.contains("Path.of(")).toList();
         try (var cluster = new TestCluster(3).ready()) {
@@ -73,7 +73,7 @@ class PageTest {
                 code = code.replace("http://127.0.0.1:710" + (node + 1), cluster.urls.get(node));
             }
             String imports = code.lines().filter(line -> line.startsWith("import ")).collect(Collectors.joining("\n"));
-            String source = SURROUNDINGS.formatted(imports, code.replaceAll("(?m)^import .*$", ""));
+            String source = PROGRAM_TEMPLATE.formatted(imports, code.replaceAll("(?m)^import .*$", ""));
             String printed = run(folder, "Page", source);
             assertTrue(Pattern.compile("nobody else is here; fencing token \\d+\n.*granted.*released.*SUPERSEDED", Pattern.DOTALL)
                     .matcher(printed).find(), printed);

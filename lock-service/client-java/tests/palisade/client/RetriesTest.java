@@ -30,7 +30,7 @@ import org.junit.jupiter.api.io.TempDir;
 import palisade.client.ScriptedNodes.Answer;
 import palisade.client.ScriptedNodes.Request;
 
-/** What the client does when nodes fail. */
+/** Tests what the client does when nodes fail. */
 class RetriesTest {
     private static Answer granted(Request request) {
         return Answer.of(200, request.path().equals("/v1/acquire") ? GRANT : LEASE);
@@ -48,13 +48,14 @@ class RetriesTest {
                 assertEquals(2, sent.size());
                 assertEquals(sent.get(0).body(), sent.get(1).body());
             }
-            // The release was sent on a connection that had been idle, so it first got a new one.
+            // Only the acquire moves to another node. The release failed on a reused connection, so the client first
+            // retried it on a new connection to the same node.
             assertNotEquals(nodes.at("/v1/acquire").get(0).node(), nodes.at("/v1/acquire").get(1).node());
         }
     }
 
     @Test
-    void a_free_lock_takes_one_request_and_a_taken_one_is_waited_for_with_a_lease_that_lives() throws Exception {
+    void a_free_lock_needs_one_request_and_a_wait_creates_its_lease_first() throws Exception {
         var refusals = new ConcurrentLinkedQueue<>(List.of("lock_held", "held_back"));
         try (var nodes = new ScriptedNodes(1, request -> {
             boolean isTry = request.path().equals("/v1/acquire") && Json.number(request.body(), "wait_ms") == 0;
@@ -87,7 +88,7 @@ class RetriesTest {
 
     @Test
     void an_acquire_with_an_unknown_outcome_is_cancelled_and_its_lease_ended() throws Exception {
-        // The first answer is lost. The second one does not tell what became of the first request.
+        // The first answer is lost. The second answer does not show whether the first request had an effect.
         for (Answer second : new Answer[] {null, Answer.problem(403, "forbidden", false)}) {
             var acquires = new AtomicInteger();
             try (var nodes = new ScriptedNodes(2, request ->
@@ -123,11 +124,11 @@ class RetriesTest {
     }
 
     @Test
-    void a_call_ends_at_its_deadline_even_if_the_answer_drips() throws Exception {
+    void a_call_ends_at_its_deadline_even_if_the_answer_comes_slowly() throws Exception {
         try (var nodes = new ScriptedNodes(1, request -> new Answer(200, " ".repeat(3_000), 100))) {
             long begin = BootClock.now();
             assertThrows(UnavailableException.class, () -> nodes.client().timeout(ofMillis(500)).build().lock("a").acquire());
-            assertTrue(BootClock.now() - begin < TestCluster.PATIENCE);
+            assertTrue(BootClock.now() - begin < TestCluster.TEST_TIMEOUT);
         }
     }
 
@@ -162,7 +163,7 @@ class RetriesTest {
                 call.get();
             }
             threads.shutdown();
-            // Each call once, and the budget: 30 retries at once, then 10 a second.
+            // Each call sends one request. The retry budget allows 30 more at once, and then 10 per second.
             long seconds = (BootClock.now() - begin) / 1000 + 1;
             int sent = nodes.at("/v1/acquire").size();
             assertTrue(sent <= 40 + 30 + 10 * seconds, sent + " requests in " + seconds + " s");
@@ -170,11 +171,11 @@ class RetriesTest {
     }
 
     @Test
-    void a_bearer_token_that_was_replaced_is_read_again_before_the_request_is_refused(@TempDir Path folder) throws Exception {
+    void a_replaced_access_token_is_read_again_after_a_rejection(@TempDir Path folder) throws Exception {
         Path file = Files.writeString(folder.resolve("token"), "first\n");
         try (var nodes = new ScriptedNodes(1, request -> {
             if (request.authorization().equals("Bearer first")) {
-                // Replaced while the request was on its way.
+                // The file is replaced while the request is on its way.
                 Files.writeString(file, "\uFEFFsecond", StandardCharsets.UTF_16LE);
                 return Answer.problem(401, "unauthenticated", false);
             }
@@ -182,7 +183,7 @@ class RetriesTest {
         })) {
             PalisadeClient client = nodes.client().tokenFile(file).build();
             client.lock("a").acquire().close();
-            Files.delete(file); // for a moment
+            Files.delete(file); // The file can be missing while it is being replaced.
             client.lock("a").acquire().close();
             PalisadeClient wrong = nodes.client().token("third").build();
             assertEquals("unauthenticated", assertThrows(RefusedException.class, () -> wrong.lock("a").acquire()).code());

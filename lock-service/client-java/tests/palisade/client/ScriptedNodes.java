@@ -21,10 +21,10 @@ final class ScriptedNodes implements AutoCloseable {
     static final Map<String, Object> GRANT = Map.of("ttl_ms", 15_000, "renew_after_ms", 5_000, "position", "1.0",
             "granted", true, "locks", List.of(Map.of("lock", "a", "token", 7)));
 
-    /** {@code port} is the client's, and so tells its connections apart. */
+    /** {@code port} is the client's port, which identifies the connection. */
     record Request(int node, String path, Map<String, Object> body, String authorization, String traceparent, int port) {}
 
-    /** An answer. The delay comes before each of its bytes. */
+    /** The node waits {@code delay} milliseconds before each byte of the body. */
     record Answer(int status, String body, long delay) {
         static Answer of(int status, Map<String, Object> body) {
             return new Answer(status, Json.write(body), 0);
@@ -35,7 +35,7 @@ final class ScriptedNodes implements AutoCloseable {
         }
     }
 
-    /** Null closes the connection without an answer. */
+    /** Returns the answer to a request. Null closes the connection without an answer. */
     interface Script {
         Answer answer(Request request) throws Exception;
     }
@@ -87,9 +87,9 @@ final class ScriptedNodes implements AutoCloseable {
         }
     }
 
-    /** Patient, for busy machines. */
+    /** Prepares a client of these nodes. Its timeout is long, so that tests also pass on a busy machine. */
     PalisadeClient.Builder client() {
-        return PalisadeClient.builder(urls.toArray(String[]::new)).timeout(Duration.ofMillis(TestCluster.PATIENCE));
+        return PalisadeClient.builder(urls.toArray(String[]::new)).timeout(Duration.ofMillis(TestCluster.TEST_TIMEOUT));
     }
 
     List<String> paths() {

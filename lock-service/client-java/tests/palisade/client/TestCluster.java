@@ -19,11 +19,11 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.stream.Stream;
 
-/** Nodes of {@code $PALISADED} on loopback, each in a process that ends with this one. */
+/** A cluster of real {@code $PALISADED} processes on loopback. They end when the test process ends. */
 final class TestCluster implements AutoCloseable {
     static final String PALISADED = System.getenv().getOrDefault("PALISADED", "palisaded");
-    /** Only a test that has failed waits this long. */
-    static final long PATIENCE = 60_000;
+    /** A timeout in milliseconds that is so long that only a failing test reaches it. */
+    static final long TEST_TIMEOUT = 60_000;
     private static final HttpClient HTTP = HttpClient.newHttpClient();
 
     final Path folder = Files.createTempDirectory("palisade-java-");
@@ -74,7 +74,7 @@ final class TestCluster implements AutoCloseable {
         nodes.get(Integer.parseInt(name.substring(1))).destroyForcibly().waitFor();
     }
 
-    /** A lock, as the API of a node that still runs shows it. */
+    /** Reads the state of a lock from the first node that still runs. */
     Map<String, Object> view(String lock) throws Exception {
         for (int node = 0; node < nodes.size(); node++) {
             if (nodes.get(node).isAlive()) {
@@ -106,21 +106,23 @@ final class TestCluster implements AutoCloseable {
         return Json.readObject(HTTP.send(request, BodyHandlers.ofString()).body());
     }
 
-    /** Waits until something is true. Errors of the network count as not yet. */
-    static void eventually(String promise, Callable<Boolean> look) throws Exception {
-        for (long until = BootClock.now() + PATIENCE; BootClock.now() < until; Thread.sleep(20)) {
+    /** Waits until {@code condition} returns true. After a network error, it is called again. */
+    static void eventually(String description, Callable<Boolean> condition) throws Exception {
+        for (long until = BootClock.now() + TEST_TIMEOUT; BootClock.now() < until; Thread.sleep(20)) {
             try {
-                if (look.call()) {
+                if (condition.call()) {
                     return;
                 }
             } catch (IOException notYet) {
-                // Look again.
+                // Try again.
             }
         }
-        throw new AssertionError("never came true: " + promise);
+        throw new AssertionError("never came true: " + description);
     }
 
-    /** Ports that outgoing connections do not use, so they stay free until the nodes listen. */
+    /**
+     * Finds free ports below the range that outgoing connections use, so the ports stay free until the nodes listen.
+     */
     static List<Integer> freePorts(int count) {
         List<Integer> found = new ArrayList<>();
         while (found.size() < count) {
@@ -130,7 +132,7 @@ final class TestCluster implements AutoCloseable {
                     found.add(port);
                 }
             } catch (IOException taken) {
-                // Try another.
+                // Try another port.
             }
         }
         return found;

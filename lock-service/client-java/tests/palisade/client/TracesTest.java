@@ -12,7 +12,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 class TracesTest {
-    /** As much of OpenTelemetry's API as the client uses. */
+    /** The part of OpenTelemetry's API that the client uses. */
     private static final String API = """
             package io.opentelemetry.api.trace;
             public interface Span {

@@ -7,15 +7,19 @@ import java.io.RandomAccessFile;
 import java.io.UncheckedIOException;
 
 /**
- * Milliseconds on a clock that never goes back and, on Linux, runs on while the machine is suspended.
+ * A clock in milliseconds that never goes back. On Linux, it includes the time for which the machine was suspended.
  *
- * <p>{@link System#nanoTime} stands still then. Linux' {@code /proc/uptime} does not, but costs a system call. So it is only
- * read when the wall clock has moved: after a suspension, or because somebody set it.
+ * <p>{@link System#nanoTime} stops during a suspension. Linux's {@code /proc/uptime} does not stop, but reading it
+ * costs a system call. So this class reads the file only when the wall clock has jumped: after a suspension, or because
+ * somebody set the clock.
  */
 final class BootClock {
     private static final RandomAccessFile UPTIME = open(new File("/proc/uptime"));
     private static final long OFFSET = uptime() - awake();
-    /** For how long the machine has been suspended. Written before {@code difference}, so that nobody misses it. */
+    /**
+     * For how long the machine has been suspended. This field is written before {@code difference}, so a thread that
+     * sees the new difference also sees the suspension.
+     */
     private static volatile long suspended;
     /** Wall clock minus {@code awake}, when {@code suspended} was last computed. */
     private static volatile long difference = System.currentTimeMillis() - awake();
@@ -25,12 +29,12 @@ final class BootClock {
     static long now() {
         long awake = awake();
         if (Math.abs(System.currentTimeMillis() - awake - difference) > 20) {
-            look();
+            updateSuspended();
         }
         return awake + OFFSET + suspended;
     }
 
-    private static synchronized void look() {
+    private static synchronized void updateSuspended() {
         long newDifference = System.currentTimeMillis() - awake();
         suspended = Math.max(suspended, uptime() - awake() - OFFSET);
         difference = newDifference;
@@ -48,7 +52,7 @@ final class BootClock {
         }
     }
 
-    /** Since the machine's boot; always 0 on other systems than Linux. */
+    /** Returns the milliseconds since the machine's boot. Returns 0 on systems other than Linux. */
     private static long uptime() {
         if (UPTIME == null) {
             return 0;

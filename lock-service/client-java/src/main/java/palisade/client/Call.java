@@ -17,35 +17,42 @@ import java.util.concurrent.ThreadLocalRandom;
 import java.util.stream.Collectors;
 
 /**
- * One call: a request that is repeated on the cluster's nodes until there is an answer or its time is up. Nothing else in
- * this package retries. A repeat carries the same ids, so it never has a second effect. All times are in milliseconds.
+ * A call is a request that is retried on the cluster's nodes until one answers or the time is up. An attempt goes to
+ * one node, and a round asks each node once.
+ *
+ * <p>A retry carries the same ids, so it never has a second effect. All times are in milliseconds.
  */
 final class Call {
     /**
-     * How long one node may take before the next is asked. In each further round it is twice as long, so that a busy machine
-     * makes the client slow, without errors.
+     * How long one node may take before the client asks the next node. The time doubles with each round, so that a busy
+     * machine makes calls slow but does not make them fail.
      */
-    static final long ATTEMPT = 1_000;
-    private static final long LONGEST_ATTEMPT = 8_000;
-    /** A repeat with less time would only hide why the earlier attempts failed. */
-    private static final long SHORTEST_REPEAT = 50;
+    static final long ATTEMPT_TIMEOUT = 1_000;
+    private static final long MAX_ATTEMPT_TIMEOUT = 8_000;
+    /**
+     * A retry needs at least this much time. With less, its timeout would only hide why the earlier attempts failed.
+     */
+    private static final long MIN_RETRY_TIME = 50;
     private static final long FIRST_PAUSE = 50;
-    private static final long LONGEST_PAUSE = 1_000;
+    private static final long MAX_PAUSE = 1_000;
     /** The longest pause that a node may ask for. */
-    private static final long LONGEST_RETRY_AFTER = 5_000;
-    /** The whole cluster rejects such requests for a while, so that no node is at fault. */
-    private static final Set<String> REJECTED_BY_ALL = Set.of("quota_exceeded", "limit_reached", "disk_full");
-    /** The cluster's decisions on this very request, ids included. They also tell what became of earlier attempts. */
-    private static final Set<String> DECISIONS = Set.of("lease_not_found", "lock_held", "already_held", "already_waiting",
+    private static final long MAX_RETRY_AFTER = 5_000;
+    /** With these codes, all nodes reject the request for a while. They do not mean that a node has failed. */
+    private static final Set<String> CLUSTER_WIDE_CODES = Set.of("quota_exceeded", "limit_reached", "disk_full");
+    /**
+     * With these codes, the cluster has decided on this exact request and its ids. So the outcome of earlier attempts
+     * is known too.
+     */
+    private static final Set<String> DECISION_CODES = Set.of("lease_not_found", "lock_held", "already_held", "already_waiting",
             "mode_mismatch", "token_stale", "grant_ended", "lease_ended", "wait_timeout", "position_gone");
 
-    private static final String PEER_PORT = "nodes use this port for each other";
+    private static final String PEER_PORT_HINT = "nodes use this port for each other";
 
     private final Cluster cluster;
     private final String path;
     private final String body;
     private long until;
-    private long attempt = ATTEMPT;
+    private long attempt = ATTEMPT_TIMEOUT;
     private long wait;
     private boolean isRenewal;
     private boolean isRelease;
@@ -54,45 +61,47 @@ final class Call {
     private final Map<String, String> failures = new LinkedHashMap<>();
     private Map<String, Object> rejection;
     private boolean maybeApplied;
-    /** How many attempts in a row ended with a certificate that is not accepted. */
-    private int untrusted;
-    /** When the first attempt was sent, and the last one. */
+    /** How many attempts in a row failed because the client did not accept the node's certificate. */
+    private int untrustedInRow;
+    /** When the first attempt was sent. {@code sent} is the same for the latest attempt. */
     private long began;
     private long sent;
     /** The access token of the last attempt, or null. */
     private String token;
     private final Credentials.Rejections rejections = new Credentials.Rejections();
 
-    /** A POST, or a GET if the body is null. */
+    /** Prepares a POST request, or a GET request if the body is null. */
     Call(Cluster cluster, String path, Map<String, Object> body) {
         this.cluster = cluster;
         this.path = path;
         this.body = body == null ? null : Json.write(body);
     }
 
-    /** When to give up; by default after the client's timeout, which begins when the request is sent. */
+    /**
+     * Sets when to give up. By default, the call gives up when the client's timeout has passed since the first attempt.
+     */
     Call until(long time) {
         until = time;
         return this;
     }
 
-    /** For how long a node may hold the request back, because it waits in a queue. */
+    /** Sets how long the request may wait for a lock at a node. */
     Call waiting(long time) {
         wait = time;
         return this;
     }
 
     /**
-     * Makes this a renewal, whose attempts are shorter. It is exempt from the budget of retries and from waiting for other
-     * requests, because it keeps locks held.
+     * Marks this call as a renewal, with attempts of at most {@code longestAttempt} in the first round. Renewals keep
+     * locks held. So they need no retry budget, and do not wait for other requests.
      */
     Call renewal(long longestAttempt) {
-        attempt = Math.min(ATTEMPT, longestAttempt);
+        attempt = Math.min(ATTEMPT_TIMEOUT, longestAttempt);
         isRenewal = true;
         return this;
     }
 
-    /** Makes this a release, which is exempt from the budget of retries, because others wait for it. */
+    /** Marks this call as a release. Releases need no retry budget, because other programs wait for the lock. */
     Call release() {
         isRelease = true;
         return this;
@@ -108,68 +117,71 @@ final class Call {
         return began;
     }
 
-    /** When the attempt was sent that has been answered. */
+    /** When the attempt that got the answer was sent. */
     long sent() {
         return sent;
     }
 
-    /** Sends the request and waits for the answer, which may be {@code granted: false}: still waiting. */
+    /**
+     * Sends the request, with retries, and returns the answer. {@code granted: false} means that the request is still
+     * waiting.
+     */
     Map<String, Object> answer() throws InterruptedException {
-        for (long longestPause = FIRST_PAUSE; ; longestPause = Math.min(2 * longestPause, LONGEST_PAUSE)) {
+        for (long longestPause = FIRST_PAUSE; ; longestPause = Math.min(2 * longestPause, MAX_PAUSE)) {
             Set<Node> asked = new HashSet<>();
             long round = now();
             long pause = 0;
             while (pause == 0 && asked.size() < cluster.nodes.size()) {
-                boolean hasQueue = wait == 0 && !isRenewal;
-                if (hasQueue) {
+                boolean needsTurn = wait == 0 && !isRenewal;
+                if (needsTurn) {
                     long queued = now();
                     cluster.requests.acquire();
                     until += until == 0 ? 0 : now() - queued;
                 }
                 try {
-                    Node node = cluster.next(asked);
+                    Node node = cluster.chooseNode(asked);
                     asked.add(node);
-                    long limit = limit();
+                    long limit = beginAttempt();
                     Node.Reply reply = send(node, limit);
                     Map<String, Object> answer = reply == null ? Map.of() : Json.readObject(reply.body());
                     if (reply != null && isAnswer(answer)) {
-                        node.works();
+                        node.recordSuccess();
                         cluster.hasAnswered = true;
                         return answer;
                     }
-                    pause = reply == null ? 0 : judge(node, reply.status(), answer);
+                    pause = reply == null ? 0 : handleError(node, reply.status(), answer);
                 } finally {
-                    if (hasQueue) {
+                    if (needsTurn) {
                         cluster.requests.release();
                     }
                 }
             }
-            if (untrusted >= cluster.nodes.size()) {
-                throw giveUp();
+            if (untrustedInRow >= cluster.nodes.size()) {
+                throw finalError();
             }
-            // Rounds that take long are few a second anyway.
-            boolean isExempt = isRenewal || isRelease || now() - round >= ATTEMPT;
+            // A slow round needs no retry budget either, because it causes few retries per second.
+            boolean isExempt = isRenewal || isRelease || now() - round >= ATTEMPT_TIMEOUT;
             pause = isExempt ? pause : Math.max(pause, cluster.takeRetry());
             long left = until - now();
             if (pause >= left) {
-                throw giveUp();
+                throw finalError();
             }
-            // Half of the time is for the next round.
+            // Leave at least half of the remaining time for the next round.
             Thread.sleep(Math.max(pause, Math.min(ThreadLocalRandom.current().nextLong(longestPause), left / 2)));
-            attempt = Math.min(2 * attempt, LONGEST_ATTEMPT);
+            attempt = Math.min(2 * attempt, MAX_ATTEMPT_TIMEOUT);
         }
     }
 
-    /** How long the next attempt may take. */
-    private long limit() {
+    /** Records the start of an attempt, and returns how long the attempt may take. Throws if the call must give up. */
+    private long beginAttempt() {
         sent = now();
         if (began == 0) {
             began = sent;
             until = until == 0 ? sent + cluster.timeout : until;
         }
         long left = until - sent;
-        if (left <= 0 || left < SHORTEST_REPEAT && !failures.isEmpty()) {
-            throw giveUp();
+        if (left <= 0 || left < MIN_RETRY_TIME && !failures.isEmpty()) {
+            throw finalError();
         }
         if (cluster.isClosed && !isRelease) {
             throw new IllegalStateException("the client was closed");
@@ -177,13 +189,13 @@ final class Call {
         return Math.min(left, attempt + wait);
     }
 
-    /** Returns null if there is no answer. */
+    /** Sends one attempt. Returns null if the node does not answer. */
     private Node.Reply send(Node node, long limit) throws InterruptedException {
         token = cluster.credentials.token();
         StringBuilder request = new StringBuilder(512).append(body == null ? "GET " : "POST ").append(path)
                 .append(" HTTP/1.1\r\nhost: ").append(node.host).append(':').append(node.port)
                 .append("\r\nuser-agent: palisade-java")
-                // The node answers shortly before we hang up.
+                // This header makes the node answer shortly before the client would close the connection.
                 .append("\r\npalisade-timeout-ms: ").append(Math.max(limit - Math.min(limit / 10, 1_000), 1));
         if (token != null) {
             request.append("\r\nauthorization: Bearer ").append(token);
@@ -200,71 +212,76 @@ final class Call {
             return node.send(cluster, request.toString(), limit, wait > 0);
         } catch (IOException error) {
             boolean isUntrusted = causeOf(error) instanceof CertificateException;
-            untrusted = isUntrusted ? untrusted + 1 : 0;
+            untrustedInRow = isUntrusted ? untrustedInRow + 1 : 0;
             maybeApplied |= !(error instanceof Connection.NotConnected);
-            failed(node, reason(error), limit);
+            recordFailure(node, reason(error), limit);
             return null;
         }
     }
 
-    /** The body decides, not the status: "still waiting" and fence checks have several. */
+    /**
+     * Whether the reply is a success or means "still waiting". The body decides, because "still waiting" and fence
+     * checks can come with several HTTP statuses.
+     */
     private static boolean isAnswer(Map<String, Object> answer) {
-        // Every answer has a position, and only errors have a code.
+        // Every successful reply has a position, and only errors have a code.
         return !answer.containsKey("code") && answer.containsKey("position") || Boolean.FALSE.equals(answer.get("granted"));
     }
 
-    /** Throws an error that is final. Otherwise returns how long all nodes should be left alone, or 0. */
-    private long judge(Node node, int status, Map<String, Object> answer) {
-        untrusted = 0;
+    /** Throws if the error is final. Otherwise, returns how long to pause before asking any node again, or 0. */
+    private long handleError(Node node, int status, Map<String, Object> answer) {
+        untrustedInRow = 0;
         String code = Json.text(answer, "code");
         String reason = detail(answer) + " (" + code + ")";
         if (code == null) {
-            // 421 comes from the port for other nodes, which executes nothing.
+            // Status 421 comes from the port that nodes use for each other. That port executes no client requests.
             boolean isPeerPort = status == 421;
             maybeApplied |= !isPeerPort;
-            reason = isPeerPort ? PEER_PORT : "HTTP " + status + ", not from Palisade";
-        } else if (code.equals("unauthenticated") && rejections.mayPass(token, cluster)) {
+            reason = isPeerPort ? PEER_PORT_HINT : "HTTP " + status + ", not from Palisade";
+        } else if (code.equals("unauthenticated") && rejections.shouldRetry(token, cluster)) {
             rejection = answer;
-        } else if (!Boolean.TRUE.equals(answer.get("retryable")) || code.equals("held_back")) { // which means: queue, do not try
-            node.works();
+        } else if (!Boolean.TRUE.equals(answer.get("retryable")) || code.equals("held_back")) {
+            // held_back is marked as retryable, but the client must join the queue instead of retrying.
+            node.recordSuccess();
             cluster.hasAnswered = true;
-            throw refused(answer, maybeApplied && !DECISIONS.contains(code));
+            throw refused(answer, maybeApplied && !DECISION_CODES.contains(code));
         } else {
             maybeApplied |= "unknown".equals(Json.text(answer, "outcome"));
-            rejection = REJECTED_BY_ALL.contains(code) ? answer : rejection;
-            // Another node may well know a leader. If one is overloaded, the others are too.
+            rejection = CLUSTER_WIDE_CODES.contains(code) ? answer : rejection;
+            // Without a leader or after a deadline, ask the next node at once: it may know a leader. Otherwise pause,
+            // because if one node is overloaded, the other nodes are too.
             if (!code.equals("no_leader") && !code.equals("deadline_exceeded")) {
                 failures.put(node.url, reason);
-                return Math.max(Math.min(Json.number(answer, "retry_after_ms"), LONGEST_RETRY_AFTER), 1);
+                return Math.max(Math.min(Json.number(answer, "retry_after_ms"), MAX_RETRY_AFTER), 1);
             }
         }
-        failed(node, reason, attempt);
+        recordFailure(node, reason, attempt);
         return 0;
     }
 
-    private void failed(Node node, String reason, long limit) {
-        node.fails();
-        if (limit >= ATTEMPT || !failures.containsKey(node.url)) {
-            // An attempt that had little time tells less than an earlier one.
+    private void recordFailure(Node node, String reason, long limit) {
+        node.recordFailure();
+        if (limit >= ATTEMPT_TIMEOUT || !failures.containsKey(node.url)) {
+            // An attempt that had little time does not replace an earlier failure, which says more about the cause.
             failures.put(node.url, reason);
         }
         if (wait > 0) {
-            // A long wait ends earlier, too, if no node answers.
+            // Once a node fails, even a long wait gives up unless a node answers within the client's timeout.
             until = Math.min(until, now() + cluster.timeout);
         }
     }
 
-    private PalisadeException giveUp() {
+    private PalisadeException finalError() {
         boolean isUnknown = maybeApplied && body != null;
         return rejection != null && !isUnknown
-                ? refused(rejection, false) : new UnavailableException(reasons(), isUnknown, untrusted > 0);
+                ? refused(rejection, false) : new UnavailableException(reasons(), isUnknown, untrustedInRow > 0);
     }
 
     private String reasons() {
         String reasons = failures.entrySet().stream()
                 .map(failure -> failure.getKey() + ": " + failure.getValue())
                 .collect(Collectors.joining("; "));
-        if (reasons.contains(PEER_PORT) || failures.keySet().stream().anyMatch(url -> url.matches(".*:7[23]0[123]"))) {
+        if (reasons.contains(PEER_PORT_HINT) || failures.keySet().stream().anyMatch(url -> url.matches(".*:7[23]0[123]"))) {
             reasons += "; by default, this client's ports are those from 7101 on; those from 7201 are for nodes, and those from"
                     + " 7301 for clients of Redis";
         }
@@ -294,7 +311,7 @@ final class Call {
         return cause instanceof EOFException || message.equals("Connection reset") ? "the connection was closed" : message;
     }
 
-    /** The first cause, or that a certificate is not accepted. */
+    /** Returns the {@code CertificateException} among the causes, or else the root cause. */
     private static Throwable causeOf(Throwable error) {
         Throwable cause = error;
         while (cause.getCause() != null && !(cause instanceof CertificateException)) {

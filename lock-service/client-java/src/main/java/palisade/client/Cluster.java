@@ -18,55 +18,56 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
 import javax.net.ssl.SSLContext;
 
-/** The nodes of a cluster, which of them to ask, and the threads that work in the background. */
+/** Chooses the node for each request, and runs the client's background threads. */
 final class Cluster {
     private static final System.Logger LOG = System.getLogger("palisade.client");
     /**
-     * Repeats of a whole client, after all nodes failed: so many at once, then so many a second. Many calls that fail
-     * together then do not multiply the load on a cluster in trouble.
+     * The retry budget, which all calls of a client share. A call needs one retry from the budget for each further
+     * round of attempts. The budget holds at most this many retries, and grows by {@code RETRIES_PER_SECOND}. So many
+     * calls that fail together do not multiply the load on a cluster in trouble.
      */
-    private static final double RETRIES = 30;
+    private static final double MAX_RETRY_BUDGET = 30;
     private static final double RETRIES_PER_SECOND = 10;
     /**
-     * So many requests are under way at the same time, on as many connections, beside those that wait at a node for a lock.
-     * The others wait in the client.
+     * How many requests a client sends at the same time, each on its own connection. Further requests wait in the
+     * client. Renewals and requests that wait for a lock do not count.
      */
-    private static final int REQUESTS = 64;
-    private static final int RENEWALS = 16;
-    /** The leases are looked at this often at least. They live for longer than a second. */
-    private static final long LONGEST_PAUSE = 250;
+    private static final int MAX_PARALLEL_REQUESTS = 64;
+    private static final int THREADS_PER_POOL = 16;
+    /** The longest time between two checks of the leases. Every lease lasts longer than a second. */
+    private static final long MAX_CHECK_INTERVAL = 250;
 
     final List<Node> nodes;
     /** How long a call may take, in milliseconds. */
     final long timeout;
     final Credentials credentials;
     final SSLContext tls;
-    final Semaphore requests = new Semaphore(REQUESTS, true);
+    final Semaphore requests = new Semaphore(MAX_PARALLEL_REQUESTS, true);
     /** Whether any node has ever answered. */
     volatile boolean hasAnswered;
     volatile boolean isClosed;
-    /** For renewals alone, which must not wait for anything else. */
+    /** Runs only renewals, so that they never wait for other work. */
     final ExecutorService renewals = pool("palisade-renewal");
     final ExecutorService background = Executors.newCachedThreadPool(daemon("palisade"));
 
     private final ExecutorService releases = pool("palisade-release");
-    /** How many releases are under way there. */
+    /** How many tasks of {@code releases} are queued or running. */
     private final AtomicInteger releasing = new AtomicInteger();
-    private boolean delaysExit;
-    /** Those that have not ended. */
+    private boolean hasShutdownHook;
+    /** The leases that have not ended. */
     private final Set<Lease> leases = ConcurrentHashMap.newKeySet();
-    private boolean isWatched;
-    /** The number of the node to ask first. Clients begin with different nodes, which spreads the load. */
+    private boolean hasLeaseThread;
+    /** The index of the node to ask first. Clients begin with different nodes, which spreads the load. */
     int first;
-    private double retries = RETRIES;
-    private long counted = now();
+    private double retryBudget = MAX_RETRY_BUDGET;
+    private long budgetUpdatedAt = now();
 
     Cluster(PalisadeClient.Builder options) {
         Settings settings = Settings.of(options, System.getenv());
         nodes = settings.nodes();
         timeout = options.timeout;
         credentials = new Credentials(settings.token(), settings.tokenFile());
-        tls = Trust.in(settings.ca(), settings.pem());
+        tls = Trust.sslContext(settings.ca(), settings.pem());
         first = ThreadLocalRandom.current().nextInt(nodes.size());
     }
 
@@ -78,20 +79,24 @@ final class Cluster {
         };
     }
 
-    /** A client that nobody uses any more leaves no thread behind. */
+    /** Creates a pool whose idle threads end, so that an unused client leaves no thread behind. */
     private static ExecutorService pool(String name) {
-        var pool = new ThreadPoolExecutor(RENEWALS, RENEWALS, 10, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), daemon(name));
+        var pool = new ThreadPoolExecutor(THREADS_PER_POOL, THREADS_PER_POOL, 10, TimeUnit.SECONDS,
+                new LinkedBlockingQueue<>(), daemon(name));
         pool.allowCoreThreadTimeOut(true);
         return pool;
     }
 
-    /** The node to ask among those that were not: the first that works, or else the one that failed longest ago. */
-    Node next(Set<Node> asked) {
+    /**
+     * Returns the first working node that is not in {@code asked}. If the client avoids all remaining nodes, returns
+     * the node whose avoid time ends first.
+     */
+    Node chooseNode(Set<Node> asked) {
         Node best = null;
         long bestUntil = Long.MAX_VALUE;
         for (int number = 0; number < nodes.size(); number++) {
             Node node = nodes.get((first + number) % nodes.size());
-            long until = asked.contains(node) ? Long.MAX_VALUE : node.asideUntil(this);
+            long until = asked.contains(node) ? Long.MAX_VALUE : node.avoidUntil(this);
             if (until == 0) {
                 return node;
             }
@@ -106,19 +111,19 @@ final class Cluster {
     /** Takes a retry from the budget, and returns for how many milliseconds to wait for it. */
     synchronized long takeRetry() {
         long now = now();
-        retries = Math.min(retries + (now - counted) / 1000.0 * RETRIES_PER_SECOND, RETRIES) - 1;
-        counted = now;
-        return (long) Math.max(-retries / RETRIES_PER_SECOND * 1000, 0);
+        retryBudget = Math.min(retryBudget + (now - budgetUpdatedAt) / 1000.0 * RETRIES_PER_SECOND, MAX_RETRY_BUDGET) - 1;
+        budgetUpdatedAt = now;
+        return (long) Math.max(-retryBudget / RETRIES_PER_SECOND * 1000, 0);
     }
 
     // Leases.
 
-    /** Has the lease renewed, and its end noticed. */
+    /** Registers the lease with the background thread that renews leases and notices their loss. */
     void watch(Lease lease) {
         leases.add(lease);
         synchronized (this) {
-            if (!isWatched) {
-                isWatched = true;
+            if (!hasLeaseThread) {
+                hasLeaseThread = true;
                 daemon("palisade-leases").newThread(this::watchLeases).start();
             }
         }
@@ -128,16 +133,16 @@ final class Cluster {
         leases.remove(lease);
     }
 
-    /** The lease with which this thread already holds one of the locks that it wants to wait for, or null. */
+    /** Returns the lease with which this thread already holds one of these locks, or null. */
     Lease ownLease(List<Map<String, Object>> locks) {
         return leases.stream().filter(lease -> lease.blocks(locks)).findFirst().orElse(null);
     }
 
-    /** Runs a release for which no caller waits, in the background. The end of the process waits for it for a while. */
+    /** Runs a release in the background. When the process ends, a shutdown hook waits up to 3 s for such releases. */
     void releaseLater(Runnable release) {
         synchronized (this) {
-            if (!delaysExit) {
-                delaysExit = true;
+            if (!hasShutdownHook) {
+                hasShutdownHook = true;
                 try {
                     Runtime.getRuntime().addShutdownHook(new Thread(() -> await(() -> releasing.get() == 0)));
                 } catch (IllegalStateException processEnds) {
@@ -155,10 +160,10 @@ final class Cluster {
         });
     }
 
-    /** Waits until something is true, but not for long, and in spite of interrupts. */
+    /** Waits until {@code isDone} is true, for at most 3 s. An interrupt does not end the wait. */
     private static void await(BooleanSupplier isDone) {
         boolean wasInterrupted = false;
-        for (long until = now() + Lease.PATIENCE; !isDone.getAsBoolean() && now() < until; ) {
+        for (long until = now() + Lease.MAX_RELEASE_WAIT; !isDone.getAsBoolean() && now() < until; ) {
             try {
                 Thread.sleep(5);
             } catch (InterruptedException error) {
@@ -173,33 +178,35 @@ final class Cluster {
     private void watchLeases() {
         long last = now();
         while (true) {
-            long next = LONGEST_PAUSE;
+            long next = MAX_CHECK_INTERVAL;
             try {
                 for (Lease lease : leases) {
-                    next = Math.min(next, lease.look());
+                    next = Math.min(next, lease.checkDeadlines());
                     last = now();
                 }
-                // Nodes at which requests wait must show that they are alive.
-                nodes.forEach(node -> node.asideUntil(this));
+                // This starts the health checks that are due, for example of nodes at which requests wait.
+                nodes.forEach(node -> node.avoidUntil(this));
             } catch (RuntimeException | OutOfMemoryError error) {
                 // For example, there are too many threads. All locks depend on this thread, so it must continue.
                 LOG.log(System.Logger.Level.ERROR, "cannot look after the locks", error);
             }
             synchronized (this) {
                 if (leases.isEmpty() && now() > last + 10_000) {
-                    isWatched = false;
+                    hasLeaseThread = false;
                     return;
                 }
             }
             try {
                 Thread.sleep(Math.max(next, 1));
             } catch (InterruptedException nobodyDoesThis) {
-                // Then it looks earlier.
+                // The next check only happens earlier.
             }
         }
     }
 
-    /** Ends the waits, reports the locks that are held as lost, and waits for a while until their holders have closed them. */
+    /**
+     * Ends all waits, and reports all held locks as lost. Then waits up to 3 s until their holders have closed them.
+     */
     void close() {
         isClosed = true;
         leases.forEach(Lease::abandon);

@@ -20,18 +20,18 @@ import javax.net.ssl.SSLParameters;
 import javax.net.ssl.SSLSocket;
 
 /**
- * A connection to a node that speaks HTTP/1.1, for one request at a time. It needs a tenth of the CPU time of Java's HTTP
- * client, and uses no proxy, which could see the access token.
+ * An HTTP/1.1 connection to a node, for one request at a time. It needs a tenth of the CPU time of Java's HTTP client.
+ * It uses no proxy, because a proxy could see the access token.
  *
- * <p>An interrupt of the thread that uses it closes it.
+ * <p>If the thread that uses the connection is interrupted, the connection is closed.
  */
 final class Connection implements Closeable {
-    private static final int MAX_ANSWER = 16 * 1024 * 1024;
-    private static final int MAX_LINE = 64 * 1024;
+    private static final int MAX_ANSWER_BYTES = 16 * 1024 * 1024;
+    private static final int MAX_LINE_BYTES = 64 * 1024;
 
-    /** When it became idle. */
+    /** When the connection became idle. */
     long idleSince;
-    /** Whether the node keeps it open for another request. */
+    /** Whether the node keeps the connection open for another request. */
     boolean isReusable;
 
     private final Socket socket;
@@ -40,19 +40,19 @@ final class Connection implements Closeable {
     private int at;
     private int end;
     private long deadline;
-    /** Of the body or its current chunk; negative if only the end of the connection ends it. */
-    private long left;
+    /** The unread bytes of the body or of its current chunk. Negative if the body lasts until the connection closes. */
+    private long bytesLeft;
     private boolean isChunked;
 
-    /** Connects in at most so many milliseconds. */
+    /** Connects within {@code limit} milliseconds. */
     Connection(InetAddress address, Node node, SSLContext tls, long limit) throws IOException {
-        // Unlike other sockets, those of channels can be interrupted, and know no proxy.
+        // Unlike other sockets, the socket of a channel can be interrupted, and never uses a proxy.
         SocketChannel channel = SocketChannel.open();
         try {
             deadline = now() + limit;
             channel.socket().connect(new InetSocketAddress(address, node.port), (int) limit);
             channel.socket().setTcpNoDelay(true);
-            socket = node.isTls ? secured(channel.socket(), node, tls, limit) : channel.socket();
+            socket = node.isTls ? startTls(channel.socket(), node, tls, limit) : channel.socket();
             in = socket.getInputStream();
         } catch (IOException | RuntimeException error) {
             channel.close();
@@ -60,7 +60,7 @@ final class Connection implements Closeable {
         }
     }
 
-    private static SSLSocket secured(Socket plain, Node node, SSLContext tls, long limit) throws IOException {
+    private static SSLSocket startTls(Socket plain, Node node, SSLContext tls, long limit) throws IOException {
         SSLSocket socket = (SSLSocket) tls.getSocketFactory().createSocket(plain, node.host, node.port, true);
         SSLParameters parameters = socket.getSSLParameters();
         parameters.setEndpointIdentificationAlgorithm("HTTPS");
@@ -74,33 +74,33 @@ final class Connection implements Closeable {
     int send(byte[] request, long limit) throws IOException {
         deadline = now() + limit;
         socket.getOutputStream().write(request);
-        String line = line();
+        String line = readLine();
         if (!line.startsWith("HTTP/1.") || line.length() < 12) {
             throw new IOException("it does not speak HTTP");
         }
         isReusable = line.startsWith("HTTP/1.1");
         isChunked = false;
-        left = -1;
-        for (String header = line(); !header.isEmpty(); header = line()) {
+        bytesLeft = -1;
+        for (String header = readLine(); !header.isEmpty(); header = readLine()) {
             int colon = Math.max(header.indexOf(':'), 0);
             String value = header.substring(colon + 1).strip();
             switch (header.substring(0, colon).toLowerCase(Locale.ROOT)) {
-                case "content-length" -> left = number(value, 10);
+                case "content-length" -> bytesLeft = parseNumber(value, 10);
                 case "transfer-encoding" -> isChunked = value.equalsIgnoreCase("chunked");
                 case "connection" -> isReusable &= !value.equalsIgnoreCase("close");
                 default -> { }
             }
         }
-        isReusable &= isChunked || left >= 0;
-        left = isChunked ? 0 : left;
-        return (int) number(line.substring(9, 12), 10);
+        isReusable &= isChunked || bytesLeft >= 0;
+        bytesLeft = isChunked ? 0 : bytesLeft;
+        return (int) parseNumber(line.substring(9, 12), 10);
     }
 
-    /** The whole body. */
-    String text() throws IOException {
+    /** Reads the whole body. */
+    String readBody() throws IOException {
         ByteArrayOutputStream text = new ByteArrayOutputStream(1024);
-        for (int next = body(); next >= 0; next = body()) {
-            if (text.size() >= MAX_ANSWER) {
+        for (int next = readBodyByte(); next >= 0; next = readBodyByte()) {
+            if (text.size() >= MAX_ANSWER_BYTES) {
                 throw new IOException("the answer is too long");
             }
             text.write(next);
@@ -108,15 +108,15 @@ final class Connection implements Closeable {
         return text.toString(StandardCharsets.UTF_8);
     }
 
-    /** The next line of a body that is a stream, or null after the last. */
-    String textLine(long limit) throws IOException {
+    /** Reads the next line of a streamed body. Returns null at the end of the body. */
+    String readBodyLine(long limit) throws IOException {
         deadline = now() + limit;
         ByteArrayOutputStream line = new ByteArrayOutputStream();
-        for (int next = body(); next >= 0; next = body()) {
+        for (int next = readBodyByte(); next >= 0; next = readBodyByte()) {
             if (next == '\n') {
                 return line.toString(StandardCharsets.UTF_8);
             }
-            if (line.size() >= MAX_ANSWER) {
+            if (line.size() >= MAX_ANSWER_BYTES) {
                 throw new IOException("a line is too long");
             }
             line.write(next);
@@ -124,33 +124,33 @@ final class Connection implements Closeable {
         return line.size() == 0 ? null : line.toString(StandardCharsets.UTF_8);
     }
 
-    /** The next byte of the body, or -1 after the last. */
-    private int body() throws IOException {
-        if (isChunked && left == 0) {
-            String size = line();
-            size = size.isEmpty() ? line() : size; // the line break after the chunk before
-            left = number(size.split(";", 2)[0].strip(), 16);
-            if (left == 0) {
-                while (!line().isEmpty()) {
-                    // Headers that follow the body.
+    /** Reads the next byte of the body. Returns -1 at the end of the body. */
+    private int readBodyByte() throws IOException {
+        if (isChunked && bytesLeft == 0) {
+            String size = readLine();
+            size = size.isEmpty() ? readLine() : size; // Skips the line break that ends the previous chunk.
+            bytesLeft = parseNumber(size.split(";", 2)[0].strip(), 16);
+            if (bytesLeft == 0) {
+                while (!readLine().isEmpty()) {
+                    // Skip the trailers.
                 }
                 isChunked = false;
             }
         }
-        if (left == 0) {
+        if (bytesLeft == 0) {
             return -1;
         }
-        if (left < 0) {
-            return at < end || fill() ? buffer[at++] & 0xff : -1;
+        if (bytesLeft < 0) {
+            return at < end || fillBuffer() ? buffer[at++] & 0xff : -1;
         }
-        left--;
-        return next();
+        bytesLeft--;
+        return readByte();
     }
 
-    private String line() throws IOException {
+    private String readLine() throws IOException {
         StringBuilder line = new StringBuilder(64);
-        for (int next = next(); next != '\n'; next = next()) {
-            if (line.length() >= MAX_LINE) {
+        for (int next = readByte(); next != '\n'; next = readByte()) {
+            if (line.length() >= MAX_LINE_BYTES) {
                 throw new IOException("it does not speak HTTP");
             }
             line.append((char) next);
@@ -159,7 +159,7 @@ final class Connection implements Closeable {
         return line.substring(0, length > 0 && line.charAt(length - 1) == '\r' ? length - 1 : length);
     }
 
-    private static long number(String text, int radix) throws IOException {
+    private static long parseNumber(String text, int radix) throws IOException {
         try {
             return Long.parseUnsignedLong(text, radix);
         } catch (NumberFormatException error) {
@@ -167,14 +167,14 @@ final class Connection implements Closeable {
         }
     }
 
-    private int next() throws IOException {
-        if (at == end && !fill()) {
+    private int readByte() throws IOException {
+        if (at == end && !fillBuffer()) {
             throw new EOFException("the connection was closed");
         }
         return buffer[at++] & 0xff;
     }
 
-    private boolean fill() throws IOException {
+    private boolean fillBuffer() throws IOException {
         long time = deadline - now();
         if (time <= 0) {
             throw new SocketTimeoutException("no answer in time");
@@ -194,7 +194,7 @@ final class Connection implements Closeable {
         }
     }
 
-    /** Why there is no answer: the request has certainly not been sent. */
+    /** Connecting failed, so the request was certainly not sent. */
     static final class NotConnected extends ConnectException {
         private static final long serialVersionUID = 1;
 

@@ -5,18 +5,20 @@ import java.io.UncheckedIOException;
 import java.nio.file.Path;
 import java.util.Objects;
 
-/** The access token. If it is in a file, that is read for each request, because it may be replaced. */
+/**
+ * Provides the access token. If it comes from a file, each request reads the file again, because it may be replaced.
+ */
 final class Credentials {
     private final Path file;
     private volatile String token;
 
-    /** Either may be null. */
+    /** Both arguments may be null. If both are given, the file is used. */
     Credentials(String token, Path file) {
         this.file = file;
         try {
-            this.token = file != null ? valid(TextFile.text(file)) : token != null ? valid(token) : null;
+            this.token = file != null ? parseToken(TextFile.text(file)) : token != null ? parseToken(token) : null;
         } catch (IOException error) {
-            // Without the file's name, which could be the access token itself.
+            // The error must not show the file name: the user may have passed the access token itself by mistake.
             throw new UncheckedIOException("cannot read the file with the access token; tokenFile(...) and PALISADE_TOKEN_FILE take"
                     + " its name, token(...) and PALISADE_TOKEN the access token itself",
                     new IOException(error.getClass().getSimpleName()));
@@ -27,7 +29,7 @@ final class Credentials {
     String token() {
         if (file != null) {
             try {
-                token = valid(TextFile.text(file));
+                token = parseToken(TextFile.text(file));
             } catch (IOException | IllegalArgumentException beingReplaced) {
                 return token;
             }
@@ -35,27 +37,32 @@ final class Credentials {
         return token;
     }
 
-    /** How often the access tokens of one call were rejected. */
+    /** Counts how often nodes rejected the access token of one call or watch. */
     static final class Rejections {
-        /** For how long an access token from a file is repeated that was accepted before. */
-        private static final long PATIENCE = 30_000;
+        /**
+         * How long the client retries after the first rejection. This applies only if the access token comes from a
+         * file, and a node has answered this client before.
+         */
+        private static final long RETRY_TIME = 30_000;
 
         private int count;
         private long since;
 
         /**
-         * Whether another node, or the same one later, may accept the access token that was just rejected. When it is
-         * replaced, the nodes and the client's file change one after the other.
+         * Counts a rejection, and returns whether to retry. Another node may accept the access token, or the same node
+         * may accept it later. The reason: when an access token is replaced, the nodes and the client's file do not
+         * change at the same moment.
          */
-        boolean mayPass(String token, Cluster cluster) {
+        boolean shouldRetry(String token, Cluster cluster) {
             since = count++ == 0 ? BootClock.now() : since;
-            boolean isPatient = cluster.credentials.file != null && cluster.hasAnswered && BootClock.now() < since + PATIENCE;
-            return count < cluster.nodes.size() || isPatient || !Objects.equals(token, cluster.credentials.token());
+            boolean isInRetryTime = cluster.credentials.file != null && cluster.hasAnswered
+                    && BootClock.now() < since + RETRY_TIME;
+            return count < cluster.nodes.size() || isInRetryTime || !Objects.equals(token, cluster.credentials.token());
         }
     }
 
-    private static String valid(String text) {
-        String token = TextFile.bare(text);
+    private static String parseToken(String text) {
+        String token = TextFile.trim(text);
         boolean hasScheme = token.regionMatches(true, 0, "Bearer ", 0, 7);
         if (token.isEmpty() || hasScheme || !token.chars().allMatch(character -> character >= ' ' && character <= '~')) {
             throw new IllegalArgumentException("the access token is empty, or has characters that no access token has");

@@ -5,12 +5,12 @@ import java.util.Map;
 /**
  * What happened to a lock.
  *
- * @param type such as {@code granted} or {@code released}; the HTTP API's reference has all
+ * @param type such as {@code granted} or {@code released}; the reference of the HTTP API lists all types
  * @param lock the name of the lock
- * @param position its place in the order of all events, for {@link Watch#after}
+ * @param position the event's place in the order of all events, for {@link Watch#after}
  * @param owner the owner of the lease that was queued or got the lock; null for other events
  * @param token the fencing token; 0 for events of the queue
- * @param reason why a wait or a hold ended, or null
+ * @param reason why the wait ended or the holder no longer has the lock; may be null
  */
 public record Event(String type, String lock, String position, String owner, long token, String reason) {
     static Event of(Map<String, Object> data) {

@@ -1,11 +1,11 @@
 package palisade.client;
 
-/** How a fencing token compares with the newest of its lock. */
+/** How a fencing token compares with the newest fencing token of its lock. */
 public enum Fence {
-    /** It was the newest a moment ago. */
+    /** The fencing token was the newest a moment ago. */
     CURRENT,
-    /** A later holder has a larger one. This is final. */
+    /** A later holder has a higher fencing token. This result is final. */
     SUPERSEDED,
-    /** It was never issued. */
+    /** The cluster never issued this fencing token. */
     UNKNOWN
 }

@@ -3,7 +3,9 @@ package palisade.client;
 import java.time.Duration;
 import java.util.Map;
 
-/** One lock or several that are held, until they are closed or lost. Threads may share it. */
+/**
+ * One or several locks that the program holds until it closes this object or loses them. Threads may share the object.
+ */
 public final class HeldLock implements AutoCloseable {
     final Lease lease;
     private final Map<String, Long> tokens;
@@ -14,7 +16,7 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * The fencing token, of the lock that was named first.
+     * The fencing token. With several locks, it belongs to the first lock that you named.
      *
      * @throws LockLostException if the lock is no longer held
      */
@@ -23,7 +25,7 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * The fencing token of each lock, by its name.
+     * The fencing token of each lock, by the name of the lock.
      *
      * @throws LockLostException if the locks are no longer held
      */
@@ -33,8 +35,8 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * For how long the lock is safe to use even if no further renewal succeeds. This reads the clock, so it is right even
-     * if the whole process stood still.
+     * Returns how long the lock is safe to use even if no further renewal succeeds. This method reads the clock, so it
+     * notices a loss even if the whole process was paused.
      *
      * @throws LockLostException if the lock is no longer held
      */
@@ -53,9 +55,9 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * Releases the lock. A second time does nothing.
+     * Releases the lock. A second call does nothing.
      *
-     * @throws LockLostException if it was lost before: somebody else may have had it since
+     * @throws LockLostException if the lock was already lost: somebody else may have held it since
      */
     @Override
     public void close() {

@@ -6,12 +6,12 @@ import java.util.Map;
 /**
  * Who holds a lock.
  *
- * @param owner the holder's name, for people; may be null
+ * @param owner a name that shows people who holds the lock; may be null
  * @param value what the holder publishes, such as its address; may be null
  * @param token the fencing token
  * @param mode {@code exclusive}, {@code shared} or {@code permits}
  * @param age the time since the grant
- * @param remaining how long others must wait for the lock if it is not renewed
+ * @param remaining how long others must wait for the lock if the holder does not renew its lease
  */
 public record Holder(String owner, String value, long token, String mode, Duration age, Duration remaining) {
     static Holder of(Map<String, Object> view) {

@@ -8,10 +8,11 @@ import java.util.List;
 import java.util.Map;
 
 /**
- * Reads and writes JSON. Objects are maps, arrays are lists, whole numbers are {@code Long}, others {@code Double}.
+ * Reads and writes JSON. Objects are maps, and arrays are lists. Whole numbers are {@code Long}, and other numbers are
+ * {@code Double}.
  */
 final class Json {
-    private static final int DEEPEST = 64;
+    private static final int MAX_DEPTH = 64;
 
     private final String text;
     private int at;
@@ -27,14 +28,14 @@ final class Json {
      */
     static Object read(String text) {
         Json json = new Json(text);
-        Object value = json.value(0);
-        if (json.next() != '\0') {
-            throw json.wrong("expected the end");
+        Object value = json.readValue(0);
+        if (json.peek() != '\0') {
+            throw json.syntaxError("expected the end");
         }
         return value;
     }
 
-    /** Reads an object. Anything else, such as a proxy's page, is an empty one. */
+    /** Reads an object. Returns an empty map for any other text, such as the error page of a proxy. */
     static Map<String, Object> readObject(String text) {
         try {
             return object(read(text));
@@ -57,7 +58,7 @@ final class Json {
         return object.get(name) instanceof String text ? text : null;
     }
 
-    /** A whole number, or 0. */
+    /** Returns the field as a whole number, or 0 if it is missing or not a number. */
     static long number(Map<String, Object> object, String name) {
         return object.get(name) instanceof Number number ? number.longValue() : 0;
     }
@@ -98,7 +99,8 @@ final class Json {
         for (int at = 0; at < text.length(); at++) {
             char character = text.charAt(at);
             if (character < ' ' || Character.isSurrogate(character)) {
-                // An unpaired surrogate has no UTF-8; escaped, the cluster refuses it instead of taking another name.
+                // UTF-8 cannot encode an unpaired surrogate, so it would be replaced, and the lock's name would change.
+                // If it is escaped, the cluster rejects the name.
                 out.append(String.format("\\u%04x", (int) character));
             } else if (character == '"' || character == '\\') {
                 out.append('\\').append(character);
@@ -109,43 +111,43 @@ final class Json {
         out.append('"');
     }
 
-    private Object value(int depth) {
-        if (depth > DEEPEST) {
-            throw wrong("too many levels");
+    private Object readValue(int depth) {
+        if (depth > MAX_DEPTH) {
+            throw syntaxError("too many levels");
         }
-        char first = next();
+        char first = peek();
         switch (first) {
             case '{' -> {
                 Map<String, Object> object = new LinkedHashMap<>();
                 for (at++; hasItem('}', object.isEmpty()); ) {
-                    if (next() != '"') {
-                        throw wrong("expected a name");
+                    if (peek() != '"') {
+                        throw syntaxError("expected a name");
                     }
-                    String name = string();
+                    String name = readString();
                     skip(':');
-                    object.put(name, value(depth + 1));
+                    object.put(name, readValue(depth + 1));
                 }
                 return object;
             }
             case '[' -> {
                 List<Object> list = new ArrayList<>();
                 for (at++; hasItem(']', list.isEmpty()); ) {
-                    list.add(value(depth + 1));
+                    list.add(readValue(depth + 1));
                 }
                 return list;
             }
             case '"' -> {
-                return string();
+                return readString();
             }
             default -> {
-                return word();
+                return readLiteral();
             }
         }
     }
 
-    /** Whether another item of an object or array follows. Skips the comma before it, or the end. */
+    /** Whether another item of an object or array follows. Skips the comma before the item, or the closing bracket. */
     private boolean hasItem(char end, boolean isFirst) {
-        if (next() == end) {
+        if (peek() == end) {
             at++;
             return false;
         }
@@ -155,7 +157,7 @@ final class Json {
         return true;
     }
 
-    private String string() {
+    private String readString() {
         StringBuilder out = new StringBuilder();
         for (at++; at < text.length(); at++) {
             char character = text.charAt(at);
@@ -166,12 +168,12 @@ final class Json {
             if (character < ' ') {
                 break;
             }
-            out.append(character == '\\' ? escaped() : character);
+            out.append(character == '\\' ? readEscape() : character);
         }
-        throw wrong("the text does not end");
+        throw syntaxError("the text does not end");
     }
 
-    private char escaped() {
+    private char readEscape() {
         at++;
         char character = at < text.length() ? text.charAt(at) : '\0';
         int plain = "\"\\/bfnrt".indexOf(character);
@@ -183,13 +185,13 @@ final class Json {
             try {
                 return (char) HexFormat.fromHexDigits(text, at - 3, at + 1);
             } catch (NumberFormatException error) {
-                throw wrong("expected four hexadecimal digits");
+                throw syntaxError("expected four hexadecimal digits");
             }
         }
-        throw wrong("unknown escape");
+        throw syntaxError("unknown escape");
     }
 
-    private Object word() {
+    private Object readLiteral() {
         int begin = at;
         while (at < text.length() && (Character.isLetterOrDigit(text.charAt(at)) || "+-.".indexOf(text.charAt(at)) >= 0)) {
             at++;
@@ -208,28 +210,28 @@ final class Json {
                     return isWhole ? (Object) Long.parseLong(word) : (Object) new BigDecimal(word).doubleValue();
                 } catch (NumberFormatException error) {
                     at = begin;
-                    throw wrong("expected a value");
+                    throw syntaxError("expected a value");
                 }
             }
         }
     }
 
     private void skip(char expected) {
-        if (next() != expected) {
-            throw wrong("expected '" + expected + "'");
+        if (peek() != expected) {
+            throw syntaxError("expected '" + expected + "'");
         }
         at++;
     }
 
-    /** The next character that is no space, without skipping it; NUL at the end. */
-    private char next() {
+    /** Skips spaces, and returns the next character without consuming it. Returns NUL at the end of the text. */
+    private char peek() {
         while (at < text.length() && " \t\r\n".indexOf(text.charAt(at)) >= 0) {
             at++;
         }
         return at < text.length() ? text.charAt(at) : '\0';
     }
 
-    private IllegalArgumentException wrong(String reason) {
+    private IllegalArgumentException syntaxError(String reason) {
         return new IllegalArgumentException("invalid JSON at character " + at + ": " + reason);
     }
 }

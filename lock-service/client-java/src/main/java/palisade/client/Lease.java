@@ -14,18 +14,18 @@ import java.util.function.Consumer;
 import java.util.stream.Collectors;
 
 /**
- * One lock's lease: renewed in the background, and never believed for longer than the cluster keeps it. All times are in
- * milliseconds.
+ * The lease of one {@link HeldLock}. The client renews the lease in the background, and stops trusting it before it can
+ * expire in the cluster. All times are in milliseconds.
  */
 class Lease {
     private static final System.Logger LOG = System.getLogger("palisade.client");
     private static final SecureRandom RANDOM = new SecureRandom();
-    private static final Set<String> IS_GONE = Set.of("lease_ended", "lease_not_found");
+    private static final Set<String> LEASE_GONE_CODES = Set.of("lease_ended", "lease_not_found");
     private static final long FOREVER = Long.MAX_VALUE / 2;
-    /** Callers wait no longer than this until their lock is free. Then that goes on in the background. */
-    static final long PATIENCE = 3_000;
+    /** How long a caller waits for a release. After this time, the release continues in the background. */
+    static final long MAX_RELEASE_WAIT = 3_000;
 
-    /** Allows its owner to use and end the lease. */
+    /** Whoever knows this secret can use and end the lease. */
     final String secret = newId();
     private final Cluster cluster;
     private final List<Map<String, Object>> locks;
@@ -34,25 +34,27 @@ class Lease {
     private final long maximumHold;
     private final String traceparent;
     private final Consumer<LockLostException> lost;
-    private final Thread taker = Thread.currentThread();
-    /** Whether only that thread can release the locks. */
-    volatile boolean isOfThread;
+    private final Thread acquiringThread = Thread.currentThread();
+    /** Whether only {@code acquiringThread} can release the locks, as in {@code call} and {@code lead}. */
+    volatile boolean isBoundToThread;
 
-    /** Whether the cluster may know the lease, and the id of an acquire whose outcome is open, or null. */
+    /** Whether the lease may exist in the cluster. */
     private boolean mayExist;
-    private String undecided;
+    /** The request id of an acquire whose outcome is unknown, or null. */
+    private String undecidedRequest;
 
-    /** Whether the locks are granted. From then on, a deadline that passes is a loss. */
+    /** Whether the locks were granted. From then on, the locks are lost if the deadline passes. */
     boolean isHeld;
-    /** Why the lease is of no use any more, for good. */
+    /** Why the lease can no longer be used, or null. Once set, it never changes. */
     private String loss;
     private boolean isReported;
     private boolean isReleased;
-    /** When its user can no longer be reached, nobody will release the lock. */
-    private WeakReference<HeldLock> user;
+    /** The object that the program got. If it is garbage-collected, nobody can release the lock any more. */
+    private WeakReference<HeldLock> heldLock;
 
-    /** Until when the locks are safe to use, and until when the program wants to hold them at most. */
+    /** The local deadline: until when the locks are safe to use. */
     private long deadline;
+    /** When the maximum hold ends. */
     private long holdUntil = FOREVER;
     private long renewAt = FOREVER;
     private boolean isRenewing;
@@ -75,7 +77,7 @@ class Lease {
         return HexFormat.of().formatHex(id);
     }
 
-    /** Its public name, which the cluster shows. */
+    /** The public id of the lease, which the cluster shows. */
     String id() {
         try {
             byte[] hash = MessageDigest.getInstance("SHA-256").digest(HexFormat.of().parseHex(secret));
@@ -97,60 +99,70 @@ class Lease {
         return call.trace(traceparent).answer();
     }
 
-    /** Sends an acquire with this id, whose outcome is open until {@link #decided}. */
+    /**
+     * Sends an acquire with this request id. Its outcome counts as unknown until {@link #markNotGranted} or
+     * {@link #hold}.
+     */
     Map<String, Object> acquire(Call call, String id) throws InterruptedException {
-        undecided = id;
+        undecidedRequest = id;
         return create(call);
     }
 
-    /** The acquire has certainly taken nothing. */
-    synchronized void decided() {
-        undecided = null;
-        // Otherwise it would have created the lease.
+    /** Records that the acquire has certainly not been granted. */
+    synchronized void markNotGranted() {
+        undecidedRequest = null;
+        // A failed acquire creates no lease. So the lease exists only if a node has confirmed it earlier.
         mayExist = deadline > 0;
     }
 
     /** Whether this thread holds one of these locks, so that it would wait for itself. */
     synchronized boolean blocks(List<Map<String, Object>> wanted) {
-        return isHeld && !isReleased && loss == null && taker == Thread.currentThread() && wanted.stream().anyMatch(
-                other -> locks.stream().anyMatch(own -> own.get("name").equals(other.get("name")) && keepsOut(own, other)));
+        return isHeld && !isReleased && loss == null && acquiringThread == Thread.currentThread() && wanted.stream().anyMatch(
+                other -> locks.stream().anyMatch(own -> own.get("name").equals(other.get("name")) && conflicts(own, other)));
     }
 
-    /** Other threads may give their permits back. */
-    private boolean keepsOut(Map<String, Object> own, Map<String, Object> other) {
+    /**
+     * Whether the held lock {@code own} blocks the request {@code other}. Permits block it only if too few would be
+     * left and no other thread can release them.
+     */
+    private boolean conflicts(Map<String, Object> own, Map<String, Object> other) {
         return !own.containsKey("limit") || !other.containsKey("limit")
-                || isOfThread && (int) own.get("permits") + (int) other.get("permits") > (int) other.get("limit");
+                || isBoundToThread && (int) own.get("permits") + (int) other.get("permits") > (int) other.get("limit");
     }
 
-    // Keeping them.
+    // Holding locks.
 
-    /** The locks have been granted. */
+    /** Marks the locks as held, after the cluster has granted them. Throws if the lease may have expired. */
     HeldLock hold(Map<String, Long> tokens) throws InterruptedException {
-        if (isLate()) {
-            // There was an outage. Only a renewal tells whether the lease is still safe.
+        if (isPastDeadline()) {
+            // The local deadline has passed, for example in an outage. Only a renewal shows whether the lease still
+            // exists.
             renew();
         }
         synchronized (this) {
-            if (loss != null || isLate()) {
+            if (loss != null || isPastDeadline()) {
                 throw new UnavailableException("the lock was granted, but could not be renewed" + failure, true, false);
             }
-            undecided = null;
+            undecidedRequest = null;
             isHeld = true;
             holdUntil = maximumHold > 0 ? now() + maximumHold : FOREVER;
             HeldLock lock = new HeldLock(this, tokens);
-            user = new WeakReference<>(lock);
+            heldLock = new WeakReference<>(lock);
             return lock;
         }
     }
 
-    /** For how long the lock is safe to use even if no further renewal succeeds. Reads the clock. */
+    /**
+     * Reads the clock, and returns how long the lock is safe to use even if no further renewal succeeds. Throws if the
+     * lock is not held.
+     */
     synchronized long check() {
         long now = now();
         if (now >= deadline) {
-            // For good: a renewal that succeeds later changes nothing.
-            lose("no node confirmed a renewal in time" + failure);
+            // The loss is final, even if a renewal succeeds later.
+            markLost("no node confirmed a renewal in time" + failure);
         } else if (now >= holdUntil) {
-            lose("it was held for longer than its maximum hold of " + maximumHold + " ms");
+            markLost("it was held for longer than its maximum hold of " + maximumHold + " ms");
         }
         if (loss != null) {
             throw new LockLostException(names() + ": the lock is not held: " + loss);
@@ -158,21 +170,23 @@ class Lease {
         return Math.min(deadline, holdUntil) - now;
     }
 
-    /** Whether it was lost, not released. */
+    /** Whether the lock was lost. A release is not a loss. */
     synchronized boolean wasLost() {
         return isReported;
     }
 
-    private synchronized boolean isLate() {
+    private synchronized boolean isPastDeadline() {
         return now() >= deadline;
     }
 
-    private void lose(String reason) {
+    private void markLost(String reason) {
         loss = loss == null ? reason : loss;
     }
 
-    /** Does what is due, without blocking, and returns after how many milliseconds something else is. */
-    synchronized long look() {
+    /**
+     * Reports a loss or starts a renewal if one is due. Does not block. Returns the milliseconds until the next check.
+     */
+    synchronized long checkDeadlines() {
         if (isReleased || loss != null && !isHeld) {
             return FOREVER;
         }
@@ -180,11 +194,11 @@ class Lease {
             try {
                 check();
             } catch (LockLostException error) {
-                report(error);
+                reportLoss(error);
                 return FOREVER;
             }
-            if (user != null && user.get() == null) {
-                user = null;
+            if (heldLock != null && heldLock.get() == null) {
+                heldLock = null;
                 LOG.log(System.Logger.Level.WARNING, names()
                         + ": the lock was forgotten, and stays held until the process ends; close it when the work is done");
             }
@@ -195,7 +209,7 @@ class Lease {
                 try {
                     renew();
                 } catch (InterruptedException | IllegalStateException clientIsClosed) {
-                    // Then it needs no renewal.
+                    // A closed client needs no renewal.
                 } finally {
                     synchronized (this) {
                         isRenewing = false;
@@ -206,19 +220,20 @@ class Lease {
         return Math.min(isRenewing ? FOREVER : renewAt, isHeld ? Math.min(deadline, holdUntil) : FOREVER) - now();
     }
 
-    private void report(LockLostException error) {
+    private void reportLoss(LockLostException error) {
         if (isReported) {
             return;
         }
         isReported = true;
         LOG.log(System.Logger.Level.WARNING, error.getMessage());
         if (lost != null) {
-            // A thread of its own, so that it may block and use the client.
+            // The listener gets its own thread, so that it may block and use the client.
             Cluster.daemon("palisade-lost").newThread(() -> lost.accept(error)).start();
         }
-        // Free the lock when its holder has had the time to stop. Mostly, the lease has ended already.
+        // After the maximum hold, the holder gets the stop time, and then the client releases the lock. After other
+        // losses, the lease has usually ended already.
         boolean isOverdue = now() >= holdUntil;
-        if (!cluster.isClosed) { // `close` waits for its holder.
+        if (!cluster.isClosed) { // Cluster.close waits until the holder has closed the lock.
             cluster.forget(this);
         }
         if (isOverdue) {
@@ -232,7 +247,7 @@ class Lease {
     private void renew() throws InterruptedException {
         long until;
         synchronized (this) {
-            // It fails just before the deadline, so that the loss is reported with its reason.
+            // The call gives up shortly before the deadline, so that the report of the loss can contain its error.
             until = isHeld ? deadline - 50 : now() + cluster.timeout;
         }
         Call call = new Call(cluster, "/v1/renew", Map.of("lease", secret)).until(until).renewal(ttl / 6);
@@ -243,33 +258,34 @@ class Lease {
             synchronized (this) {
                 failure = " (" + error.getMessage() + ")";
                 renewAt = now() + 500;
-                if (isGone(error)) {
-                    lose("the cluster ended its lease" + failure);
+                if (isLeaseGone(error)) {
+                    markLost("the cluster ended its lease" + failure);
                 }
             }
         }
     }
 
     /**
-     * Moves the local deadline. The lease lives for its TTL from when the node <em>received</em> the request. The margin
-     * covers clocks that differ in rate by 1%, scheduling, and the time that the holder needs to stop.
+     * Moves the local deadline after a node has confirmed the lease. The TTL starts when the node <em>receives</em> the
+     * request, so the client counts from {@code sent}, which is earlier. It subtracts 1% for clocks that run at
+     * different rates, 250 ms for scheduling, and the time that the holder needs to stop.
      */
     synchronized void confirm(long sent, long confirmedTtl, long renewAfter) {
-        if (isHeld && isLate()) {
-            return; // Others may have seen the loss.
+        if (isHeld && isPastDeadline()) {
+            return; // Too late: the program may have seen the loss already.
         }
         deadline = Math.max(deadline, sent + confirmedTtl * 99 / 100 - 250 - stopTime);
         renewAt = sent + Math.min(renewAfter, confirmedTtl / 3);
         failure = "";
     }
 
-    private static boolean isGone(PalisadeException error) {
-        return error instanceof RefusedException refused && IS_GONE.contains(refused.code());
+    private static boolean isLeaseGone(PalisadeException error) {
+        return error instanceof RefusedException refused && LEASE_GONE_CODES.contains(refused.code());
     }
 
-    // Freeing them.
+    // Releasing locks.
 
-    /** Releases the lock. Throws if it was lost before. A second time does nothing. */
+    /** Releases the lock. Throws if the lock was already lost. A second call does nothing. */
     void release() {
         LockLostException error = null;
         synchronized (this) {
@@ -280,10 +296,10 @@ class Lease {
                 check();
             } catch (LockLostException wasLost) {
                 error = wasLost;
-                report(error);
+                reportLoss(error);
             }
             isReleased = true;
-            lose("it has been released");
+            markLost("it has been released");
         }
         free();
         if (error != null) {
@@ -291,16 +307,16 @@ class Lease {
         }
     }
 
-    /** The client is closed: a lock that is held is reported as lost. */
+    /** Reports a held lock as lost, because the client is being closed. */
     synchronized void abandon() {
         if (isHeld && !isReleased) {
             // The program may still use what the lock protects, so the lock only becomes free after its TTL.
-            lose("the client was closed");
-            look();
+            markLost("the client was closed");
+            checkDeadlines();
         }
     }
 
-    /** An acquire has failed: ends what it may have created. */
+    /** Cleans up after a failed acquire: ends the lease if it may exist. */
     void giveUp() {
         synchronized (this) {
             isReleased = true;
@@ -313,13 +329,13 @@ class Lease {
     }
 
     /**
-     * Ends the lease, and with it all that it holds and waits for, in spite of interrupts. If no node confirms that soon, it
-     * goes on in the background until the lease has ended by itself.
+     * Ends the lease, which releases its locks and ends its waits. An interrupt does not stop this method. If no node
+     * confirms the end within {@link #MAX_RELEASE_WAIT}, the client keeps trying in the background for one TTL.
      */
     void free() {
         boolean wasInterrupted = Thread.interrupted();
         boolean isFree = false;
-        for (long until = now() + PATIENCE; !isFree && now() < until; ) {
+        for (long until = now() + MAX_RELEASE_WAIT; !isFree && now() < until; ) {
             try {
                 revoke(until);
                 isFree = true;
@@ -328,7 +344,7 @@ class Lease {
             } catch (UnavailableException notYet) {
                 break;
             } catch (PalisadeException error) {
-                warn(error);
+                warnNotReleased(error);
                 isFree = true;
             }
         }
@@ -339,7 +355,7 @@ class Lease {
                 try {
                     revoke(now() + ttl);
                 } catch (PalisadeException | InterruptedException error) {
-                    warn(error);
+                    warnNotReleased(error);
                 } finally {
                     cluster.forget(this);
                 }
@@ -352,21 +368,21 @@ class Lease {
 
     private void revoke(long until) throws InterruptedException {
         try {
-            if (undecided != null) {
+            if (undecidedRequest != null) {
                 // The request may have been granted, or may still arrive. Cancelling it frees the lock even before its
                 // minimum hold is over.
-                Map<String, Object> cancel = Map.of("lease", secret, "request_id", undecided);
+                Map<String, Object> cancel = Map.of("lease", secret, "request_id", undecidedRequest);
                 new Call(cluster, "/v1/cancel", cancel).until(until).release().trace(traceparent).answer();
             }
             new Call(cluster, "/v1/leases/revoke", Map.of("lease", secret)).until(until).release().trace(traceparent).answer();
         } catch (RefusedException error) {
-            if (!isGone(error)) {
+            if (!isLeaseGone(error)) {
                 throw error;
             }
         }
     }
 
-    private void warn(Exception error) {
+    private void warnNotReleased(Exception error) {
         LOG.log(System.Logger.Level.WARNING, names() + ": the lock could not be released and becomes free after its TTL of "
                 + ttl + " ms: " + error.getMessage());
     }
@@ -375,7 +391,7 @@ class Lease {
         try {
             Thread.sleep(time);
         } catch (InterruptedException nobodyDoesThis) {
-            // Then it goes on earlier.
+            // The thread only continues earlier.
         }
     }
 }

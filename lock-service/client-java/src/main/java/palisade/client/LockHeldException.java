@@ -2,7 +2,7 @@ package palisade.client;
 
 import java.util.Map;
 
-/** Somebody else has the lock, and it did not become free in time. */
+/** Somebody else holds the lock, and the lock did not become free in time. */
 public final class LockHeldException extends RefusedException {
     private static final long serialVersionUID = 1;
 

@@ -17,22 +17,26 @@ import java.util.function.Consumer;
 import java.util.stream.Collectors;
 
 /**
- * Which locks to take, and how. {@link #acquire} takes them, any number of times.
+ * Describes which locks to acquire, and with which options. You can call {@link #acquire} any number of times.
  *
- * <p>Each time they get a lease of their own. A free lock takes one request, which also creates the lease. For a lock that
- * is taken, the lease is created first, and renewed during the wait: a program that is killed then leaves the queue within
- * its TTL.
+ * <p>Each acquire uses a lease of its own. If the lock is free, one request acquires the lock and creates the lease. If
+ * the lock is held, the client first creates the lease, and renews it while it waits. So a program that is killed
+ * leaves the queue within its TTL.
  */
 public final class LockRequest {
     private static final System.Logger LOG = System.getLogger("palisade.client");
     private static final long FOREVER = Long.MAX_VALUE / 2;
-    /** The longest that the cluster lets a request wait. After that it queues again. */
-    private static final long LONGEST_WAIT = 24 * 3_600_000;
-    /** The longest that a node holds an HTTP request back. */
-    private static final long LONGEST_POLL = 50_000;
-    private static final Set<String> IS_TAKEN = Set.of("lock_held", "held_back");
-    /** The wait ended early: after an outage, or because the cluster's settings allow no longer one. */
-    private static final Set<String> WAIT_IS_OVER = Set.of("lease_ended", "lease_not_found", "grant_ended", "wait_timeout");
+    /**
+     * The longest time for which the cluster lets a request wait. After this time, the client joins the queue again.
+     */
+    private static final long MAX_WAIT = 24 * 3_600_000;
+    /** The longest time for which one HTTP request waits at a node. A longer wait needs several requests. */
+    private static final long MAX_POLL = 50_000;
+    private static final Set<String> LOCK_HELD_CODES = Set.of("lock_held", "held_back");
+    /**
+     * These codes can end a wait before its timeout: after an outage, or because the cluster's settings limit waits.
+     */
+    private static final Set<String> WAIT_ENDED_CODES = Set.of("lease_ended", "lease_not_found", "grant_ended", "wait_timeout");
 
     private final PalisadeClient client;
     final List<Map<String, Object>> locks = new ArrayList<>();
@@ -51,7 +55,7 @@ public final class LockRequest {
         and(name);
     }
 
-    /** Acquires another lock as well: all of them at once, or none. */
+    /** Adds another lock. The client acquires all locks together, or none. */
     public LockRequest and(String name) {
         if (name == null || name.isEmpty()) {
             throw new IllegalArgumentException("a lock needs a name");
@@ -62,14 +66,14 @@ public final class LockRequest {
         return this;
     }
 
-    /** Shares the lock that was named last with others who do. */
+    /** Asks for the last named lock in shared mode. Other programs can hold it at the same time if they do the same. */
     public LockRequest shared() {
         return mode(Map.of("mode", "shared"));
     }
 
     /**
-     * Takes so many of the {@code limit} permits of the lock that was named last. Everybody must name the same limit.
-     * Fencing tokens of permits cannot be compared.
+     * Asks for {@code permits} of the {@code limit} permits of the last named lock. All programs must give the same
+     * limit. The fencing tokens of permits cannot be compared.
      */
     public LockRequest permits(int permits, int limit) {
         return mode(Map.of("mode", "permits", "permits", permits, "limit", limit));
@@ -84,7 +88,10 @@ public final class LockRequest {
         return this;
     }
 
-    /** Rounds up. Programs may also pass {@code ChronoUnit.FOREVER.getDuration()}, which has more than a {@code long}. */
+    /**
+     * Converts to milliseconds, and rounds up. Also accepts {@code ChronoUnit.FOREVER.getDuration()}, whose
+     * milliseconds do not fit into a {@code long}.
+     */
     private static long milliseconds(Duration time) {
         if (time.isNegative()) {
             throw new IllegalArgumentException("a time cannot be negative: " + time);
@@ -92,7 +99,7 @@ public final class LockRequest {
         return time.getSeconds() < FOREVER / 1_000 ? time.plusNanos(999_999).toMillis() : FOREVER;
     }
 
-    /** How long to wait: zero tries once. By default, this waits for as long as it takes. */
+    /** How long to wait for the lock. With zero, the client tries only once. By default, there is no limit. */
     public LockRequest timeout(Duration time) {
         timeout = milliseconds(time);
         return this;
@@ -104,21 +111,25 @@ public final class LockRequest {
         return this;
     }
 
-    /** How long you need to stop after a loss; 1 s by default. The lock counts as lost so much earlier. */
+    /**
+     * How long your work needs to stop when the lock is lost; 1 s by default. The client reports a loss this much
+     * earlier.
+     */
     public LockRequest stopTime(Duration time) {
         stopTime = milliseconds(time);
         return this;
     }
 
-    /** Nobody else gets the lock for so long, even if it is released or lost earlier. Only for exclusive locks. */
+    /** For this time, nobody else gets the lock, even if you release or lose it earlier. Only for exclusive locks. */
     public LockRequest minimumHold(Duration time) {
         options.put("minimum_hold_ms", milliseconds(time));
         return this;
     }
 
     /**
-     * The longest time that you may hold the lock, for work that could hang. After it, the lock counts as lost, and becomes free
-     * when the {@link #stopTime} has passed as well. By default, there is no limit.
+     * The longest time for which you may hold the lock. Use it for work that could hang. After this time, the lock
+     * counts as lost. The client releases it when the {@link #stopTime} has passed as well. By default, there is no
+     * limit.
      */
     public LockRequest maximumHold(Duration time) {
         if (time.isZero()) {
@@ -134,30 +145,30 @@ public final class LockRequest {
         return this;
     }
 
-    /** Is called, in a thread of its own, if the lock is lost. */
+    /** Sets a listener that is called if the lock is lost. The listener runs in a thread of its own. */
     public LockRequest onLost(Consumer<LockLostException> listener) {
         lost = listener;
         return this;
     }
 
     /**
-     * For {@link #lead}: is called with the leader whenever another process has become the leader, and with null when nobody
-     * leads.
+     * Sets a listener for {@link #lead}. It is called with the new leader whenever another process becomes the leader,
+     * and with null when nobody leads.
      */
     public LockRequest onLeader(Consumer<Holder> listener) {
         leaderListener = listener;
         return this;
     }
 
-    /** Goes on waiting if no node answers, instead of throwing {@link UnavailableException}. */
+    /** Keeps waiting if no node answers, instead of throwing {@link UnavailableException}. */
     public LockRequest throughOutages() {
         throughOutages = true;
         return this;
     }
 
     /**
-     * The W3C trace context to which taking and releasing the lock belong. By default, it is the current one of OpenTelemetry's
-     * API, if the program has that.
+     * The W3C trace context to send with the requests that acquire and release the lock. By default, the client uses
+     * the current span of OpenTelemetry, if the program has OpenTelemetry's API.
      */
     public LockRequest traceparent(String parent) {
         if (!parent.matches("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")) {
@@ -172,9 +183,9 @@ public final class LockRequest {
     }
 
     /**
-     * Waits for the locks. An interrupt ends the wait and leaves nothing behind.
+     * Waits for the locks. An interrupt ends the wait: the client leaves the queue, and releases any granted lock.
      *
-     * @throws LockHeldException if they do not become free in time
+     * @throws LockHeldException if the locks do not become free in time
      * @throws UnavailableException if no node answers
      * @throws RefusedException if the cluster rejects the request
      * @throws InterruptedException if the thread is interrupted
@@ -183,9 +194,10 @@ public final class LockRequest {
         return acquire(null);
     }
 
-    /** In an election, {@code own} gets the ids of the program's leases. Otherwise, it is null. */
-    private HeldLock acquire(Set<String> own) throws InterruptedException {
-        // The lease must outlast the margin, and a renewal that is due after a third of it.
+    /** In an election, adds the id of each new lease to {@code ownLeaseIds}. Otherwise, {@code ownLeaseIds} is null. */
+    private HeldLock acquire(Set<String> ownLeaseIds) throws InterruptedException {
+        // A renewal is due after a third of the TTL. The rest must cover the margins of Lease.confirm (1% and 250 ms),
+        // 500 ms for the renewal, and the stop time.
         long smallest = (long) Math.ceil((750 + stopTime) / (1 - 0.01 - 1.0 / 3));
         if (ttl < smallest) {
             throw new IllegalArgumentException("a ttl of " + ttl + " ms is too short to stop in " + stopTime
@@ -195,18 +207,18 @@ public final class LockRequest {
         long wait = 0;
         while (true) {
             Lease lease = client.newLease(this);
-            if (own != null) {
-                own.add(lease.id());
+            if (ownLeaseIds != null) {
+                ownLeaseIds.add(lease.id());
             }
             try {
-                return take(lease, wait, until);
+                return requestLocks(lease, wait, until);
             } catch (PalisadeException error) {
                 if (!error.maybeApplied()) {
-                    lease.decided();
+                    lease.markNotGranted();
                 }
                 client.cluster.releaseLater(lease::giveUp);
-                if (!mayQueueAgain(error, wait, until, throughOutages || own != null)) {
-                    throw error instanceof RefusedException refused ? explained(refused) : error;
+                if (!mayQueueAgain(error, wait, until, throughOutages || ownLeaseIds != null)) {
+                    throw error instanceof RefusedException refused ? toClientError(refused) : error;
                 }
             } catch (InterruptedException | RuntimeException error) {
                 lease.giveUp();
@@ -215,27 +227,29 @@ public final class LockRequest {
             if (wait > 0) {
                 Thread.sleep(ThreadLocalRandom.current().nextLong(1_000));
             } else {
-                checkOwn();
+                checkNotHeldByThisThread();
             }
-            wait = Math.min(Math.max(until - now(), 1), LONGEST_WAIT);
+            wait = Math.min(Math.max(until - now(), 1), MAX_WAIT);
         }
     }
 
-    /** A thread that already holds the lock would wait for itself. */
-    private void checkOwn() {
-        Lease own = client.cluster.ownLease(locks);
-        if (own != null && own.isOfThread) {
+    /**
+     * Throws if this thread would wait for a lock that only it can release. Warns if another thread could release it.
+     */
+    private void checkNotHeldByThisThread() {
+        Lease lease = client.cluster.ownLease(locks);
+        if (lease != null && lease.isBoundToThread) {
             String detail = names() + ": this thread already holds the lock";
             throw new LockHeldException(Map.of("code", "already_held"), detail);
         }
-        if (own != null) {
+        if (lease != null) {
             LOG.log(System.Logger.Level.WARNING, names() + ": this thread already holds the lock, and now waits until another"
                     + " thread closes it");
         }
     }
 
-    /** Requests the locks, with one HTTP request after the other while it waits, all with the same ids. */
-    private HeldLock take(Lease lease, long wait, long until) throws InterruptedException {
+    /** Requests the locks. A long wait is a series of HTTP requests, which all carry the same lease and request id. */
+    private HeldLock requestLocks(Lease lease, long wait, long until) throws InterruptedException {
         Map<String, Object> fields = Map.of("lease", lease.secret, "ttl_ms", ttl, "owner", client.owner);
         if (wait > 0) {
             Call create = client.call("/v1/leases", fields);
@@ -250,8 +264,8 @@ public final class LockRequest {
         do {
             acquire = client.call("/v1/acquire", body);
             if (wait > 0) {
-                // A node that hangs after it has granted the lock must not hide that for long.
-                acquire.until(until + client.cluster.timeout).waiting(Math.min(wait, Math.min(ttl / 2, LONGEST_POLL)));
+                // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
+                acquire.until(until + client.cluster.timeout).waiting(Math.min(wait, Math.min(ttl / 2, MAX_POLL)));
             }
             reply = lease.acquire(acquire, id);
         } while (!Boolean.TRUE.equals(reply.get("granted")));
@@ -264,7 +278,7 @@ public final class LockRequest {
         return lease.hold(Collections.unmodifiableMap(tokens));
     }
 
-    /** The lease is younger than the first attempt, whichever created it. */
+    /** Counts the TTL from the first attempt of the call, because any attempt may have created the lease. */
     private static void confirm(Lease lease, Call call, Map<String, Object> reply) {
         lease.confirm(call.began(), Json.number(reply, "ttl_ms"), Json.number(reply, "renew_after_ms"));
     }
@@ -276,12 +290,12 @@ public final class LockRequest {
     private boolean mayQueueAgain(PalisadeException error, long wait, long until, boolean throughOutages) {
         if (error instanceof RefusedException refused) {
             long left = until - now();
-            // If an administrator ended the lease, it must not queue again.
+            // If an administrator revoked the lease, the client must not join the queue again.
             boolean isEnded = "lease_revoked_by_id".equals(refused.problem.get("lease_end"));
-            return IS_TAKEN.contains(refused.code()) && wait == 0 && left > 0
-                    || WAIT_IS_OVER.contains(refused.code()) && !isEnded && left >= 1_000;
+            return LOCK_HELD_CODES.contains(refused.code()) && wait == 0 && left > 0
+                    || WAIT_ENDED_CODES.contains(refused.code()) && !isEnded && left >= 1_000;
         }
-        // If the certificate has never been accepted, that is no outage.
+        // A rejected certificate does not count as an outage if no node has ever answered this client.
         boolean isUntrusted = ((UnavailableException) error).isUntrusted && !client.cluster.hasAnswered;
         boolean isOutage = throughOutages && !isUntrusted && now() < until;
         if (isOutage) {
@@ -290,29 +304,32 @@ public final class LockRequest {
         return isOutage;
     }
 
-    /** The error in the words of this client, not of the HTTP API. */
-    private RefusedException explained(RefusedException error) {
+    /**
+     * If the lock did not become free, returns a {@link LockHeldException} whose advice names the methods of this
+     * client. Returns other errors unchanged.
+     */
+    private RefusedException toClientError(RefusedException error) {
         Map<String, Object> problem = error.problem;
         String detail = String.valueOf(problem.get("detail"));
         String reason = detail.split(";", 2)[0];
-        if (WAIT_IS_OVER.contains(error.code())) {
+        if (WAIT_ENDED_CODES.contains(error.code())) {
             int why = problem.containsKey("reason") || problem.containsKey("lease_end") ? reason.indexOf(": ") : -1;
             reason = names() + " did not become free in time" + (why < 0 ? "" : reason.substring(why));
-        } else if (!IS_TAKEN.contains(error.code())) {
+        } else if (!LOCK_HELD_CODES.contains(error.code())) {
             return error;
         }
         return new LockHeldException(problem, reason + "; try again later, or wait longer with timeout(...)");
     }
 
     /**
-     * Does the work while it has the lock, and returns its result.
+     * Acquires the lock, calls {@code work}, releases the lock, and returns the result of {@code work}.
      *
-     * @throws LockLostException after the work, if the lock was lost: somebody else may have had it since
-     * @throws Exception that of the work, or what {@link #acquire} throws
+     * @throws LockLostException after the work, if the lock was lost: somebody else may have held it since
+     * @throws Exception any exception of {@code work} or of {@link #acquire}
      */
     public <T> T call(Callable<T> work) throws Exception {
         try (HeldLock lock = acquire()) {
-            lock.lease.isOfThread = true;
+            lock.lease.isBoundToThread = true;
             return work.call();
         }
     }
@@ -320,39 +337,46 @@ public final class LockRequest {
     /** What a leader does. */
     @FunctionalInterface
     public interface Leader<T, E extends Exception> {
-        /** Leads until it returns, or the leadership is lost. Should call {@link HeldLock#check} often. */
+        /**
+         * Does the leader's work. It should call {@link HeldLock#check} often, and must stop if the leadership is lost.
+         */
         T lead(HeldLock leadership) throws E;
     }
 
     /**
-     * Calls {@code leader} when this process holds the lock, again after each loss and through outages, until it returns. An
-     * interrupt or {@link PalisadeClient#close} ends the wait.
+     * Waits until this process holds the lock, and calls {@code leader}. If the lock is lost, waits and calls
+     * {@code leader} again. Returns when {@code leader} returns while the lock is still held.
+     *
+     * <p>The wait continues through outages. An interrupt or {@link PalisadeClient#close} ends it.
      */
     public <T, E extends Exception> T lead(Leader<T, E> leader) throws E, InterruptedException {
-        Set<String> own = ConcurrentHashMap.newKeySet();
-        Thread follower = Cluster.daemon("palisade-leader").newThread(() -> follow(own));
+        Set<String> ownLeaseIds = ConcurrentHashMap.newKeySet();
+        Thread leaderWatcher = Cluster.daemon("palisade-leader").newThread(() -> reportLeaders(ownLeaseIds));
         try {
             if (leaderListener != null) {
-                follower.start();
+                leaderWatcher.start();
             }
             while (true) {
-                HeldLock leadership = acquire(own);
-                leadership.lease.isOfThread = true;
+                HeldLock leadership = acquire(ownLeaseIds);
+                leadership.lease.isBoundToThread = true;
                 try (leadership) {
                     return leader.lead(leadership);
                 } catch (LockLostException error) {
                     if (!leadership.lease.wasLost()) {
-                        throw error; // It was another lock.
+                        throw error; // The error is about another lock, not about the leadership.
                     }
                 }
             }
         } finally {
-            follower.interrupt();
+            leaderWatcher.interrupt();
         }
     }
 
-    /** Tells the listener every change of the leader, until the thread is interrupted. {@code own} leases are no news. */
-    private void follow(Set<String> own) {
+    /**
+     * Tells the listener of every change of the leader, until the thread is interrupted. A leader whose lease is in
+     * {@code ownLeaseIds} is this process, and is not reported.
+     */
+    private void reportLeaders(Set<String> ownLeaseIds) {
         String name = (String) locks.get(0).get("name");
         long known = 0;
         try {
@@ -361,11 +385,11 @@ public final class LockRequest {
                     Map<String, Object> view = client.view(name);
                     Map<String, Object> leader = Json.objects(view.get("holders")).stream().findFirst().orElse(Map.of());
                     long token = Json.number(leader, "token");
-                    if (token != known && !own.contains(String.valueOf(leader.get("lease_id")))) {
+                    if (token != known && !ownLeaseIds.contains(String.valueOf(leader.get("lease_id")))) {
                         leaderListener.accept(token == 0 ? null : Holder.of(leader));
                     }
                     known = token;
-                    // From where it was read, so that no change is missed.
+                    // Watch from the position of the read, so that no change is missed.
                     awaitChange(name, Json.text(view, "position"));
                 } catch (PalisadeException error) {
                     LOG.log(System.Logger.Level.WARNING, "cannot see who leads " + name + ": " + error.getMessage());

@@ -20,14 +20,20 @@ import java.util.concurrent.TimeoutException;
 
 /** One node: its address, the connections to it, and whether it works. */
 final class Node {
-    /** For so long, a node that failed is asked after the others, at first and at most. */
-    private static final long FIRST_ASIDE = 500;
-    private static final long LONGEST_ASIDE = 5_000;
-    /** A node at which requests wait must give a sign of life so often, and in this time. */
-    private static final long PULSE = 1_000;
-    private static final long CONNECT = 2_000;
+    /**
+     * After a node has failed, the client avoids it: it asks the other nodes first. The time for which it does so
+     * doubles with each failure, between these two limits.
+     */
+    private static final long MIN_AVOID_TIME = 500;
+    private static final long MAX_AVOID_TIME = 5_000;
+    /**
+     * While requests wait at a node, the client checks this often that the node is alive. The node must answer within
+     * the same time.
+     */
+    private static final long HEALTH_CHECK_INTERVAL = 1_000;
+    private static final long CONNECT_TIMEOUT = 2_000;
     /** Older nodes close idle connections after 30 s. */
-    private static final long LONGEST_IDLE = 25_000;
+    private static final long MAX_IDLE_TIME = 25_000;
 
     final String url;
     final String host;
@@ -37,11 +43,12 @@ final class Node {
     private final Deque<Connection> idle = new ArrayDeque<>();
     /** The connections of requests that wait for a lock at this node. */
     private final Set<Connection> waits = ConcurrentHashMap.newKeySet();
-    /** Until when it is asked after the others, or 0; and for how long after its next failure. */
-    private long asideUntil;
-    private long aside;
-    private long nextPulse;
-    private boolean isProbed;
+    /** Until when the client avoids this node, or 0. */
+    private long avoidUntil;
+    /** For how long the client avoided this node after its last failure, or 0 if the node has answered since. */
+    private long avoidTime;
+    private long nextHealthCheck;
+    private boolean isCheckingHealth;
 
     private Node(String scheme, String host, int port) {
         this.isTls = scheme.equals("https");
@@ -50,9 +57,9 @@ final class Node {
         this.url = scheme + "://" + host + ":" + port;
     }
 
-    /** The nodes in a list whose items may have several, separated by commas, semicolons or spaces. */
-    static List<Node> all(String... endpoints) {
-        List<Node> nodes = Arrays.stream(String.join(",", endpoints).split(TextFile.AROUND + "|[,;]"))
+    /** Parses endpoints. One argument may contain several endpoints, separated by commas, semicolons or spaces. */
+    static List<Node> parseAll(String... endpoints) {
+        List<Node> nodes = Arrays.stream(String.join(",", endpoints).split(TextFile.PADDING + "|[,;]"))
                 .filter(endpoint -> !endpoint.isEmpty())
                 .map(Node::of)
                 .toList();
@@ -71,7 +78,7 @@ final class Node {
         String port = hasPort ? authority.substring(host.length() + 1) : scheme.equals("https") ? "443" : "7101";
         if (!List.of("http", "https").contains(scheme) || !host.matches("[\\p{Alnum}._~-]+|\\[[\\p{XDigit}:.]+]")
                 || !port.matches("[0-9]{1,5}") || Integer.parseInt(port) < 1 || Integer.parseInt(port) > 65535) {
-            // Without a password or an access token.
+            // The message must not show a password or an access token.
             String shown = endpoint.substring(endpoint.lastIndexOf('@') + 1).split("\\?", 2)[0];
             throw new IllegalArgumentException("'" + shown
                     + "' is not the address of a node; expected http://HOST:PORT or https://HOST:PORT");
@@ -79,85 +86,89 @@ final class Node {
         return new Node(scheme, host, Integer.parseInt(port));
     }
 
-    // Whether it works.
+    // Health.
 
     /**
-     * Until when it is asked after the others, or 0. After that time, a request in the background finds out whether it works
-     * again, so that no caller has to.
+     * Returns until when the client avoids this node, or 0. Also starts a health check in the background if one is due:
+     * after that time, so that no caller has to test the node, and while requests wait at the node.
      */
-    synchronized long asideUntil(Cluster cluster) {
-        boolean isDue = asideUntil > 0 && now() > asideUntil || !waits.isEmpty() && now() > nextPulse;
-        if (isDue && !isProbed) {
-            isProbed = true;
-            cluster.background.execute(() -> probe(cluster));
+    synchronized long avoidUntil(Cluster cluster) {
+        boolean isDue = avoidUntil > 0 && now() > avoidUntil || !waits.isEmpty() && now() > nextHealthCheck;
+        if (isDue && !isCheckingHealth) {
+            isCheckingHealth = true;
+            cluster.background.execute(() -> checkHealth(cluster));
         }
-        return asideUntil;
+        return avoidUntil;
     }
 
-    /** Asks for a sign of life. Any answer is one. Without it, the requests that wait there have to go elsewhere. */
-    private void probe(Cluster cluster) {
+    /**
+     * Checks whether the node is alive. Any answer counts. Without an answer, ends the requests that wait at this node,
+     * so that they move to another node.
+     */
+    private void checkHealth(Cluster cluster) {
         boolean isAlive = true;
         try {
-            send(cluster, "GET /healthz HTTP/1.1\r\nhost: " + host + "\r\n\r\n", PULSE, false);
+            send(cluster, "GET /healthz HTTP/1.1\r\nhost: " + host + "\r\n\r\n", HEALTH_CHECK_INTERVAL, false);
         } catch (IOException | InterruptedException error) {
             isAlive = false;
             closeWaits();
         }
         synchronized (this) {
-            isProbed = false;
-            nextPulse = now() + PULSE;
-            asideUntil = 0;
+            isCheckingHealth = false;
+            nextHealthCheck = now() + HEALTH_CHECK_INTERVAL;
+            avoidUntil = 0;
         }
         if (!isAlive) {
-            fails();
+            recordFailure();
         }
     }
 
-    synchronized void works() {
-        asideUntil = 0;
-        aside = 0;
+    synchronized void recordSuccess() {
+        avoidUntil = 0;
+        avoidTime = 0;
     }
 
     /** Records that the node did not serve a request. Requests that fail together count as one failure. */
-    synchronized void fails() {
-        if (asideUntil == 0) {
-            aside = Math.min(Math.max(2 * aside, FIRST_ASIDE), LONGEST_ASIDE);
-            asideUntil = now() + aside;
+    synchronized void recordFailure() {
+        if (avoidUntil == 0) {
+            avoidTime = Math.min(Math.max(2 * avoidTime, MIN_AVOID_TIME), MAX_AVOID_TIME);
+            avoidUntil = now() + avoidTime;
         }
     }
 
     // Requests.
 
-    /** An answer. */
     record Reply(int status, String body) {}
 
     /**
-     * Sends a request. Sends it again if a connection that was idle has ended: the node may have closed it, or restarted.
+     * Sends a request. If a reused connection turns out to be closed, sends the request again on a new connection. The
+     * node may have closed the idle connection, or restarted.
      *
-     * @param isWait whether the node may hold it back; it then fails as soon as the node hangs
+     * @param isWait whether the request may wait for a lock at the node. Such a request fails as soon as a health check
+     *     fails.
      */
     Reply send(Cluster cluster, String request, long limit, boolean isWait) throws IOException, InterruptedException {
         byte[] bytes = request.getBytes(StandardCharsets.UTF_8);
         long until = now() + limit;
         Connection connection = takeIdle();
-        IOException lost = null;
+        IOException reuseError = null;
         while (true) {
             boolean isNew = connection == null;
             if (isNew) {
                 try {
-                    connection = connect(cluster, Math.min(until - now(), CONNECT));
+                    connection = connect(cluster, Math.min(until - now(), CONNECT_TIMEOUT));
                 } catch (IOException error) {
-                    // The first one also tells that the request may have arrived.
-                    throw lost != null ? lost : new Connection.NotConnected(error);
+                    // Prefer the error of the reused connection, because it shows that the request may have arrived.
+                    throw reuseError != null ? reuseError : new Connection.NotConnected(error);
                 }
             }
             try {
                 if (isWait) {
                     beginWait(connection);
                 }
-                Reply reply = new Reply(connection.send(bytes, until - now()), connection.text());
+                Reply reply = new Reply(connection.send(bytes, until - now()), connection.readBody());
                 if (connection.isReusable) {
-                    keep(connection);
+                    putIdle(connection);
                 } else {
                     connection.close();
                 }
@@ -171,7 +182,7 @@ final class Node {
                 if (isNew || isEnded || error instanceof SocketTimeoutException) {
                     throw error;
                 }
-                lost = error;
+                reuseError = error;
             } finally {
                 waits.remove(connection);
             }
@@ -180,10 +191,10 @@ final class Node {
         }
     }
 
-    /** Connects in at most so many milliseconds. */
+    /** Connects within {@code limit} milliseconds. */
     Connection connect(Cluster cluster, long limit) throws IOException, InterruptedException {
         long until = now() + limit;
-        // The system may take long to find out that a name does not exist.
+        // Resolve the name in another thread, because the system may take long to find that a name does not exist.
         Future<InetAddress[]> found = cluster.background.submit(() -> InetAddress.getAllByName(host));
         IOException last = null;
         try {
@@ -207,18 +218,18 @@ final class Node {
 
     private synchronized Connection takeIdle() {
         Connection connection = idle.pollLast();
-        if (connection != null && now() - connection.idleSince > LONGEST_IDLE) {
+        if (connection != null && now() - connection.idleSince > MAX_IDLE_TIME) {
             connection.close();
-            closeIdle(); // which are even older
+            closeIdle(); // The other idle connections are even older.
             return null;
         }
         return connection;
     }
 
-    private synchronized void keep(Connection connection) {
+    private synchronized void putIdle(Connection connection) {
         connection.idleSince = now();
         idle.addLast(connection);
-        while (now() - idle.getFirst().idleSince > LONGEST_IDLE) {
+        while (now() - idle.getFirst().idleSince > MAX_IDLE_TIME) {
             idle.removeFirst().close();
         }
     }
@@ -229,14 +240,14 @@ final class Node {
     }
 
     private synchronized void beginWait(Connection connection) {
-        nextPulse = waits.isEmpty() ? now() + PULSE : nextPulse;
+        nextHealthCheck = waits.isEmpty() ? now() + HEALTH_CHECK_INTERVAL : nextHealthCheck;
         waits.add(connection);
     }
 
-    /** Ends the requests that wait there. */
+    /** Ends the requests that wait for a lock at this node. */
     void closeWaits() {
         for (Connection connection : waits) {
-            waits.remove(connection); // first, so that its user knows why
+            waits.remove(connection); // Remove it first, so that send() knows that it was closed on purpose.
             connection.close();
         }
     }

@@ -11,7 +11,7 @@ import java.util.Locale;
 import java.util.Map;
 
 /**
- * A client of one cluster. Make one for the whole process; any number of threads may share it, virtual ones too.
+ * A client of one cluster. Make one for the whole process. Any number of threads, also virtual threads, may share it.
  *
  * <pre>{@code
  * var client = PalisadeClient.of("http://n1:7101,http://n2:7101,http://n3:7101");
@@ -39,9 +39,11 @@ public class PalisadeClient implements AutoCloseable {
     }
 
     /**
-     * A client of the cluster with these nodes, such as {@code http://n1:7101}: each by itself, or separated by commas. It
-     * sends nothing yet. Any node answers any request. Without arguments, it is the cluster of the environment or of
-     * {@code palisade login}, with its access token and CA.
+     * Creates a client. It does not connect yet.
+     *
+     * <p>Give the addresses of the nodes, such as {@code http://n1:7101}, as separate arguments or separated by commas.
+     * Every node can answer every request. Without arguments, the client uses the cluster that the environment
+     * variables name, or else the cluster of {@code palisade login}, with its access token and CA.
      */
     public static PalisadeClient of(String... endpoints) {
         return builder(endpoints).build();
@@ -52,12 +54,12 @@ public class PalisadeClient implements AutoCloseable {
         return new Builder(endpoints);
     }
 
-    /** Prepares to acquire a lock; {@link LockRequest#acquire} does it. */
+    /** Prepares a request for a lock. Call {@link LockRequest#acquire} to acquire the lock. */
     public LockRequest lock(String name) {
         return new LockRequest(this, name);
     }
 
-    /** Who holds a lock now. The first is the leader, if it is an election's. */
+    /** Returns the current holders of a lock. If the lock is used for an election, the first holder is the leader. */
     public List<Holder> holders(String name) throws InterruptedException {
         return Json.objects(view(name).get("holders")).stream().map(Holder::of).toList();
     }
@@ -66,7 +68,10 @@ public class PalisadeClient implements AutoCloseable {
         return call("/v1/locks?name=" + encoded(name), null).answer();
     }
 
-    /** Compares a fencing token with the newest of its lock. Only a resource that checks them itself is safe. */
+    /**
+     * Compares a fencing token with the newest fencing token of the lock. The result can be out of date when you use
+     * it, so a resource is safe only if it checks fencing tokens itself.
+     */
     public Fence fence(String name, long token) throws InterruptedException {
         Map<String, Object> reply = call("/v1/fence?lock=" + encoded(name) + "&token=" + token, null).answer();
         return Fence.valueOf(Json.text(reply, "verdict").toUpperCase(Locale.ROOT));
@@ -83,8 +88,8 @@ public class PalisadeClient implements AutoCloseable {
     }
 
     /**
-     * Ends what waits for a lock, and reports the locks that are held as lost. Then waits up to 3 s until their holders have
-     * closed them. Those that are not closed by then become free after their TTL.
+     * Ends all waits for locks, and reports all held locks as lost. Then waits up to 3 s until their holders have
+     * closed them. Locks that are not closed by then become free after their TTL.
      */
     @Override
     public void close() {
@@ -125,25 +130,31 @@ public class PalisadeClient implements AutoCloseable {
             return this;
         }
 
-        /** The file that has the access token. It can be replaced at any time. */
+        /** A file that contains the access token. You can replace the file at any time. */
         public Builder tokenFile(Path file) {
             tokenFile = file;
             return this;
         }
 
-        /** A PEM file with the certificate authorities to trust for {@code https}; by default those of Java. */
+        /**
+         * A PEM file with the certificate authorities to trust for {@code https}. By default, Java's trust store is
+         * used.
+         */
         public Builder ca(Path file) {
             ca = file;
             return this;
         }
 
-        /** Who acquires the locks, for people; by default host and process. */
+        /** A name that shows people who holds the locks. By default, it is the host name and the process id. */
         public Builder owner(String name) {
             owner = name;
             return this;
         }
 
-        /** How long a call may take without an answer, repeats included; 5 s by default. Waiting for a lock comes on top. */
+        /**
+         * How long a call may take without an answer, including retries; 5 s by default. The wait for a lock does not
+         * count.
+         */
         public Builder timeout(Duration time) {
             if (time.isNegative() || time.isZero()) {
                 throw new IllegalArgumentException("the timeout must be longer than zero");
@@ -152,7 +163,7 @@ public class PalisadeClient implements AutoCloseable {
             return this;
         }
 
-        /** The client. It sends nothing yet. */
+        /** Creates the client. It does not connect yet. */
         public PalisadeClient build() {
             return new PalisadeClient(this);
         }

@@ -1,8 +1,11 @@
 package palisade.client;
 
 /**
- * What went wrong with a lock or a request. It is unchecked, so that it ends the work that nobody prepared for a failure.
- * Wrong arguments cause an {@link IllegalArgumentException} instead, and an interrupt an {@link InterruptedException}.
+ * The base class of all failures of locks and requests. It is unchecked, so that a failure also stops code that does
+ * not expect one.
+ *
+ * <p>Wrong arguments cause an {@link IllegalArgumentException} instead. An interrupt causes an
+ * {@link InterruptedException}.
  */
 public abstract class PalisadeException extends RuntimeException {
     private static final long serialVersionUID = 1;
@@ -15,8 +18,8 @@ public abstract class PalisadeException extends RuntimeException {
     }
 
     /**
-     * Whether the request may have had its effect, because an answer was lost. What an {@code acquire} may have taken is
-     * freed in the background.
+     * True if an answer was lost, so that the request may have had an effect. If the request was an {@code acquire},
+     * the client releases in the background any lock that was granted.
      */
     public boolean maybeApplied() {
         return maybeApplied;

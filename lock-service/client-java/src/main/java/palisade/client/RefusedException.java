@@ -7,7 +7,7 @@ public class RefusedException extends PalisadeException {
     private static final long serialVersionUID = 1;
 
     private final String code;
-    /** All that the cluster said. */
+    /** All fields of the cluster's error reply. */
     final transient Map<String, Object> problem;
 
     RefusedException(Map<String, Object> problem, String detail, boolean maybeApplied) {

@@ -5,20 +5,23 @@ import java.util.List;
 import java.util.Map;
 
 /**
- * How to reach a cluster. {@code pem} is what the file {@code ca} has, if that is not a PEM file itself. All but the nodes
- * may be null.
+ * The settings for reaching a cluster. All fields except {@code nodes} may be null.
+ *
+ * <p>If the CAs come from {@code palisade login}, {@code pem} contains them, and {@code ca} is the file in which they
+ * were stored. Otherwise, {@code pem} is null.
  */
 record Settings(List<Node> nodes, String token, Path tokenFile, Path ca, byte[] pem) {
     /**
-     * What the program says. If it names no endpoints, the cluster is that of the environment, or else of
-     * {@code palisade login}. docs/reference/clients.md has the rules, which are the same in all languages.
+     * Returns the settings that the program gave. If the program names no endpoints, finds the cluster in the
+     * environment variables, or else in the file of {@code palisade login}. The rules are the same in all languages:
+     * see docs/reference/clients.md.
      */
     static Settings of(PalisadeClient.Builder options, Map<String, String> environment) {
         if (options.endpoints.length > 0) {
-            return new Settings(Node.all(options.endpoints), options.token, options.tokenFile, options.ca, null);
+            return new Settings(Node.parseAll(options.endpoints), options.token, options.tokenFile, options.ca, null);
         }
         String endpoints = variable(environment, "ENDPOINTS");
-        List<Node> nodes = endpoints == null ? null : Node.all(endpoints);
+        List<Node> nodes = endpoints == null ? null : Node.parseAll(endpoints);
         StoredClusters stored = StoredClusters.read(environment);
         String name = variable(environment, "CLUSTER") == null && nodes == null ? stored.current() : variable(environment, "CLUSTER");
         if (name == null && nodes == null) {
@@ -26,7 +29,7 @@ record Settings(List<Node> nodes, String token, Path tokenFile, Path ca, byte[] 
                     "no endpoints: name the cluster's nodes, set PALISADE_ENDPOINTS, or run `palisade login`");
         }
         // A stored access token only goes to the cluster for which it was stored.
-        StoredClusters.Cluster cluster = name == null ? stored.with(nodes) : stored.named(name);
+        StoredClusters.Cluster cluster = name == null ? stored.containing(nodes) : stored.named(name);
         if (nodes != null && name != null && !cluster.has(nodes)) {
             throw new IllegalArgumentException(
                     "PALISADE_CLUSTER and PALISADE_ENDPOINTS name different clusters; set one of them");
@@ -44,7 +47,7 @@ record Settings(List<Node> nodes, String token, Path tokenFile, Path ca, byte[] 
 
     private static String variable(Map<String, String> environment, String name) {
         String value = environment.get("PALISADE_" + name);
-        return value == null || TextFile.bare(value).isEmpty() ? null : TextFile.bare(value);
+        return value == null || TextFile.trim(value).isEmpty() ? null : TextFile.trim(value);
     }
 
     private static Path path(Map<String, String> environment, String name) {

@@ -16,7 +16,10 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
         }
     }
 
-    /** There are none without the file, or if it belongs to another user, whose home many services have. */
+    /**
+     * Reads the file of {@code palisade login}. A missing or unreadable file counts as empty, because many services run
+     * with the home directory of another user.
+     */
     static StoredClusters read(Map<String, String> environment) {
         String config = environment.get("XDG_CONFIG_HOME");
         Path folder = config != null && Path.of(config).isAbsolute() ? Path.of(config)
@@ -34,7 +37,7 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
             Json.object(content.get("clusters")).forEach((name, cluster) -> clusters.put(name, cluster(cluster)));
             return new StoredClusters(file, clusters, Json.text(content, "current"));
         } catch (IllegalArgumentException error) {
-            // Without its message, which could quote the access token.
+            // Drop the original error, because its message could quote the access token.
             throw new IllegalArgumentException(file + " is damaged: remove it, and run `palisade login` again");
         }
     }
@@ -44,7 +47,7 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
         String[] endpoints = cluster.get("endpoints") instanceof List<?> list
                 ? list.stream().map(String::valueOf).toArray(String[]::new) : new String[0];
         String ca = Json.text(cluster, "ca");
-        return new Cluster(Node.all(endpoints), Json.text(cluster, "token"),
+        return new Cluster(Node.parseAll(endpoints), Json.text(cluster, "token"),
                 ca == null ? null : ca.getBytes(StandardCharsets.UTF_8));
     }
 
@@ -56,8 +59,11 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
         return clusters.get(name);
     }
 
-    /** The cluster to which all these nodes belong; one without anything if there is none. */
-    Cluster with(List<Node> nodes) {
+    /**
+     * Returns the stored cluster that has all these nodes. If there is none, returns a cluster without access token and
+     * CAs.
+     */
+    Cluster containing(List<Node> nodes) {
         return clusters.values().stream().filter(cluster -> cluster.has(nodes)).findFirst()
                 .orElse(new Cluster(nodes, null, null));
     }

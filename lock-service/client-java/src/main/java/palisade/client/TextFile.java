@@ -6,19 +6,18 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Arrays;
 
-/** Texts as editors, shells and Docker leave them. */
+/** Reads settings from files and variables, and removes what editors, shells and Docker add to them. */
 final class TextFile {
-    /** What does not count around a setting. */
-    static final String AROUND = "[\\s\\p{Z}\"'\\uFEFF]";
+    /** Matches a character that is ignored around a setting: a space, a quote or a byte-order mark. */
+    static final String PADDING = "[\\s\\p{Z}\"'\\uFEFF]";
 
     private TextFile() {}
 
-    /** The text of a file. */
     static String text(Path file) throws IOException {
         return new String(read(file), StandardCharsets.UTF_8);
     }
 
-    /** The content without a byte-order mark. UTF-16 becomes UTF-8. */
+    /** Returns the content of the file without a byte-order mark. Converts UTF-16 to UTF-8. */
     static byte[] read(Path file) throws IOException {
         byte[] content = Files.readAllBytes(file);
         if (startsWith(content, 0xfe, 0xff) || startsWith(content, 0xff, 0xfe)) {
@@ -36,8 +35,10 @@ final class TextFile {
         return true;
     }
 
-    /** The text without the spaces, quotes and marks around it, which {@code docker --env-file} and editors leave there. */
-    static String bare(String text) {
-        return text.replaceAll("^" + AROUND + "+|" + AROUND + "+$", "");
+    /**
+     * Removes the spaces, quotes and byte-order marks that {@code docker --env-file} and editors leave around a text.
+     */
+    static String trim(String text) {
+        return text.replaceAll("^" + PADDING + "+|" + PADDING + "+$", "");
     }
 }

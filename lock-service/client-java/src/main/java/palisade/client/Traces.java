@@ -2,9 +2,11 @@ package palisade.client;
 
 import java.lang.reflect.Method;
 
-/** The current trace of a program that uses OpenTelemetry's API. This package does not depend on it. */
+/**
+ * Finds the current trace if the program uses OpenTelemetry. Uses reflection, so that the client needs no dependency.
+ */
 final class Traces {
-    /** {@code Span.current()}, or null if the program does not have it. */
+    /** The method {@code Span.current()}, or null if the program does not have OpenTelemetry's API. */
     private final Method currentSpan;
 
     Traces() {
@@ -13,12 +15,12 @@ final class Traces {
             ClassLoader classes = Thread.currentThread().getContextClassLoader();
             found = Class.forName("io.opentelemetry.api.trace.Span", false, classes).getMethod("current");
         } catch (ReflectiveOperationException | LinkageError notThere) {
-            // Then there are no traces, except for those that the program names itself.
+            // Without OpenTelemetry, the client sends only the trace contexts that the program passes to it.
         }
         currentSpan = found;
     }
 
-    /** A W3C trace context, or null. */
+    /** Returns the W3C trace context of the current span, or null. */
     String current() {
         if (currentSpan == null) {
             return null;

@@ -15,12 +15,15 @@ import java.util.List;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManagerFactory;
 
-/** TLS that trusts the certificate authorities in a file, and no others. */
+/** Sets up TLS so that it trusts only the certificate authorities in a file. */
 final class Trust {
     private Trust() {}
 
-    /** Without a file, it trusts those of Java. {@code content} is that of the file, or null to read it. */
-    static SSLContext in(Path file, byte[] content) {
+    /**
+     * If {@code file} is null, returns Java's default context. {@code content} is the content of the file. If it is
+     * null, this method reads the file.
+     */
+    static SSLContext sslContext(Path file, byte[] content) {
         try {
             if (file == null) {
                 return SSLContext.getDefault();
@@ -43,12 +46,14 @@ final class Trust {
         }
     }
 
-    /** Also reads PEM whose line breaks were lost or are written as {@code \n}, as in environment variables. */
+    /**
+     * Parses DER or PEM. The line breaks of PEM may be missing or written as {@code \n}, as in environment variables.
+     */
     static List<Certificate> certificates(byte[] content) throws GeneralSecurityException {
-        if (content.length > 0 && content[0] == 0x30) { // with which the binary format, DER, begins
+        if (content.length > 0 && content[0] == 0x30) { // The binary format, DER, begins with this byte.
             return List.of(certificate(content));
         }
-        // Comments may be in any encoding, and the whole file in UTF-16.
+        // Keep only ASCII bytes, because comments can have any encoding, and the whole file can be UTF-16.
         String ascii = new String(content, StandardCharsets.ISO_8859_1).replaceAll("[^\\x01-\\x7f]", "");
         String[] parts = ascii.split("-----BEGIN CERTIFICATE-----", -1);
         if (parts.length == 1) {

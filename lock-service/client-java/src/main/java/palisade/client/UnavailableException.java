@@ -1,10 +1,10 @@
 package palisade.client;
 
-/** No node could serve the request in time. The message has the reason of each. */
+/** No node could serve the request in time. The message gives the reason for each node. */
 public final class UnavailableException extends PalisadeException {
     private static final long serialVersionUID = 1;
 
-    /** Whether the reason is that no node's certificate is accepted. */
+    /** Whether the call failed because the client did not accept the nodes' certificates. */
     final boolean isUntrusted;
 
     UnavailableException(String reason, boolean maybeApplied, boolean isUntrusted) {

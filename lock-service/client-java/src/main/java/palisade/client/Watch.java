@@ -8,7 +8,8 @@ import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
- * The events of locks, in order, each once. It goes on through outages. For one thread; use it with {@code try}.
+ * A stream of the events of locks. Each event comes once, in order, and the stream continues through outages. Read it
+ * from only one thread, and close it with try-with-resources.
  */
 public final class Watch implements AutoCloseable {
     /**
@@ -16,7 +17,7 @@ public final class Watch implements AutoCloseable {
      * every 10 s.
      */
     private static final long MAX_SILENCE_MS = 15_000;
-    private static final long LONGEST_PAUSE = 5_000;
+    private static final long MAX_PAUSE = 5_000;
 
     private final Cluster cluster;
     private final String query;
@@ -32,7 +33,9 @@ public final class Watch implements AutoCloseable {
         this.query = query;
     }
 
-    /** Begins after the position of an earlier event, and not with the first {@link #next}. */
+    /**
+     * Starts the stream after the event with this position. By default, it starts at the first call of {@link #next}.
+     */
     public Watch after(String position) {
         after = position;
         return this;
@@ -49,7 +52,7 @@ public final class Watch implements AutoCloseable {
             String token = cluster.credentials.token();
             try {
                 if (connection == null) {
-                    Thread.sleep(failures == 0 ? 0 : ThreadLocalRandom.current().nextLong(Math.min(50L << failures, LONGEST_PAUSE)));
+                    Thread.sleep(failures == 0 ? 0 : ThreadLocalRandom.current().nextLong(Math.min(50L << failures, MAX_PAUSE)));
                     open(token);
                 }
                 read(message);
@@ -67,10 +70,10 @@ public final class Watch implements AutoCloseable {
                     throw new IllegalStateException("the watch or its client was closed");
                 }
                 if (isProblem && !Boolean.TRUE.equals(data.get("retryable"))
-                        && !("unauthenticated".equals(data.get("code")) && rejections.mayPass(token, cluster))) {
+                        && !("unauthenticated".equals(data.get("code")) && rejections.shouldRetry(token, cluster))) {
                     throw Call.refused(data, false);
                 }
-                node.fails();
+                node.recordFailure();
                 failures = Math.min(failures + 1, 10);
                 continue;
             }
@@ -83,22 +86,22 @@ public final class Watch implements AutoCloseable {
     }
 
     private void open(String token) throws IOException, InterruptedException {
-        node = cluster.next(Set.of());
+        node = cluster.chooseNode(Set.of());
         String request = "GET /v1/events?" + query + (after == null ? "" : "&after=" + PalisadeClient.encoded(after))
                 + " HTTP/1.1\r\nhost: " + node.host + ":" + node.port + "\r\nuser-agent: palisade-java"
                 + (token == null ? "" : "\r\nauthorization: Bearer " + token) + "\r\n\r\n";
-        Connection opened = node.connect(cluster, Call.ATTEMPT);
+        Connection opened = node.connect(cluster, Call.ATTEMPT_TIMEOUT);
         connection = opened;
-        opened.send(request.getBytes(StandardCharsets.UTF_8), 2 * Call.ATTEMPT);
+        opened.send(request.getBytes(StandardCharsets.UTF_8), 2 * Call.ATTEMPT_TIMEOUT);
     }
 
-    /** Reads a server-sent event, or the one line of an error. */
+    /** Reads a server-sent event, or an error reply, which is one line of JSON. */
     private void read(Map<String, String> message) throws IOException {
         Connection current = connection;
         if (isClosed || current == null) {
             return;
         }
-        for (String line = current.textLine(MAX_SILENCE_MS); line != null; line = current.textLine(MAX_SILENCE_MS)) {
+        for (String line = current.readBodyLine(MAX_SILENCE_MS); line != null; line = current.readBodyLine(MAX_SILENCE_MS)) {
             int colon = line.indexOf(':');
             if (line.startsWith("{")) {
                 message.put("data", line);
@@ -111,7 +114,7 @@ public final class Watch implements AutoCloseable {
                 message.put(line.substring(0, colon), line.substring(colon + 1).stripLeading());
             }
         }
-        message.clear(); // It was cut off.
+        message.clear(); // The stream ended in the middle of the event.
     }
 
     private void disconnect() {
@@ -122,7 +125,7 @@ public final class Watch implements AutoCloseable {
         }
     }
 
-    /** Ends the stream, also for a thread that waits for the next event. */
+    /** Ends the stream. This also ends the wait of another thread in {@link #next}. */
     @Override
     public void close() {
         isClosed = true;

@@ -1,5 +1,5 @@
 /**
- * Locks that one holder has at a time, in a whole cluster of machines. Begin with {@link palisade.client.PalisadeClient}.
+ * The client of Palisade, a distributed lock service. Begin with {@link palisade.client.PalisadeClient}.
  *
  * <p>To change this package, read {@code LockRequest} first, then {@code Lease}, then {@code Call}.
  */
