@@ -62,7 +62,13 @@ async fn serve(
             request.extensions_mut().insert(activity.clone());
         }
         let Ok(mut response) = router.clone().oneshot(request).await;
-        let size = HttpBody::size_hint(response.body()).lower() as usize;
+        let size = HttpBody::size_hint(response.body());
+        // hyper takes a small body at once. This shortcut and one layer less for acquires and releases give 64 clients
+        // 1.05 times as many cycles.
+        if size.upper().is_some_and(|size| size <= MAX_BUFFER as u64) {
+            return Ok(response);
+        }
+        let size = size.lower() as usize;
         let reserved = if size <= LARGE {
             None
         } else {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{FromRequestParts, Request, State};
+use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use axum::middleware::Next;
@@ -48,17 +48,9 @@ impl Shared {
 }
 
 /// Rejects requests without a valid access token, and stores the [`Caller`] for the handler, which checks its role.
-pub async fn admit_caller(
-    State(app): State<App>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, Failure> {
-    let caller = app.caller(bearer_token(request.headers())).await?;
-    if let Some(connection) = request.extensions().get::<Arc<Activity>>() {
-        connection.set_user(caller.name());
-    }
+pub async fn admit_caller(caller: Caller, mut request: Request, next: Next) -> Response {
     request.extensions_mut().insert(caller);
-    Ok(next.run(request).await)
+    next.run(request).await
 }
 
 /// Rejects everybody but administrators of the whole cluster. Comes after [`admit_caller`].
@@ -98,18 +90,20 @@ fn invalid_token() -> Failure {
 impl FromRequestParts<App> for Caller {
     type Rejection = Failure;
 
-    async fn from_request_parts(parts: &mut Parts, _: &App) -> Result<Self, Failure> {
-        Self::of(parts)
+    /// Checks the access token of the request, unless [`admit_caller`] has already done that.
+    async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
+        if let Some(admitted) = parts.extensions.get::<Self>() {
+            return Ok(admitted.clone());
+        }
+        let caller = app.caller(bearer_token(&parts.headers)).await?;
+        if let Some(connection) = parts.extensions.get::<Arc<Activity>>() {
+            connection.set_user(caller.name());
+        }
+        Ok(caller)
     }
 }
 
 impl Caller {
-    /// The sender of an admitted request.
-    pub(super) fn of(parts: &Parts) -> Result<Self, Failure> {
-        // Public routes have no caller. If one of their handlers asks for it by mistake, it rejects every request.
-        parts.extensions.get::<Self>().cloned().ok_or_else(no_token)
-    }
-
     /// Rejects a caller without `role` on the lock `name`, or on every lock if `name` is empty.
     pub(super) fn check(&self, role: Role, name: &str) -> Result<(), Failure> {
         if self.may(role, name) {

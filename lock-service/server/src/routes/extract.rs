@@ -62,8 +62,9 @@ impl<T: RequestBody> FromRequest<App> for Call<T> {
     type Rejection = Failure;
 
     async fn from_request(request: Request, app: &App) -> Result<Self, Failure> {
-        let (parts, body) = request.into_parts();
-        let (caller, options) = (Caller::of(&parts)?, RequestOptions::of(&parts.headers)?);
+        let (mut parts, body) = request.into_parts();
+        let caller = Caller::from_request_parts(&mut parts, app).await?;
+        let options = RequestOptions::of(&parts.headers)?;
         let body = read_json(&parts.headers, body).await?;
         Ok(Self {
             app: app.clone(),
@@ -80,7 +81,7 @@ impl<T: UrlQuery> FromRequestParts<App> for Call<T> {
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Failure> {
         Ok(Self {
             app: app.clone(),
-            caller: Caller::of(parts)?,
+            caller: Caller::from_request_parts(parts, app).await?,
             options: RequestOptions::of(&parts.headers)?,
             request: read_query(&parts.uri)?,
         })

@@ -43,7 +43,7 @@ use self::api::Api;
 use self::extract::RequestOptions;
 use self::openapi::{fence_check, file, public, public_file, read};
 use self::schema::{Document, LastEventId, Locks, PathOfLease};
-use crate::auth::Auth;
+use crate::auth::{Auth, Caller};
 use crate::json::Json;
 use crate::last_hour::LastHour;
 use crate::member_reports::MemberReports;
@@ -257,11 +257,11 @@ pub fn router(app: App, trace_ratio: Option<f64>) -> Router {
         .router
         .merge(console::data())
         .method_not_allowed_fallback(method_not_allowed)
-        .route_layer(admit_caller.clone());
+        .route_layer(admit_caller);
+    // These routes need no layer that admits callers, because the extractor `Call` checks the access token.
     let locking = locking_api()
         .router
-        .method_not_allowed_fallback(method_not_allowed)
-        .route_layer(admit_caller);
+        .method_not_allowed_fallback(async |_: Caller| method_not_allowed().await);
     let public = public_api().router.merge(console::files());
     // Each layer costs every request memory and copies, so those of `locking` are few.
     Router::new()
