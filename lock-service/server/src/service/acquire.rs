@@ -12,7 +12,7 @@ use lock_model::{
     WaitEnd,
 };
 use sha2::{Digest, Sha256};
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{MissedTickBehavior, interval, sleep_until};
 use tracing::{Instrument, info_span};
 
 use super::attempts::OpenAttempt;
@@ -148,8 +148,10 @@ impl Service {
     /// Renews the leases of the requests that wait on this node, so that each request stays in the queue while its
     /// client is connected. Never returns.
     pub async fn renew_waiting_leases(self: Arc<Self>) {
+        let mut rounds = interval(RENEWAL_INTERVAL);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            sleep(RENEWAL_INTERVAL).await;
+            rounds.tick().await;
             let table = self.table();
             let mut leases: Vec<_> = self.waiters.leases().into_iter().collect();
             leases.retain(|lease| table.only_waits(*lease));
@@ -157,7 +159,7 @@ impl Service {
             for leases in leases.chunks(RENEWALS_PER_COMMAND) {
                 let leases = leases.to_vec();
                 let deadline = Instant::now() + RENEWAL_INTERVAL;
-                // If this fails quickly, the next round is still in time to renew these leases.
+                // If this fails or times out, the next round is still in time to renew these leases.
                 let _ = self.propose(&Command::Renew { leases }, deadline).await;
             }
         }
