@@ -269,3 +269,26 @@ func TestWrongSettingsAreRefusedBeforeAnythingIsSent(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestAQuietWatchForgetsOldRejections(t *testing.T) {
+	requests := 0
+	s := nodes(t, 2, func(received) (int, string) {
+		switch requests++; requests {
+		case 1, 3:
+			return 401, `{"code":"unauthenticated","retryable":false,"outcome":"not_applied"}`
+		case 2:
+			return 200, "event: heartbeat\ndata: {}\n\n"
+		}
+		return 200, "data: " + `{"type":"granted","lock":"a"}` + "\n\n"
+	})
+	c := newClient(t, palisade.Config{Endpoints: s.urls, Token: "secret"})
+	var first string
+	var err error
+	c.Watch(background, palisade.Events{Lock: "a"})(func(event palisade.Event, failure error) bool {
+		first, err = event.Type, failure
+		return false
+	})
+	if first != "granted" {
+		t.Error(first, err)
+	}
+}

@@ -124,6 +124,7 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 		}
 		switch fields["event"] {
 		case "heartbeat":
+			*token = rejections{}
 		case "problem":
 			var problem reply
 			if err := json.Unmarshal([]byte(data), &problem); err != nil {

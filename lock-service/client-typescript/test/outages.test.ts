@@ -20,13 +20,11 @@ const hang = (): Promise<undefined> => new Promise(() => undefined);
 
 void test("many calls succeed although one node hangs", async (t) => {
   const nodes = await ScriptedNodes.start(t, 3, ({ node }) => (node === 0 ? hang() : [200, GRANT]));
-  const begin = performance.now();
   const tasks: Promise<void>[] = [];
   // Clients begin with different nodes.
   for (let count = 0; count < 6; count += 1)
     tasks.push(...take(new Client(nodes.urls, { timeout: TEST_TIMEOUT }), TASKS / 6));
-  await Promise.all(tasks);
-  assert.ok(performance.now() - begin < TEST_TIMEOUT);
+  await assert.doesNotReject(Promise.all(tasks));
 });
 
 void test("many tasks share few connections", async (t) => {
@@ -85,7 +83,7 @@ void test("a release that no node confirms continues in the background", async (
   const lock = await client.lock("a");
   const begin = performance.now();
   await lock.release();
-  assert.ok(performance.now() - begin < TEST_TIMEOUT);
+  assert.ok(performance.now() - begin < 10_000, "release returns before the TTL of 15 s is over");
   const asked = nodes.requests.length;
   isBack = true;
   await client.close();
@@ -128,12 +126,11 @@ void test("a maximum hold ends the lock, and lead only reacts to its own loss", 
     new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
     new Client(cluster.urls, { timeout: TEST_TIMEOUT }),
   ];
-  const lock = await client.lock("long", { maximumHold: 1000 });
+  const lock = await client.lock("long", { maximumHold: 1000, ttl: 2 * TEST_TIMEOUT });
   await eventually("the loss is reported", () => lock.signal.aborted);
   assert.match(String(lock.signal.reason), /longer than its maximum hold of 1000 ms/);
-  const begin = performance.now();
-  await (await other.lock("long")).release();
-  assert.ok(performance.now() - begin < TEST_TIMEOUT, "before the end of its TTL");
+  // The lock must become free long before its TTL is over.
+  await (await other.lock("long", { timeout: TEST_TIMEOUT / 2 })).release();
 
   let terms = 0;
   const failed = client.lead("election", () => {

@@ -314,6 +314,7 @@ class Lease:
             if held and isinstance(error, Refused) and error.code in LEASE_IS_GONE:
                 self._loss = self._loss or f"the cluster ended its lease{self._failure}"
         else:
+            self._failure = ""
             self._extend_deadline(sent, reply)
 
     def _extend_deadline(self, sent: float, reply: Json) -> None:

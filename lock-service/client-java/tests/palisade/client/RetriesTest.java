@@ -191,6 +191,18 @@ class RetriesTest {
     }
 
     @Test
+    void a_quiet_watch_forgets_old_rejections() throws Exception {
+        Answer heartbeat = new Answer(200, "event: heartbeat\ndata: {\"position\":\"1.0\"}\n\n", 0);
+        Answer rejection = Answer.problem(401, "unauthenticated", false);
+        Answer event = new Answer(200, "data: {\"type\":\"granted\",\"lock\":\"a\",\"position\":\"2.0\"}\n\n", 0);
+        var answers = List.of(rejection, heartbeat, rejection, event).iterator();
+        try (var nodes = new ScriptedNodes(2, request -> answers.next());
+                var watch = nodes.client().token("secret").build().watch("a")) {
+            assertEquals("granted", watch.next().type());
+        }
+    }
+
+    @Test
     void a_trace_is_passed_on_except_with_renewals() throws Exception {
         String trace = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
         try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, Map.of("ttl_ms", 15_000, "renew_after_ms", 0,

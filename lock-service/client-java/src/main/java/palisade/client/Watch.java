@@ -21,7 +21,7 @@ public final class Watch implements AutoCloseable {
 
     private final Cluster cluster;
     private final String query;
-    private final Credentials.Rejections rejections = new Credentials.Rejections();
+    private Credentials.Rejections rejections = new Credentials.Rejections();
     private String after;
     private Node node;
     private volatile Connection connection;
@@ -78,6 +78,8 @@ public final class Watch implements AutoCloseable {
                 continue;
             }
             failures = 0;
+            rejections = new Credentials.Rejections();
+            cluster.hasAnswered = true;
             after = message.getOrDefault("id", after);
             if (!"heartbeat".equals(message.get("event"))) {
                 return Event.of(data);
