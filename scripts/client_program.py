@@ -4,6 +4,7 @@ jepsen/harness/src/clients/README.md."""
 from __future__ import annotations
 
 import contextlib
+import contextlib
 import json
 import os
 import shlex
@@ -63,7 +64,11 @@ class Program:
         open_state = "01"
         rows = [line.split() for table in tables for line in table.splitlines()]
         open_sockets = {f"socket:[{row[9]}]" for row in rows if row[3] == open_state}
-        return len(open_sockets & {os.readlink(file) for file in Path(f"/proc/{self.process.pid}/fd").iterdir()})
+        count = 0
+        for file in Path(f"/proc/{self.process.pid}/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):  # The program has just closed it.
+                count += os.readlink(file) in open_sockets
+        return count
 
     def close(self) -> str:
         """Returns what it wrote to standard error."""
