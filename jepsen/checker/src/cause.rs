@@ -130,10 +130,7 @@ impl<'h> Object<'h> {
             return Some((Mistake::OutOfThinAir, None));
         }
         // The last write that the answer should have seen, or a later one.
-        let replaces = |write: &&Operation| match of_seen {
-            Some(of_seen) => is_before(of_seen, write),
-            None => true,
-        };
+        let replaces = |write: &&Operation| of_seen.is_none_or(|of_seen| is_before(of_seen, write));
         let missed = writes()
             .filter(|write| is_before(write, wrong))
             .filter(replaces)

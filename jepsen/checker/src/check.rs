@@ -89,9 +89,8 @@ pub(crate) fn partition<M: Model>(model: &M, history: &History) -> Result<Vec<Pa
         let mut own = None;
         for object in model.objects(history, operation)? {
             let other = *part_of.entry(object).or_insert_with_key(|object| {
-                let objects = vec![object.clone()];
                 parts.push(Part {
-                    objects,
+                    objects: vec![object.clone()],
                     operations: Vec::new(),
                 });
                 parts.len() - 1
@@ -134,7 +133,7 @@ fn whole_verdict(partitions: &[PartitionReport]) -> Verdict {
         return Verdict::Invalid(first.clone());
     }
     let mut verdicts = partitions.iter().map(|part| &part.verdict);
-    let unknown = verdicts.find(|verdict| matches!(verdict, Verdict::Unknown(_)));
+    let unknown = verdicts.find(|verdict| verdict.is_unknown());
     unknown.cloned().unwrap_or(Verdict::Valid {
         linearization: Vec::new(),
     })
@@ -147,7 +146,7 @@ fn check_part<M: Model>(
     budget: &Budget<'_>,
 ) -> Result<PartitionReport, Malformed> {
     let mut verdict = check_operations(model, history, part, &part.operations, budget)?;
-    if matches!(verdict, Verdict::Unknown(_)) {
+    if verdict.is_unknown() {
         let budget = Budget {
             steps: STEPS_OF_GROUP,
             memory_bytes: budget.memory_bytes,
@@ -155,7 +154,7 @@ fn check_part<M: Model>(
         };
         for group in model.groups(history, &part.operations) {
             let of_group = check_operations(model, history, part, &group, &budget)?;
-            if matches!(of_group, Verdict::Invalid(_)) {
+            if of_group.is_invalid() {
                 verdict = of_group;
                 break;
             }

@@ -2,11 +2,11 @@
 //! them.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
-use strum::{Display, EnumString, IntoStaticStr};
+use strum::{EnumString, IntoStaticStr};
 
 use crate::Value;
 
@@ -18,7 +18,7 @@ pub struct EventIndex(pub u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u32);
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Process {
     /// A client. It has one operation at a time, besides those of unknown outcome, which stay pending.
     Client(u64),
@@ -26,26 +26,14 @@ pub enum Process {
     Named(Arc<str>),
 }
 
-impl fmt::Display for Process {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Process::Client(number) => write!(out, "{number}"),
-            Process::Named(name) => out.write_str(name),
-        }
-    }
-}
-
 /// A position in a replicated log: the index of an entry and a number within it, written `index.ordinal`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display,
+)]
+#[display("{index}.{ordinal}")]
 pub struct Position {
     pub index: u64,
     pub ordinal: u32,
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}.{}", self.index, self.ordinal)
-    }
 }
 
 impl std::str::FromStr for Position {
@@ -63,7 +51,7 @@ impl std::str::FromStr for Position {
     }
 }
 
-#[derive(Clone, Copy, Debug, Display, EnumString, IntoStaticStr, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, strum::Display, EnumString, IntoStaticStr, PartialEq, Eq)]
 #[strum(serialize_all = "lowercase", const_into_str)]
 pub enum EventKind {
     Invoke,
@@ -291,6 +279,11 @@ impl History {
 
     pub fn completion(&self, operation: &Operation) -> Option<&Event> {
         operation.completion.map(|index| self.event(index))
+    }
+
+    /// Why an operation failed, or why its outcome is unknown.
+    pub fn error(&self, operation: &Operation) -> Option<&Value> {
+        self.completion(operation)?.error.as_ref()
     }
 
     /// The client's id of the request: the invocation's, or else the completion's.

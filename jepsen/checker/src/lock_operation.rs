@@ -22,9 +22,9 @@
 //! * The `error` of a failed operation is a code such as `lock_held`, or `{:code, :reason}`.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 
+use derive_more::Display;
 use strum::{EnumString, IntoStaticStr};
 
 use crate::value::is_same_name;
@@ -63,24 +63,16 @@ impl Mode {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Debug, Display, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Holder {
+    #[display("lease {}", _0.to_plain_text())]
     Lease(Value),
     /// An owner that names no lease.
+    #[display("owner {}", _0.to_plain_text())]
     Owner(Value),
     /// A client that names neither.
+    #[display("process {_0}")]
     Client(u64),
-}
-
-impl fmt::Display for Holder {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, name) = match self {
-            Holder::Lease(id) => ("lease", id),
-            Holder::Owner(name) => ("owner", name),
-            Holder::Client(number) => return write!(out, "process {number}"),
-        };
-        write!(out, "{what} {}", name.to_plain_text())
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -224,8 +216,7 @@ impl<'h> LockReader<'h> {
             },
             OperationOutcome::Info => LockAnswer::Unknown,
             OperationOutcome::Fail(_) => {
-                let error = self.history.completion(operation);
-                let error = error.and_then(|event| event.error.as_ref());
+                let error = self.history.error(operation);
                 let field = |name| error.and_then(|error| error.field(name)?.as_str());
                 let code = error.and_then(Value::as_str).or(field("code"));
                 LockAnswer::Failed {

@@ -3,17 +3,19 @@
 use std::fmt;
 use std::sync::Arc;
 
+use derive_more::From;
 use itertools::Itertools;
 
 /// A value in a history: an argument, a result, a key, an error.
 ///
 /// `1` and `"1"` differ, `1` and `1.0` do not. Maps with the same entries are equal, in any order. Cloning is cheap.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, From)]
 pub enum Value {
     #[default]
     Nil,
     Bool(bool),
     /// A whole number. Larger ones than an `i64` holds are read as [`Value::Decimal`].
+    #[from]
     Integer(i64),
     /// Any other number, exactly, because rounding must not make two stored values equal. [`Value::number`] writes equal
     /// numbers equally.
@@ -180,12 +182,6 @@ pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
 /// Numbers with more zeros than this at their end, or a smaller exponent, are written with an exponent.
 const MOST_ZEROS: i64 = 40;
 const LEAST_EXPONENT: i64 = -40;
-
-impl From<i64> for Value {
-    fn from(number: i64) -> Self {
-        Value::Integer(number)
-    }
-}
 
 impl From<&str> for Value {
     fn from(text: &str) -> Self {

@@ -1,10 +1,10 @@
 //! The result of a check, with everything needed to explain it. Plain data; `explain` and `html` present it.
 
-use strum::IntoStaticStr;
+use strum::{EnumIs, IntoStaticStr};
 
 use crate::{EventIndex, OperationId, Origin, UnknownReason, Value};
 
-#[derive(Clone, Debug, IntoStaticStr, PartialEq, Eq)]
+#[derive(Clone, Debug, EnumIs, IntoStaticStr, PartialEq, Eq)]
 #[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Verdict {
     Valid {
@@ -15,16 +15,6 @@ pub enum Verdict {
     Invalid(Box<Violation>),
     /// The check reached one of its limits first.
     Unknown(UnknownReason),
-}
-
-impl Verdict {
-    pub fn is_valid(&self) -> bool {
-        matches!(self, Verdict::Valid { .. })
-    }
-
-    pub fn is_invalid(&self) -> bool {
-        matches!(self, Verdict::Invalid(_))
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

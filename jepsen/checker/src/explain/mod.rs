@@ -10,25 +10,15 @@ pub use text::{anomaly_text, report_text, transactions_text};
 pub fn operation_words(history: &History, id: OperationId) -> String {
     let operation = history.operation(id);
     let mut words = operation.function.to_string();
-    let mut say = |value: &Value| {
-        if !value.is_nil() {
-            words.push(' ');
-            words.push_str(&value.to_string());
-        }
-    };
-    if let Some(key) = &operation.key {
-        say(key);
+    let arguments = operation.key.iter().chain([&operation.input]);
+    for argument in arguments.filter(|value| !value.is_nil()) {
+        words += &format!(" {argument}");
     }
-    say(&operation.input);
-    let answer = match &operation.outcome {
-        OperationOutcome::Ok(value) if *value == operation.input => None,
-        OperationOutcome::Ok(value) => Some(value.to_string()),
-        OperationOutcome::Fail(_) => Some("failed".to_owned()),
-        OperationOutcome::Info => Some("?".to_owned()),
-    };
-    match answer {
-        Some(answer) => format!("{words} -> {answer}"),
-        None => words,
+    match &operation.outcome {
+        OperationOutcome::Ok(answer) if *answer == operation.input => words,
+        OperationOutcome::Ok(answer) => format!("{words} -> {answer}"),
+        OperationOutcome::Fail(_) => format!("{words} -> failed"),
+        OperationOutcome::Info => format!("{words} -> ?"),
     }
 }
 

@@ -70,13 +70,9 @@ fn add_calls(lines: &mut Vec<String>, history: &History, calls: &[LinearizedCall
     let shown = &calls[hidden..];
     let widths = shown.iter().map(|call| call.call.chars().count());
     let width = widths.max().unwrap_or(0).min(40);
-    for LinearizedCall {
-        origin,
-        call,
-        state,
-    } in shown
-    {
-        let origin = origin_words(history, *origin);
+    for linearized in shown {
+        let (call, state) = (&linearized.call, &linearized.state);
+        let origin = origin_words(history, linearized.origin);
         lines.push(format!("  {call:width$}  then {state}  ({origin})"));
     }
 }

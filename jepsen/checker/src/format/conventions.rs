@@ -46,9 +46,8 @@ fn find_rising_order(numbers: &[u64]) -> Option<Vec<usize>> {
     if numbers.is_sorted() {
         return None;
     }
-    let mut order: Vec<usize> = (0..numbers.len()).collect();
-    order.sort_by_key(|at| numbers[*at]);
-    Some(order)
+    let order = (0..numbers.len()).sorted_by_key(|at| numbers[*at]);
+    Some(order.collect())
 }
 
 fn reorder(events: &[Event], order: &[usize]) -> Vec<Event> {
@@ -267,10 +266,8 @@ fn written_values(event: &Event) -> Vec<&Value> {
         "cas" => event.value.as_list().unwrap_or_default().iter().collect(),
         "txn" => {
             let steps = event.value.as_list().unwrap_or_default().iter();
-            let elements = steps.filter_map(|step| match step.as_list() {
-                Some([function, _, element]) if function.as_str() == Some("append") => {
-                    Some(element)
-                }
+            let elements = steps.filter_map(|step| match step.as_list()? {
+                [function, _, element] if function.as_str() == Some("append") => Some(element),
                 _ => None,
             });
             elements.collect()

@@ -7,20 +7,12 @@ use super::fields::Recorded;
 use crate::{Event, EventKind, Malformed, Process, Value};
 
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
-    let lines = (1u64..).zip(text.lines());
-    lines
-        .filter(|(_, text)| !text.trim().is_empty())
-        .map(|(line, text)| {
-            Ok(Recorded {
-                event: event(text, line)?,
-                time: Value::Nil,
-                unread: Vec::new(),
-            })
-        })
-        .collect()
+    let lines = (1..).zip(text.lines());
+    let lines = lines.filter(|(_, text)| !text.trim().is_empty());
+    lines.map(|(line, text)| read_line(text, line)).collect()
 }
 
-fn event(text: &str, line: u64) -> Result<Event, Malformed> {
+fn read_line(text: &str, line: u64) -> Result<Recorded, Malformed> {
     let shape = || {
         let problem = "a line is `INFO  jepsen.util - PROCESS  :TYPE  :F  VALUE`";
         Malformed::new(line, format!("{problem}, not {text:?}"))
@@ -44,10 +36,7 @@ fn event(text: &str, line: u64) -> Result<Event, Malformed> {
     let kind = known.ok_or_else(|| Malformed::new(line, wanted()))?;
     let process = match process.parse() {
         Ok(client) => Process::Client(client),
-        Err(_) => match process.strip_prefix(':') {
-            Some(name) => Process::Named(name.into()),
-            None => return Err(shape()),
-        },
+        Err(_) => Process::Named(process.strip_prefix(':').ok_or_else(shape)?.into()),
     };
     if rest.trim().is_empty() {
         return Err(shape());
@@ -61,5 +50,9 @@ fn event(text: &str, line: u64) -> Result<Event, Malformed> {
         event.error = Some(std::mem::take(&mut event.value));
     }
     event.line = line;
-    Ok(event)
+    Ok(Recorded {
+        event,
+        time: Value::Nil,
+        unread: Vec::new(),
+    })
 }

@@ -173,7 +173,7 @@ impl<'de> Deserialize<'de> for Value {
                 return Err(D::Error::custom(problem));
             }
             Some(b'[') => serde_json::from_str::<Vec<Value>>(raw).map(Value::list),
-            Some(b'{') => serde_json::from_str::<Entries>(raw).map(|entries| entries.0),
+            Some(b'{') => serde_json::Deserializer::from_str(raw).deserialize_map(Object),
             Some(b'"') => serde_json::from_str::<String>(raw).map(|text| Value::text(&text)),
             Some(b't') => Ok(Value::Bool(true)),
             Some(b'f') => Ok(Value::Bool(false)),
@@ -209,30 +209,22 @@ fn depth(text: &str) -> usize {
     deepest
 }
 
-/// The fields of an object.
-struct Entries(Value);
+/// Reads the fields of an object.
+struct Object;
 
-impl<'de> Deserialize<'de> for Entries {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(EntriesVisitor)
-    }
-}
-
-struct EntriesVisitor;
-
-impl<'de> Visitor<'de> for EntriesVisitor {
-    type Value = Entries;
+impl<'de> Visitor<'de> for Object {
+    type Value = Value;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("a JSON object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Entries, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map: Vec<(Value, Value)> = Vec::new();
         while let Some((name, value)) = entries.next_entry::<String, Value>()? {
             map.push((Value::text(&name), value));
         }
         let twice = |name| A::Error::custom(format!("the object has {name} twice"));
-        Value::unique_map(map).map(Entries).map_err(twice)
+        Value::unique_map(map).map_err(twice)
     }
 }

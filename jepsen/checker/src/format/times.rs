@@ -118,11 +118,7 @@ fn in_nanoseconds(time: &Value, factor: u64) -> Option<u64> {
         Value::Decimal(number) => {
             let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
             // Parts of a nanosecond do not matter.
-            let digits: String = fraction
-                .chars()
-                .chain("000000000".chars())
-                .take(9)
-                .collect();
+            let digits = format!("{fraction:0<9.9}");
             let (whole, digits): (u64, u64) = (whole.parse().ok()?, digits.parse().ok()?);
             let part = u128::from(digits) * u128::from(factor) / 1_000_000_000;
             whole.checked_mul(factor)?.checked_add(part as u64)

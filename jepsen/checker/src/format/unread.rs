@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use indexmap::IndexMap;
+use itertools::Itertools;
 
 use super::fields::Recorded;
 use super::{lock_events, names, times};
@@ -204,7 +205,7 @@ pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
     }
     let count = clients().count();
     let has_order = clients().all(|it| it.event.recorded_index.is_some() || !it.time.is_nil());
-    let of_fields = fields.iter().filter_map(|(name, field)| {
+    let unclear = fields.iter().filter_map(|(name, field)| {
         let of_order = field.falls.filter(|_| field.numbers == count && !has_order);
         let (doubt, line) = if let Some(line) = field.differs.filter(|_| !field.changes) {
             (Doubt::Object, line)
@@ -212,26 +213,15 @@ pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
             (Doubt::Order, line)
         } else {
             let (_, line) = field.first.filter(|_| field.is_of_lock && !field.changes)?;
-            let is_of_one = field.acquires == 1;
-            (
-                if is_of_one {
-                    Doubt::Holder
-                } else {
-                    Doubt::Mode
-                },
-                line,
-            )
+            match field.acquires {
+                1 => (Doubt::Holder, line),
+                _ => (Doubt::Mode, line),
+            }
         };
-        Some((*name, line, doubt))
+        let name = (*name).into();
+        Some(UnclearField { name, line, doubt })
     });
-    let unclear = of_fields.map(|(name, line, doubt)| UnclearField {
-        name: name.into(),
-        line,
-        doubt,
-    });
-    let mut unclear: Vec<UnclearField> = unclear.collect();
-    unclear.sort_by_key(|field| field.line);
-    unclear
+    unclear.sorted_by_key(|field| field.line).collect()
 }
 
 /// The argument of an `acquire`, if it is none that has names.

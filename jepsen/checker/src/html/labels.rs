@@ -61,7 +61,7 @@ pub(super) fn operation_detail(history: &History, id: OperationId) -> String {
     }
     let node = history.event(operation.invocation).node.as_ref();
     lines.extend(node.map(|node| format!("node: {node}")));
-    let error = completion.and_then(|event| event.error.as_ref());
+    let error = history.error(operation);
     lines.extend(error.map(|error| format!("error: {error}")));
     let request = history.request(operation);
     lines.extend(request.map(|request| format!("request: {request}")));

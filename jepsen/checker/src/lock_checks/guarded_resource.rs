@@ -129,13 +129,9 @@ fn lost_updates(history: &History, key: &Value, accesses: &[Access<'_>], report:
 /// Finds accesses with a smaller fencing token than one that was accepted before they began.
 fn stale_tokens(history: &History, key: &Value, accesses: &[Access<'_>], report: &mut CheckReport) {
     let accepted = accesses.iter().filter_map(|access| {
-        let (completed, token) = (access.completed()?, token(access.operation)?);
-        Some((
-            access.operation.invocation,
-            completed,
-            token,
-            access.operation.id,
-        ))
+        let operation = access.operation;
+        let (completed, token) = (access.completed()?, token(operation)?);
+        Some((operation.invocation, completed, token, operation.id))
     });
     let by_invocation: Vec<_> = accepted.collect();
     let mut by_completion = by_invocation.clone();

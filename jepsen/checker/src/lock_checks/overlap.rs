@@ -2,7 +2,7 @@
 //! could have expired, and two clients must not believe that they hold the same lock. They differ in when
 //! an interval ends. All times are those of the history.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::grants::{Grant, GrantHistory};
 use super::guarded_resource::token;
@@ -144,19 +144,15 @@ fn judge<'r>(
     if let Some(index) = timeless.filter(|_| !record.grants.is_empty()) {
         return report.unknown(format!("event {index} has no time"));
     }
-    let mut holds: HashMap<&Value, Vec<Hold<'r>>> = HashMap::new();
+    let mut holds: BTreeMap<&Value, Vec<Hold<'r>>> = BTreeMap::new();
     let extensions = extensions(record);
     for grant in &record.grants {
         let Some(from_ns) = record.history.time_ns(grant.completed) else {
             continue;
         };
         let of_holder = extensions.get(&grant.holder).map_or(&[][..], Vec::as_slice);
-        let of_lease = from_grant(
-            of_holder,
-            grant,
-            record.history.time_ns(grant.invoked),
-            from_ns,
-        );
+        let sent_ns = record.history.time_ns(grant.invoked);
+        let of_lease = from_grant(of_holder, grant, sent_ns, from_ns);
         let Some(lease_ends_ns) = lease_ends_ns(of_lease, grant) else {
             continue;
         };
@@ -171,9 +167,7 @@ fn judge<'r>(
         });
         report.examined += 1;
     }
-    let mut by_lock: Vec<_> = holds.into_iter().collect();
-    by_lock.sort_by_key(|(lock, _)| *lock);
-    for (lock, mut holds) in by_lock {
+    for (lock, mut holds) in holds {
         start_before_later_tokens(&mut holds);
         find_overlaps(record, lock, holds, &mut report);
     }

@@ -45,8 +45,7 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
         operations.push(operation.id);
         *has_succeeded |= operation.answer().is_some();
         if operation.outcome == OperationOutcome::Info {
-            let completion = history.completion(operation);
-            let error = completion.and_then(|event| event.error.as_ref());
+            let error = history.error(operation);
             let outcome = error.map_or("it was never answered".to_owned(), |error| {
                 format!("its outcome is unknown: {}", error.to_plain_text())
             });
@@ -83,8 +82,7 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
 fn failures(history: &History, operations: &[OperationId]) -> String {
     let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
     for operation in operations.iter().map(|id| history.operation(*id)) {
-        let completion = history.completion(operation);
-        let error = completion.and_then(|event| event.error.as_ref());
+        let error = history.error(operation);
         if let (OperationOutcome::Fail(_), Some(error)) = (&operation.outcome, error) {
             let error = error.field("code").unwrap_or(error);
             *reasons.entry(error.to_plain_text()).or_default() += 1;

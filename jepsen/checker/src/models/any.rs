@@ -56,10 +56,8 @@ impl std::str::FromStr for AnyModel {
 
     /// `semaphore:N` has N permits; `register:V` and `cas-register:V` initially hold the whole number V, or `nil`.
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, argument) = match text.split_once(':') {
-            Some((name, argument)) => (name, Some(argument)),
-            None => (text, None),
-        };
+        let (name, argument) = text.split_once(':').unzip();
+        let name = name.unwrap_or(text);
         let unknown = || {
             let names = AnyModel::all().map(|model| model.name()).join(", ");
             format!(
@@ -73,14 +71,12 @@ impl std::str::FromStr for AnyModel {
             return Ok(model);
         };
         match model {
-            AnyModel::Data(register) if name.ends_with("register") && argument == "nil" => {
-                Ok(AnyModel::Data(register.with_initial(Value::Nil)))
-            }
             AnyModel::Data(register) if name.ends_with("register") => {
-                let initial = argument.parse().map_err(|_| unknown())?;
-                Ok(AnyModel::Data(
-                    register.with_initial(Value::Integer(initial)),
-                ))
+                let initial = match argument {
+                    "nil" => Value::Nil,
+                    number => Value::Integer(number.parse().map_err(|_| unknown())?),
+                };
+                Ok(AnyModel::Data(register.with_initial(initial)))
             }
             AnyModel::Locks(Locks::Semaphore(_)) => {
                 let limit = argument.parse().map_err(|_| unknown())?;

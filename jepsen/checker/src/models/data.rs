@@ -161,8 +161,7 @@ impl Data {
                 let to = known.values.intern(to);
                 return Ok(Some(DataCall::CompareAndSet { from, to }));
             }
-            let completion = history.completion(operation);
-            let has_error = completion.is_some_and(|event| event.error.is_some());
+            let has_error = history.error(operation).is_some();
             return Ok((!has_error).then_some(DataCall::Differs(from)));
         }
         if has_failed {

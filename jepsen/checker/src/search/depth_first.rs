@@ -258,16 +258,11 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
             let resets = layout.resets.iter();
             let mut in_time = resets.take_while(|(invoked, _)| *invoked <= entry.returned);
             let may_reset = in_time.any(|(_, reset)| {
-                let (is_used, reset) = match *reset {
-                    Rank::Required(rank) => {
-                        let rank = rank as usize;
-                        (self.lifted[rank], layout.required[rank].call)
-                    }
-                    Rank::Open(rank) => (
-                        self.open_used.contains(rank),
-                        layout.open[rank as usize].call,
-                    ),
+                let is_used = match *reset {
+                    Rank::Required(rank) => self.lifted[rank as usize],
+                    Rank::Open(rank) => self.open_used.contains(rank),
                 };
+                let reset = layout.call(*reset);
                 let mut after = || specification.step(state, &calls[reset as usize].call);
                 !is_used && after().is_none_or(|after| specification.can_become_legal(&after, call))
             });
@@ -337,14 +332,13 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         let Some(frame) = self.frames.last() else {
             return;
         };
-        while self.taken.len() > frame.taken {
-            match self.taken.pop().map(|choice| choice.rank) {
-                Some(Rank::Required(rank)) => {
+        for choice in self.taken.drain(frame.taken..).rev() {
+            match choice.rank {
+                Rank::Required(rank) => {
                     self.required.unlift(rank);
                     self.lifted[rank as usize] = false;
                 }
-                Some(Rank::Open(rank)) => self.open.unlift(rank),
-                None => break,
+                Rank::Open(rank) => self.open.unlift(rank),
             }
         }
         self.position = frame.position;
@@ -418,10 +412,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
     }
 
     fn order(&self) -> Vec<u32> {
-        let call = |choice: &Choice| match choice.rank {
-            Rank::Required(rank) => self.layout.required[rank as usize].call,
-            Rank::Open(rank) => self.layout.open[rank as usize].call,
-        };
+        let call = |choice: &Choice| self.layout.call(choice.rank);
         self.taken.iter().map(call).collect()
     }
 

@@ -94,17 +94,11 @@ impl Layout {
             let call = &problem.calls[call as usize].call;
             problem.specification.ignores_previous_state(call)
         };
-        let mut resets: Vec<(Moment, Rank)> = Vec::new();
-        for (rank, entry) in (0..).zip(&required) {
-            if is_reset(entry.call) {
-                resets.push((entry.invoked, Rank::Required(rank)));
-            }
-        }
-        for (rank, entry) in (0..).zip(&open) {
-            if is_reset(entry.call) {
-                resets.push((entry.invoked, Rank::Open(rank)));
-            }
-        }
+        let of_required = (0..).zip(&required).filter(|(_, it)| is_reset(it.call));
+        let of_required = of_required.map(|(rank, it)| (it.invoked, Rank::Required(rank)));
+        let of_open = (0..).zip(&open).filter(|(_, it)| is_reset(it.call));
+        let of_open = of_open.map(|(rank, it)| (it.invoked, Rank::Open(rank)));
+        let mut resets: Vec<(Moment, Rank)> = of_required.chain(of_open).collect();
         resets.sort_by_key(|(invoked, _)| *invoked);
         Layout {
             required,
@@ -112,6 +106,13 @@ impl Layout {
             slots: slots as usize,
             open,
             resets,
+        }
+    }
+
+    pub(super) fn call(&self, rank: Rank) -> u32 {
+        match rank {
+            Rank::Required(rank) => self.required[rank as usize].call,
+            Rank::Open(rank) => self.open[rank as usize].call,
         }
     }
 }
@@ -132,14 +133,10 @@ pub(super) struct List {
 impl List {
     /// All ranks below `length`. `length` itself marks both ends.
     pub(super) fn new(length: usize) -> List {
-        let length = length as u32;
+        let end = length as u32;
         List {
-            next: (0..=length)
-                .map(|rank| if rank == length { 0 } else { rank + 1 })
-                .collect(),
-            previous: (0..=length)
-                .map(|rank| rank.checked_sub(1).unwrap_or(length))
-                .collect(),
+            next: (1..=end).chain([0]).collect(),
+            previous: [end].into_iter().chain(0..end).collect(),
         }
     }
 

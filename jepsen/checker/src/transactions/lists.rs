@@ -138,12 +138,8 @@ impl<'h> Lists<'h> {
                 let own = own.entry(number).or_default();
                 let list = &mut all.lists[number];
                 if !step.is_append {
-                    all.anomalies.extend(list.add_read(
-                        &all.transactions[transaction],
-                        transaction,
-                        step.value,
-                        own,
-                    ));
+                    let wrong = list.add_read(operation.id, transaction, step.value, own);
+                    all.anomalies.extend(wrong);
                     continue;
                 }
                 let after = own.last().copied();
@@ -223,7 +219,7 @@ impl<'h> List<'h> {
     /// Adds a read. `own` is what the same transaction had appended before.
     fn add_read(
         &mut self,
-        reader: &Transaction,
+        reader: OperationId,
         transaction: usize,
         content: &'h Value,
         own: &[&'h Value],
@@ -241,7 +237,7 @@ impl<'h> List<'h> {
             let key = self.key;
             let (own, seen) = (join_elements(own), join_elements(&seen));
             let words = format!("T1 had appended {own} to list {key}, and of this it read {seen}");
-            anomaly(AnomalyKind::Corrupted, [reader.id], words)
+            anomaly(AnomalyKind::Corrupted, [reader], words)
         })
     }
 

@@ -82,8 +82,7 @@ fn explanations(brute: &Brute<'_>, operation: &Operation, world: &World) -> Vec<
         input: operation.input.clone(),
         asked_ns: history.event(operation.invocation).time_ns.unwrap(),
     };
-    let completion = history.completion(operation);
-    let error = completion.and_then(|event| event.error.as_ref());
+    let error = history.error(operation);
     let mut after = Vec::new();
     let locks = world.wants(&request).len();
     // An unknown token may be any that these histories can distinguish.

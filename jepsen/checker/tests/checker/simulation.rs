@@ -93,7 +93,7 @@ pub fn legal(run: Run, rng: &mut StdRng) -> History {
                     asked_ns: now_ns,
                 };
                 unique += 1;
-                ask(run, rng, &world, &mut request, with_owners, keys, unique);
+                ask(rng, &world, &mut request, with_owners, keys, unique);
                 let mut event = event(EventKind::Invoke, &request.function, request.input.clone());
                 event.key = request.key.clone();
                 events.push(event);
@@ -142,7 +142,6 @@ pub fn legal(run: Run, rng: &mut StdRng) -> History {
 }
 
 fn ask(
-    run: Run,
     rng: &mut StdRng,
     world: &World,
     request: &mut Request,
@@ -150,18 +149,18 @@ fn ask(
     keys: usize,
     unique: i64,
 ) {
-    let keyed = keys > 1 && run.kind != "multi-lock" && run.kind != "lease-lock";
-    if keyed || run.kind == "kv" {
+    let keyed = keys > 1 && world.kind != "multi-lock" && world.kind != "lease-lock";
+    if keyed || world.kind == "kv" {
         request.key = Some(pick(rng, &["a", "b"][..keys]).into());
     }
     let number = |rng: &mut StdRng| Value::Integer(rng.random_range(1..=3));
-    match run.kind {
+    match world.kind {
         "register" | "unique-register" | "cas-register" => {
             let functions = ["read", "read", "write", "write", "cas", "cas"];
-            let count = if run.kind == "cas-register" { 6 } else { 4 };
+            let count = if world.kind == "cas-register" { 6 } else { 4 };
             request.function = pick(rng, &functions[..count]).into();
             request.input = match &*request.function {
-                "write" if run.kind == "unique-register" => unique.into(),
+                "write" if world.kind == "unique-register" => unique.into(),
                 "write" => number(rng),
                 "cas" => Value::list([number(rng), number(rng)]),
                 _ => Value::Nil,
@@ -175,22 +174,16 @@ fn ask(
                 _ => pick(rng, &["x", "y", "xx", "xy"]).into(),
             };
         }
-        _ => ask_for_locks(run, rng, world, request, with_owners),
+        _ => ask_for_locks(rng, world, request, with_owners),
     }
 }
 
-fn ask_for_locks(
-    run: Run,
-    rng: &mut StdRng,
-    world: &World,
-    request: &mut Request,
-    with_owners: bool,
-) {
+fn ask_for_locks(rng: &mut StdRng, world: &World, request: &mut Request, with_owners: bool) {
     let mut fields: Vec<(Value, Value)> = Vec::new();
-    if run.kind == "lease-lock" {
+    if world.kind == "lease-lock" {
         fields.push(("lease".into(), pick(rng, &["l1", "l2", "l3", "l4"]).into()));
         fields.push(("ttl_ms".into(), (TTL_MS as i64).into()));
-    } else if with_owners && run.kind != "mutex" {
+    } else if with_owners && world.kind != "mutex" {
         fields.push(("owner".into(), pick(rng, &["o1", "o2"]).into()));
     }
     request.input = Value::map(fields.clone());
@@ -199,12 +192,12 @@ fn ask_for_locks(
     if world.holds_anything(&holder) {
         functions.push("release");
     }
-    if run.kind == "lease-lock" {
+    if world.kind == "lease-lock" {
         functions.extend(["renew", "renew", "revoke"]);
     }
     request.function = pick(rng, &functions).into();
     let acquires = request.function == "acquire";
-    match run.kind {
+    match world.kind {
         "rw-lock" if acquires && rng.random_bool(0.7) => {
             fields.push(("mode".into(), "shared".into()));
         }
@@ -232,7 +225,7 @@ fn ask_for_locks(
         }
         _ => {}
     }
-    if !acquires && is_fenced(run.kind) && run.kind != "semaphore:2" && rng.random_bool(0.3) {
+    if !acquires && is_fenced(world.kind) && world.kind != "semaphore:2" && rng.random_bool(0.3) {
         let lock = request.key.clone().unwrap_or_default();
         if let Some((_, _, token)) = world.holds.get(&(lock, holder)) {
             fields.push(("token".into(), (*token).into()));
@@ -276,12 +269,9 @@ pub fn tampered(history: &History, rng: &mut StdRng) -> Option<History> {
                     "get" => *value = pick(rng, &["", "x", "xx", "xy", "xxy", "yx"]).into(),
                     "acquire" => match value {
                         Value::Integer(token) => *token = rng.random_range(1..=6),
-                        _ => {
-                            // Any other answer tells less, or the same.
-                            if rng.random_bool(0.3) {
-                                *value = Value::Nil;
-                            }
-                        }
+                        // Any other answer tells less, or the same.
+                        _ if rng.random_bool(0.3) => *value = Value::Nil,
+                        _ => {}
                     },
                     _ => {}
                 }

@@ -245,8 +245,7 @@ fn errors(history: &History) -> Vec<(FailedOperations<'_>, usize)> {
             OperationOutcome::Fail(_) => "failed",
             OperationOutcome::Info => "unknown",
         };
-        let completion = history.completion(operation);
-        let reason = match completion.and_then(|event| event.error.as_ref()) {
+        let reason = match history.error(operation) {
             Some(error) => error.field("code").unwrap_or(error).to_plain_text(),
             None => "the run ended first".to_owned(),
         };

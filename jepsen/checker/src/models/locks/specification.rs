@@ -2,8 +2,8 @@
 //! them.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
+use derive_more::Display;
 use itertools::Itertools;
 use rustc_hash::FxHashSet;
 
@@ -86,23 +86,15 @@ pub struct LockSpecification {
     pub(super) holders: Interner<LockHolder>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Display, PartialEq, Eq, Hash)]
 pub(super) enum LockHolder {
     /// The model does not distinguish holders.
+    #[display("somebody")]
     Anybody,
     Named(Holder),
     /// The lease that an acquire was granted without naming one.
+    #[display("the lease of operation {}", _0.0)]
     LeaseOf(OperationId),
-}
-
-impl fmt::Display for LockHolder {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LockHolder::Anybody => out.write_str("somebody"),
-            LockHolder::Named(holder) => write!(out, "{holder}"),
-            LockHolder::LeaseOf(id) => write!(out, "the lease of operation {}", id.0),
-        }
-    }
 }
 
 impl LockSpecification {
