@@ -33,7 +33,8 @@ pub struct Process {
     is_paused: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum ProcessState {
     /// It was started. It may have ended by itself: see [`Process::exit_status`].
     Running,

@@ -271,7 +271,7 @@ impl Cluster {
     ) -> Result<(), String> {
         let began = Instant::now();
         let mut busy = (Duration::ZERO, began);
-        while !self.system.is_ready(&self.nodes[number].spec).await {
+        while !self.is_serving(number).await {
             let was_busy = self.nodes[number].process.was_busy();
             // A tenth of a processor.
             if was_busy > busy.0 + busy.1.elapsed() / 10 + Duration::from_millis(20) {
@@ -414,12 +414,7 @@ impl Sampler {
             };
             NodeSample {
                 node: node.name.clone(),
-                process: match state {
-                    ProcessState::Running => "running",
-                    ProcessState::Paused => "paused",
-                    ProcessState::Down => "down",
-                }
-                .to_owned(),
+                process: state.to_string(),
                 reachable: status.is_some(),
                 leads: status.is_some_and(|status| status.leads),
                 term: status.and_then(|status| status.term),

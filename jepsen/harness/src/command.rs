@@ -21,16 +21,10 @@ pub(crate) fn message(text: &str) {
 }
 
 /// Runs the work of a subcommand on this thread, because child processes end with the thread that started them.
-/// Prints the error if it fails.
-pub(crate) fn block_on(work: impl Future<Output = Result<u8, String>>) -> u8 {
+pub(crate) fn block_on(work: impl Future<Output = Result<u8, String>>) -> Result<u8, String> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build();
-    let runtime = runtime.map_err(|error| error.to_string());
-    let result = runtime.and_then(|runtime| runtime.block_on(work));
-    result.unwrap_or_else(|error| {
-        message(&error);
-        FAILED
-    })
+    runtime.map_err(|error| error.to_string())?.block_on(work)
 }
 
 /// The seed of a run for which none was chosen.

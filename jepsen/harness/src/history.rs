@@ -206,26 +206,22 @@ pub(crate) fn workload_of(operation: &Operation) -> Option<&str> {
 }
 
 pub(crate) fn count_operations(history: &History) -> Vec<OperationCount> {
-    let mut counts: BTreeMap<(&str, &str), [u64; 3]> = BTreeMap::new();
+    let mut counts: BTreeMap<(&str, &str), OperationCount> = BTreeMap::new();
     for operation in history.operations() {
         let workload = workload_of(operation).unwrap_or_default();
-        let count = counts.entry((workload, &operation.function)).or_default();
+        let count = counts.entry((workload, &operation.function));
+        let count = count.or_insert_with(|| OperationCount {
+            workload: workload.to_owned(),
+            function: operation.function.to_string(),
+            ..OperationCount::default()
+        });
         match operation.outcome {
-            OperationOutcome::Ok(_) => count[0] += 1,
-            OperationOutcome::Fail(_) => count[1] += 1,
-            OperationOutcome::Info => count[2] += 1,
+            OperationOutcome::Ok(_) => count.ok += 1,
+            OperationOutcome::Fail(_) => count.fail += 1,
+            OperationOutcome::Info => count.info += 1,
         }
     }
-    let counts = counts.into_iter();
-    let count =
-        |((workload, function), [ok, fail, info]): ((&str, &str), [u64; 3])| OperationCount {
-            workload: workload.to_owned(),
-            function: function.to_owned(),
-            ok,
-            fail,
-            info,
-        };
-    counts.map(count).collect()
+    counts.into_values().collect()
 }
 
 #[cfg(test)]

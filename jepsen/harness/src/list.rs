@@ -7,19 +7,17 @@ use crate::nemesis::Fault;
 use crate::system;
 use crate::workload::{MIXED, Workload};
 
-pub(crate) fn list() -> u8 {
-    command::block_on(async {
-        let palisade = system::find(system::PALISADE, None, None).await;
-        let palisade = palisade.map(|palisade| palisade.version.clone());
-        let palisade = palisade.unwrap_or_else(|why| format!("not available: {why}"));
-        match print(&palisade, &mut io::stdout().lock()) {
-            // The reader has seen enough: `| head`.
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                Err(format!("cannot print the list: {error}"))
-            }
-            _ => Ok(command::VALID),
+pub(crate) async fn list() -> Result<u8, String> {
+    let palisade = system::find(system::PALISADE, None, None).await;
+    let palisade = palisade.map(|palisade| palisade.version.clone());
+    let palisade = palisade.unwrap_or_else(|why| format!("not available: {why}"));
+    match print(&palisade, &mut io::stdout().lock()) {
+        // The reader has seen enough: `| head`.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(format!("cannot print the list: {error}"))
         }
-    })
+        _ => Ok(command::VALID),
+    }
 }
 
 fn print(palisade: &str, out: &mut dyn Write) -> io::Result<()> {

@@ -39,6 +39,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::arguments::{Arguments, Command};
+use crate::command::{block_on, message};
 
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
@@ -53,18 +54,20 @@ fn main() -> ExitCode {
             });
         }
     };
-    ExitCode::from(match arguments.command {
-        Command::Run(arguments) => run::run(&arguments),
+    let status = match arguments.command {
+        Command::Run(arguments) => block_on(run::run(&arguments)),
         Command::New(arguments) => new_adapter::run(&arguments),
-        Command::SelfTest(arguments) => self_test::run(&arguments),
-        Command::Check(arguments) => check::run(&arguments),
+        Command::SelfTest(arguments) => block_on(self_test::run(&arguments)),
+        Command::Check(arguments) => Ok(check::run(&arguments)),
         Command::Report(arguments) => report::run(&arguments),
-        Command::List => list::list(),
-        Command::Clients(arguments) => clients::run(&arguments),
-        Command::Client => command::block_on(async {
+        Command::List => block_on(list::list()),
+        Command::Clients(arguments) => block_on(clients::run(&arguments)),
+        Command::Client => block_on(async {
             let served = system::client_process::serve().await;
             served.map_err(|error| error.to_string())?;
             Ok(command::VALID)
         }),
-    })
+    };
+    let status = status.inspect_err(|error| message(error));
+    ExitCode::from(status.unwrap_or(command::FAILED))
 }

@@ -8,11 +8,7 @@ use std::path::Path;
 use crate::arguments::{Language, NewArguments};
 use crate::command;
 
-pub(crate) fn run(arguments: &NewArguments) -> u8 {
-    command::block_on(async { write(arguments).map(|()| command::VALID) })
-}
-
-fn write(arguments: &NewArguments) -> Result<(), String> {
+pub(crate) fn run(arguments: &NewArguments) -> Result<u8, String> {
     let Language::Python = arguments.language;
     let adapter = &arguments.path;
     let server = adapter.with_file_name("kv_server.py");
@@ -32,7 +28,8 @@ fn write(arguments: &NewArguments) -> Result<(), String> {
          Find the bug:\n  palisade-jepsen run --system {folder}{adapter} --time 10s\n"
     );
     let printed = io::stdout().lock().write_all(text.as_bytes());
-    printed.map_err(|error| format!("cannot print: {error}"))
+    printed.map_err(|error| format!("cannot print: {error}"))?;
+    Ok(command::VALID)
 }
 
 /// Writes a file that does not exist yet.

@@ -30,7 +30,6 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
@@ -224,7 +223,7 @@ pub(crate) struct FindingRecord {
     pub(crate) lines: Vec<u64>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OperationCount {
     pub(crate) workload: String,
     pub(crate) function: String,
@@ -234,7 +233,7 @@ pub(crate) struct OperationCount {
     pub(crate) info: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FaultCount {
     pub(crate) fault: String,
     pub(crate) group: String,
@@ -298,11 +297,9 @@ impl RunDirectory {
     }
 
     /// Creates a file of JSON lines.
-    pub(crate) fn lines<T: Serialize>(&self, name: &str) -> io::Result<LinesWriter<T>> {
-        Ok(LinesWriter {
-            out: BufWriter::new(File::create(self.path(name))?),
-            item: PhantomData,
-        })
+    pub(crate) fn lines(&self, name: &str) -> io::Result<LinesWriter> {
+        let out = BufWriter::new(File::create(self.path(name))?);
+        Ok(LinesWriter { out })
     }
 
     /// Reads a file of JSON lines. If the run was killed, the last line may be incomplete and is ignored.
@@ -316,13 +313,12 @@ impl RunDirectory {
 
 /// Writes a file of JSON lines. Each line reaches the file at once, so a run that is killed leaves what it had.
 #[derive(Debug)]
-pub(crate) struct LinesWriter<T> {
+pub(crate) struct LinesWriter {
     out: BufWriter<File>,
-    item: PhantomData<fn(&T)>,
 }
 
-impl<T: Serialize> LinesWriter<T> {
-    pub(crate) fn push(&mut self, item: &T) -> io::Result<()> {
+impl LinesWriter {
+    pub(crate) fn push(&mut self, item: &impl Serialize) -> io::Result<()> {
         serde_json::to_writer(&mut self.out, item)?;
         self.out.write_all(b"\n")?;
         self.out.flush()

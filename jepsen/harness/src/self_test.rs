@@ -61,28 +61,21 @@ impl BugResult {
     }
 }
 
-pub(crate) fn run(arguments: &SelfTestArguments) -> u8 {
-    command::block_on(test_all(arguments))
-}
-
-async fn test_all(arguments: &SelfTestArguments) -> Result<u8, String> {
+pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8, String> {
     let binary = match &arguments.binary {
         Some(binary) => binary.clone(),
         None => find_sibling_program("palisaded-planted")?,
     };
     let known = list_planted_bugs(&binary)?;
+    if let Some(other) = arguments.bugs.iter().find(|bug| !known.contains(bug)) {
+        let (binary, known) = (binary.display(), known.join(", "));
+        return Err(format!(
+            "{binary} has no bug {other:?}; choose from {known}"
+        ));
+    }
     let bugs = match &arguments.bugs[..] {
         [] => known,
-        chosen => {
-            if let Some(other) = chosen.iter().find(|bug| !known.contains(bug)) {
-                return Err(format!(
-                    "{} has no bug {other:?}; choose from {}",
-                    binary.display(),
-                    known.join(", ")
-                ));
-            }
-            chosen.to_vec()
-        }
+        chosen => chosen.to_vec(),
     };
     let seed = arguments.seed.unwrap_or_else(random_seed);
     let out = arguments.out.clone();

@@ -5,6 +5,7 @@
     reason = "a test may crash: that is how it fails"
 )]
 
+use std::fmt::Display;
 use std::process::{Command, Output, Stdio};
 
 use itertools::Itertools;
@@ -90,6 +91,16 @@ fn assert_said(output: &Output, status: i32, words: &[&str]) {
     for words in words {
         assert!(said.contains(words), "{words}: {said}");
     }
+}
+
+/// Runs `check` with these options on a history.
+fn check_text(history: &str, options: &str) -> Output {
+    check(&folder(&[("h", history)]), &format!("h {options}"))
+}
+
+/// An event as a line of EDN.
+fn edn(process: u32, kind: &str, f: &str, value: impl Display) -> String {
+    format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n")
 }
 
 /// The cells of a table.
@@ -241,7 +252,7 @@ fn check_reads_what_other_tools_write() {
         let (_, text) = texts.iter().find(|(name, _)| *name == cells[0]).unwrap();
         let (from, to) = cells[1].split_once("=>").unwrap();
         let text = text.replace(from.trim(), to.trim());
-        let output = check(&folder(&[("h", &text)]), "h");
+        let output = check_text(&text, "");
         assert_said(&output, cells[2].parse().unwrap(), &[cells[3]]);
     }
     let folder = folder(&[("zero", zero)]);
@@ -323,7 +334,7 @@ fn check_reads_locks_of_other_tools() {
                 text += &format!("{{{event}}}\n");
             }
         }
-        let output = check(&folder(&[("h", &text)]), &format!("h --model {}", cells[0]));
+        let output = check_text(&text, &format!("--model {}", cells[0]));
         assert_said(&output, cells[2].parse().unwrap(), &[cells[3]]);
     }
 }
@@ -351,8 +362,7 @@ fn check_recognises_the_unit_of_times() {
                 text += &format!("{{{event},\"value\":{lease},\"time\":{time}}}\n");
             }
         }
-        let folder = folder(&[("h", &text)]);
-        let output = check(&folder, &format!("h --model lease-lock {}", cells[1]));
+        let output = check_text(&text, &format!("--model lease-lock {}", cells[1]));
         assert_said(&output, cells[2].parse().unwrap(), &[cells[3]]);
     }
 }
@@ -373,8 +383,7 @@ fn check_of_leases_takes_linear_time() {
         }
     }
     // Not enough for states that remember every lease.
-    let folder = folder(&[("h", &text)]);
-    let output = check(&folder, "h --model lease-lock --memory-mib 100");
+    let output = check_text(&text, "--model lease-lock --memory-mib 100");
     assert_said(&output, 0, &["valid"]);
 }
 
@@ -408,7 +417,7 @@ fn check_refuses_what_may_mean_something_else() {
                 "{{\"process\":{process},\"type\":\"{kind}\",\"f\":\"{function}\",\"value\":{value}}}\n"
             );
         }
-        let output = check(&folder(&[("h", &text)]), &format!("h --model {}", cells[0]));
+        let output = check_text(&text, &format!("--model {}", cells[0]));
         assert_said(&output, cells[2].parse().unwrap(), &[cells[3]]);
     }
 }
@@ -417,19 +426,16 @@ fn check_refuses_what_may_mean_something_else() {
 fn check_finds_an_element_that_a_queue_answers_twice() {
     // Too many enqueues at once for a search of all orders.
     let mut text = String::new();
-    let mut event = |process: u32, kind: &str, f: &str, value: &str| {
-        text += &format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n");
-    };
     for kind in ["invoke", "ok"] {
         for element in 0..30 {
-            event(element, kind, "enqueue", &element.to_string());
+            text += &edn(element, kind, "enqueue", element);
         }
     }
     for element in (0..30).chain([7]) {
-        event(0, "invoke", "dequeue", "nil");
-        event(0, "ok", "dequeue", &element.to_string());
+        text += &edn(0, "invoke", "dequeue", "nil");
+        text += &edn(0, "ok", "dequeue", element);
     }
-    let output = check(&folder(&[("h", &text)]), "h --memory-mib 10");
+    let output = check_text(&text, "--memory-mib 10");
     assert_said(&output, 1, &["dequeue -> 7"]);
 }
 
@@ -439,7 +445,7 @@ fn check_decides_large_sets_in_little_memory() {
         let mut text = String::new();
         for element in 0..20_000 {
             for kind in ["invoke", "ok"] {
-                text += &format!("{{:process 0 :type :{kind} :f :{change} :value {element}}}\n");
+                text += &edn(0, kind, change, element);
             }
         }
         let all = (0..20_000).join(" ");
@@ -447,10 +453,9 @@ fn check_decides_large_sets_in_little_memory() {
             "queue" => ("dequeue", "0".to_owned()),
             _ => ("read", format!("[{all}]")),
         };
-        text += &format!("{{:process 1 :type :invoke :f :{looks} :value nil}}\n");
-        text += &format!("{{:process 1 :type :ok :f :{looks} :value {answer}}}\n");
-        let arguments = format!("h --model {model} --memory-mib 100");
-        let output = check(&folder(&[("h", &text)]), &arguments);
+        text += &edn(1, "invoke", looks, "nil");
+        text += &edn(1, "ok", looks, answer);
+        let output = check_text(&text, &format!("--model {model} --memory-mib 100"));
         assert_said(&output, 0, &["valid"]);
     }
 }
@@ -458,19 +463,16 @@ fn check_decides_large_sets_in_little_memory() {
 #[test]
 fn check_places_enqueues_of_unknown_outcome_in_little_memory() {
     let mut text = String::new();
-    let mut event = |process: u32, kind: &str, f: &str, value: &str| {
-        text += &format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n");
-    };
     for element in 0..8_000 {
         let kind = if element % 50 == 0 { "info" } else { "ok" };
-        event(0, "invoke", "enqueue", &element.to_string());
-        event(0, kind, "enqueue", &element.to_string());
+        text += &edn(0, "invoke", "enqueue", element);
+        text += &edn(0, kind, "enqueue", element);
     }
     for element in 0..8_000 {
-        event(0, "invoke", "dequeue", "nil");
-        event(0, "ok", "dequeue", &element.to_string());
+        text += &edn(0, "invoke", "dequeue", "nil");
+        text += &edn(0, "ok", "dequeue", element);
     }
-    let output = check(&folder(&[("h", &text)]), "h --memory-mib 100");
+    let output = check_text(&text, "--memory-mib 100");
     assert_said(&output, 0, &["valid"]);
 }
 
@@ -478,7 +480,7 @@ fn check_places_enqueues_of_unknown_outcome_in_little_memory() {
 fn check_escapes_control_characters() {
     let text = INVALID.replace(":value 7", ":value \"\u{1b}[31m\u{202e}\u{9b}\"");
     let text = text.replace(":value 1", ":value \"one\"");
-    let output = check(&folder(&[("h", &text)]), "h");
+    let output = check_text(&text, "");
     assert_said(&output, 1, &["\\u001b[31m"]);
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(!said.contains(['\u{1b}', '\u{202e}', '\u{9b}']));
@@ -487,24 +489,15 @@ fn check_escapes_control_characters() {
 #[test]
 fn check_of_a_register_takes_linear_time() {
     // Three clients write and read at the same time, so there is always a choice, and many a wrong one.
-    let history = |rounds: u32| {
-        let mut text = String::new();
-        for round in 1..=rounds {
-            let (one, other) = (2 * round, 2 * round + 1);
-            for (kind, answer) in [("invoke", "nil".to_owned()), ("ok", one.to_string())] {
-                for (process, f, value) in [
-                    (0, "write", one.to_string()),
-                    (1, "write", other.to_string()),
-                    (2, "read", answer),
-                ] {
-                    text +=
-                        &format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n");
-                }
-            }
+    let mut text = String::new();
+    for round in 1..=100_000 {
+        let (one, other) = (2 * round, 2 * round + 1);
+        for (kind, answer) in [("invoke", "nil".to_owned()), ("ok", one.to_string())] {
+            text += &edn(0, kind, "write", one);
+            text += &edn(1, kind, "write", other);
+            text += &edn(2, kind, "read", answer);
         }
-        text
-    };
+    }
     // The search used to copy its order at every dead end: 20 GB here.
-    let folder = folder(&[("h", &history(100_000))]);
-    assert_said(&check(&folder, "h --timeout 60s"), 0, &[]);
+    assert_said(&check_text(&text, "--timeout 60s"), 0, &[]);
 }

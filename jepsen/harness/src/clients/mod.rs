@@ -15,6 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ::faults::{Rule, Rules, find_faketime};
+use derive_more::From;
 use futures::future::{join_all, try_join_all};
 use itertools::Itertools;
 use jepsen_checker::explain::operation_words;
@@ -44,48 +45,42 @@ const JUDGE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long leases may live after the programs have ended.
 const LEASES_END_WITHIN: Duration = Duration::from_secs(5);
 
+#[derive(From)]
 enum Ended {
     /// A client broke a promise.
     Violation(String),
     /// The harness or the cluster failed.
+    #[from]
     Failed(String),
 }
 
 type Result<T = ()> = std::result::Result<T, Ended>;
 
-impl From<String> for Ended {
-    fn from(why: String) -> Self {
-        Ended::Failed(why)
-    }
-}
-
-pub(crate) fn run(arguments: &ClientsArguments) -> u8 {
-    command::block_on(async {
-        let seed = arguments.seed.unwrap_or_else(random_seed);
-        message(&format!("--seed {seed}"));
-        let out = arguments.out.clone();
-        let out = out.unwrap_or_else(|| Path::new("jepsen-runs").join(format!("clients-{seed}")));
-        let directory = RunDirectory::create(&out)?;
-        match judge(arguments, seed, &directory).await {
-            Ok((happened, missing)) if missing.is_empty() => {
-                message(&format!("valid: {happened}"));
-                Ok(command::VALID)
-            }
-            Ok((happened, missing)) => {
-                let missing = missing.join(", ");
-                message(&format!("unknown: {happened}; missing: {missing}"));
-                Ok(command::UNKNOWN)
-            }
-            Err(Ended::Violation(why)) => {
-                let root = directory.root().display();
-                message(&format!(
-                    "invalid: {why}\nAll operations and logs are in {root}"
-                ));
-                Ok(command::INVALID)
-            }
-            Err(Ended::Failed(why)) => Err(why),
+pub(crate) async fn run(arguments: &ClientsArguments) -> std::result::Result<u8, String> {
+    let seed = arguments.seed.unwrap_or_else(random_seed);
+    message(&format!("--seed {seed}"));
+    let out = arguments.out.clone();
+    let out = out.unwrap_or_else(|| Path::new("jepsen-runs").join(format!("clients-{seed}")));
+    let directory = RunDirectory::create(&out)?;
+    match judge(arguments, seed, &directory).await {
+        Ok((happened, missing)) if missing.is_empty() => {
+            message(&format!("valid: {happened}"));
+            Ok(command::VALID)
         }
-    })
+        Ok((happened, missing)) => {
+            let missing = missing.join(", ");
+            message(&format!("unknown: {happened}; missing: {missing}"));
+            Ok(command::UNKNOWN)
+        }
+        Err(Ended::Violation(why)) => {
+            let root = directory.root().display();
+            message(&format!(
+                "invalid: {why}\nAll operations and logs are in {root}"
+            ));
+            Ok(command::INVALID)
+        }
+        Err(Ended::Failed(why)) => Err(why),
+    }
 }
 
 /// Returns what happened, and what did not, so that the run proves little.

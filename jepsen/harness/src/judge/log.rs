@@ -307,11 +307,9 @@ pub(super) fn check_terms(applied: &AppliedLog, samples: &[ClusterSample]) -> Ch
             leaders.entry(term).or_default().insert(&node.node);
         }
     }
-    for (term, leaders) in leaders {
-        if leaders.len() > 1 {
-            let leaders = leaders.into_iter().join(" and ");
-            report.find([], format!("{leaders} both led in term {term}"));
-        }
+    for (term, leaders) in leaders.iter().filter(|(_, leaders)| leaders.len() > 1) {
+        let leaders = leaders.iter().join(" and ");
+        report.find([], format!("{leaders} both led in term {term}"));
     }
     report.conclude("nothing to examine")
 }

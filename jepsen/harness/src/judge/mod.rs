@@ -447,9 +447,7 @@ fn count_faults(faults: &[FaultRecord]) -> Vec<FaultCount> {
         let count = counts.entry(key).or_insert_with(|| FaultCount {
             fault: fault.fault.clone(),
             group: fault.group.clone(),
-            installed: 0,
-            skipped: 0,
-            indeterminate: 0,
+            ..FaultCount::default()
         });
         match fault.outcome {
             FaultOutcome::Installed => count.installed += 1,

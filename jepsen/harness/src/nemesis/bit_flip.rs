@@ -1,18 +1,19 @@
 //! Flips a bit of a file, and restores it.
 
-use std::fmt;
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use derive_more::Display;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// More than the newest record and the block in which it begins. A node that catches up writes large records.
 const END_BYTES: u64 = 256 << 10;
 
-#[derive(Debug)]
+#[derive(Debug, Display)]
+#[display("byte {offset} of {}", file.file_name().unwrap_or_default().display())]
 pub(super) struct BitFlip {
     file: PathBuf,
     offset: u64,
@@ -65,17 +66,9 @@ impl BitFlip {
             read => read?,
         }
         if byte[0] == self.flipped {
-            file.write_all_at(&[self.original], self.offset)
-        } else {
-            Ok(())
+            file.write_all_at(&[self.original], self.offset)?;
         }
-    }
-}
-
-impl fmt::Display for BitFlip {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.file.file_name().unwrap_or_default();
-        write!(out, "byte {} of {}", self.offset, name.display())
+        Ok(())
     }
 }
 

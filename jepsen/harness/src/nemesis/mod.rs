@@ -41,7 +41,7 @@ struct ActiveFault {
 
 pub(crate) struct Nemesis<'r> {
     injector: Injector<'r>,
-    out: LinesWriter<FaultRecord>,
+    out: LinesWriter,
     faults: Vec<Fault>,
     queue: VecDeque<Fault>,
     /// How often others have overtaken the first fault of the queue.
@@ -57,7 +57,7 @@ impl<'r> Nemesis<'r> {
     pub(crate) fn new(
         cluster: &'r mut Cluster,
         shared: &'r Shared,
-        out: LinesWriter<FaultRecord>,
+        out: LinesWriter,
         faults: Vec<Fault>,
         seed: u64,
         deadline: Instant,

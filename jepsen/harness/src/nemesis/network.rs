@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use faults::{End, Rule, Rules};
+use itertools::iproduct;
 use rand::RngExt;
 
 use super::Fault;
@@ -10,10 +11,8 @@ use super::injector::{Heal, Injected, Injector, Result};
 
 /// Stops everything that is sent from one of `from` to one of `to`.
 fn cut_links(rules: &mut Rules, from: &[usize], to: &[usize]) {
-    for from in from {
-        for to in to {
-            rules.insert((End::Node(*from), End::Node(*to)), Rule::Blackhole);
-        }
+    for (from, to) in iproduct!(from, to) {
+        rules.insert((End::Node(*from), End::Node(*to)), Rule::Blackhole);
     }
 }
 
@@ -52,12 +51,10 @@ impl Injector<'_> {
                 }
                 // Each node reaches its nearest neighbours on both sides: just enough for a majority.
                 let reach = (count / 2).div_ceil(2);
-                for (place, one) in members.iter().enumerate() {
-                    for (other_place, other) in members.iter().enumerate() {
-                        let distance = place.abs_diff(other_place);
-                        if distance.min(count - distance) > reach {
-                            cut_links(&mut rules, &[*one], &[*other]);
-                        }
+                for (one, other) in iproduct!(0..count, 0..count) {
+                    let distance = one.abs_diff(other);
+                    if distance.min(count - distance) > reach {
+                        cut_links(&mut rules, &[members[one]], &[members[other]]);
                     }
                 }
                 (format!("a ring of {}", names(&members)), members)

@@ -30,12 +30,10 @@ const MOST_LISTED: usize = 25;
 /// How many characters of a finding are the headline.
 const MOST_IN_HEADLINE: usize = 240;
 
-pub(crate) fn run(arguments: &ReportArguments) -> u8 {
-    command::block_on(async {
-        let page = write(&RunDirectory::open(&arguments.dir))?;
-        message(&format!("report: {}", page.display()));
-        Ok(command::VALID)
-    })
+pub(crate) fn run(arguments: &ReportArguments) -> Result<u8, String> {
+    let page = write(&RunDirectory::open(&arguments.dir))?;
+    message(&format!("report: {}", page.display()));
+    Ok(command::VALID)
 }
 
 /// Writes `report.html` into the folder of a run, and returns its path.

@@ -25,6 +25,7 @@ const MOST_POINTS: usize = 6_000;
 /// How many rows a lane has at most for things that overlap.
 const MOST_ROWS: usize = 4;
 
+#[derive(Default)]
 pub(super) struct Timeline {
     pub(super) height: f64,
     /// Places on the time axis.
@@ -37,6 +38,7 @@ pub(super) struct Timeline {
     end_ns: u64,
 }
 
+#[derive(Default)]
 pub(super) struct Lane {
     pub(super) label: String,
     pub(super) y: f64,
@@ -84,15 +86,11 @@ impl Span {
 impl Timeline {
     /// Draws a run. `evidence` are the lines of the history that findings name.
     pub(super) fn new(sources: &Sources, holds: &[Hold], evidence: &BTreeSet<u64>) -> Self {
-        let end_ns = sources.end_ns();
         let mut timeline = Timeline {
             height: AXIS_HEIGHT,
-            ticks: Vec::new(),
-            lanes: Vec::new(),
-            notes: Vec::new(),
-            has_leaders: false,
             has_holds: !holds.is_empty(),
-            end_ns,
+            end_ns: sources.end_ns(),
+            ..Timeline::default()
         };
         timeline.ticks = timeline.time_ticks();
         timeline.add_faults(&sources.faults);
@@ -134,9 +132,7 @@ impl Timeline {
             label: label.to_owned(),
             y: self.height,
             begins_group,
-            spans: Vec::new(),
-            points: Vec::new(),
-            y_ticks: Vec::new(),
+            ..Lane::default()
         });
         self.height += height + 3.0;
         let last = self.lanes.len() - 1;

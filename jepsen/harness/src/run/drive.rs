@@ -17,7 +17,7 @@ use crate::command::message;
 use crate::history::{Invocation, Recorder};
 use crate::judge::{RECOVERY_WITHIN, Recorded};
 use crate::nemesis::Nemesis;
-use crate::run_directory::{CLUSTER, ClusterSample, HISTORY, LinesWriter, NEMESIS, RunDirectory};
+use crate::run_directory::{CLUSTER, HISTORY, LinesWriter, NEMESIS, RunDirectory};
 use crate::system::Feature;
 use crate::system::client_process::{ClientHandle, ClientProcess};
 use crate::workload::{Client, Shared, Workload};
@@ -106,12 +106,8 @@ pub(super) async fn drive(
             result = nemesis.run(now) => failures.extend(result.err()),
             () = &mut interrupt => cut_short.push(interrupted()),
         }
-        show_progress(
-            start.elapsed(),
-            plan.time,
-            recorder,
-            &nemesis.active_faults(),
-        );
+        let active = nemesis.active_faults();
+        show_progress(start.elapsed(), plan.time, recorder, &active);
     }
     // Heal everything, and let the clients continue for a while: the system must work again.
     failures.extend(nemesis.heal_all(HEAL_LIMIT).await.err());
@@ -185,7 +181,7 @@ async fn run_client(workload: Workload, mut client: Client, pause: Duration) {
     client.end().await;
 }
 
-async fn sample(sampler: Sampler, recorder: Recorder, mut out: LinesWriter<ClusterSample>) {
+async fn sample(sampler: Sampler, recorder: Recorder, mut out: LinesWriter) {
     loop {
         let sample = sampler.sample(recorder.now_ns()).await;
         if let Err(error) = out.push(&sample) {

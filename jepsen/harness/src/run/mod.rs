@@ -20,7 +20,7 @@ use serde_json::json;
 
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
-use crate::command::{self, message, printable, random_seed};
+use crate::command::{message, printable, random_seed};
 use crate::judge::{RECOVERY_WITHIN, RunRecord, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
@@ -39,19 +39,17 @@ const MOST_CHARACTERS: usize = 500;
 /// The environment variable that selects the bug in `palisaded-planted`.
 pub(crate) const PLANTED_BUG: &str = "PALISADE_PLANTED_BUG";
 
-pub(crate) fn run(arguments: &RunArguments) -> u8 {
-    command::block_on(async {
-        if let Some(file) = &arguments.junit {
-            report::check_junit(file)?;
-        }
-        let plan = Plan::new(arguments).await?;
-        let results = run_and_judge(arguments, &plan).await;
-        if let Some(file) = &arguments.junit {
-            let run = format!("{} on {}", plan.workload, plan.system.name);
-            report::write_junit(file, &run, &plan.command(arguments), &results)?;
-        }
-        Ok(results?.verdict as u8)
-    })
+pub(crate) async fn run(arguments: &RunArguments) -> Result<u8, String> {
+    if let Some(file) = &arguments.junit {
+        report::check_junit(file)?;
+    }
+    let plan = Plan::new(arguments).await?;
+    let results = run_and_judge(arguments, &plan).await;
+    if let Some(file) = &arguments.junit {
+        let run = format!("{} on {}", plan.workload, plan.system.name);
+        report::write_junit(file, &run, &plan.command(arguments), &results)?;
+    }
+    Ok(results?.verdict as u8)
 }
 
 const DEFAULT_NODES: usize = 3;

@@ -50,7 +50,7 @@ const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a client of Palisade: answers the lines on standard input until it ends.
 pub(crate) async fn serve() -> io::Result<()> {
-    let client = palisade::Client::new();
+    let client = palisade::Palisade::new(None);
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let answer = client.answer(&serde_json::from_str(&line)?).await;
@@ -296,12 +296,10 @@ impl ClientProcess {
         };
         drop(answer);
         *self.handle.pending.lock() = None;
-        match answered {
+        match answered.map(|line| read(&line)) {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(why)) => Err(self.fail(&why, true).await),
             Err(why) => Err(self.fail(&why, false).await),
-            Ok(line) => match read(&line) {
-                Ok(answer) => Ok(answer),
-                Err(why) => Err(self.fail(&why, true).await),
-            },
         }
     }
 

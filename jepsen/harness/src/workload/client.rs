@@ -8,6 +8,7 @@ use jepsen_checker::{EventKind, Value};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+use super::Workload;
 use super::shared::{Shared, StaleToken, Subscription};
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::client_process::ClientProcess;
@@ -88,6 +89,12 @@ impl Client {
     pub(super) async fn pause(&mut self, least_ms: u64, most_ms: u64) {
         let pause_ms = self.rng.random_range(least_ms..=most_ms);
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+    }
+
+    /// Chooses a lock of a workload that has `count` of them at a time.
+    pub(super) fn choose_lock(&mut self, workload: Workload, count: u64) -> String {
+        let slot = self.rng.random_range(0..count);
+        self.shared.use_lock(workload.into_str(), slot)
     }
 
     pub(super) fn switch_node(&mut self) {

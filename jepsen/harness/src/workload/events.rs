@@ -18,13 +18,10 @@ pub(super) async fn events(client: &mut Client) {
     }
     let shared = client.shared.clone();
     let current = client.subscription.take().filter(|_| !client.chance(0.3));
-    let mut subscription = match current {
-        Some(subscription) => subscription,
-        None => {
-            let from_now = client.chance(0.3);
-            shared.streams.subscribe(from_now, &mut client.rng)
-        }
-    };
+    let mut subscription = current.unwrap_or_else(|| {
+        let from_now = client.chance(0.3);
+        shared.streams.subscribe(from_now, &mut client.rng)
+    });
     for _ in 0..client.rng.random_range(1..4) {
         let duration = Duration::from_millis(client.rng.random_range(100..1_500));
         let watched = client.watch(subscription.cursor.as_deref(), duration).await;

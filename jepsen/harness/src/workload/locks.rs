@@ -8,7 +8,7 @@ use rand::RngExt;
 
 use super::Workload;
 use super::client::{Acquired, Client, Grant, TIMEOUT, TTL_MS};
-use super::shared::LOCKS_OF_LONG_HOLDS;
+use super::shared::{LOCKS, LOCKS_OF_LONG_HOLDS};
 use crate::system::{Feature, Lease, LockRequest};
 
 const PERMITS: u64 = 3;
@@ -31,8 +31,7 @@ pub(super) async fn semaphore(client: &mut Client) {
 
 /// Acquires a lock, holds it briefly, and releases it or lets its lease expire.
 pub(super) async fn use_lock(client: &mut Client, workload: Workload, mode: Mode) {
-    let shared = client.shared.clone();
-    let mut lock = shared.choose_lock(workload.into_str(), &mut client.rng);
+    let mut lock = client.choose_lock(workload, LOCKS);
     // Some clients acquire a lock and its partner, in either order: this causes deadlocks.
     let with_partner = client.has(Feature::RequestIds) && client.chance(0.3);
     if with_partner && client.chance(0.5) {
@@ -111,9 +110,7 @@ async fn hold_and_release(client: &mut Client, grant: &Grant) {
 
 /// Renews a lease shortly before or after it expires.
 pub(super) async fn lease_churn(client: &mut Client) {
-    let name = Workload::LeaseChurn.into_str();
-    let shared = client.shared.clone();
-    let lock = shared.choose_lock_of(name, LOCKS_OF_LONG_HOLDS, &mut client.rng);
+    let lock = client.choose_lock(Workload::LeaseChurn, LOCKS_OF_LONG_HOLDS);
     let lease = Lease::random(&mut client.rng);
     let request = [LockRequest::exclusive(&lock)];
     let Some(grant) = client.acquire(&request, &lease, 3_000, None).await else {
@@ -132,14 +129,13 @@ pub(super) async fn lease_churn(client: &mut Client) {
 
 /// Campaigns and leads for a while, or reads who leads.
 pub(super) async fn election(client: &mut Client) {
-    let shared = client.shared.clone();
-    let lock = shared.choose_lock(Workload::Election.into_str(), &mut client.rng);
+    let lock = client.choose_lock(Workload::Election, LOCKS);
     if client.chance(0.5) {
         client.read_holders(&lock).await;
         return;
     }
     let lease = Lease::random(&mut client.rng);
-    let value = format!("candidate-{}", shared.unique_value());
+    let value = format!("candidate-{}", client.shared.unique_value());
     let value = Some(&*value).filter(|_| client.has(Feature::Update));
     let request = [LockRequest::exclusive(&lock)];
     let Some(grant) = client.acquire(&request, &lease, 2_000, value).await else {
@@ -151,7 +147,7 @@ pub(super) async fn election(client: &mut Client) {
             return;
         }
         if let (true, Some(token)) = (client.has(Feature::Update), grant.locks[0].1) {
-            let value = format!("leader-{}", shared.unique_value());
+            let value = format!("leader-{}", client.shared.unique_value());
             client.send(&grant.lease.update(&lock, token, &value)).await;
         }
     }
@@ -162,10 +158,9 @@ pub(super) async fn election(client: &mut Client) {
 
 /// Sends the same request to several nodes, and hardly waits for the responses.
 pub(super) async fn blind_retries(client: &mut Client) {
-    let shared = client.shared.clone();
-    let lock = shared.choose_lock(Workload::BlindRetries.into_str(), &mut client.rng);
+    let lock = client.choose_lock(Workload::BlindRetries, LOCKS);
     let lease = Lease::random(&mut client.rng);
-    let request_id = shared.new_request_id();
+    let request_id = client.shared.new_request_id();
     let request = [LockRequest::exclusive(&lock)];
     let wait_ms = if client.chance(0.5) { 0 } else { 500 };
     let mut held = None;

@@ -7,9 +7,7 @@ use crate::system::{Feature, Lease, LockRequest};
 
 /// Reads and writes two counters under a lock: one that checks the fencing token, and one that does not.
 pub(super) async fn fenced_counter(client: &mut Client) {
-    let name = Workload::FencedCounter.into_str();
-    let shared = client.shared.clone();
-    let lock = shared.choose_lock_of(name, LOCKS_OF_RESOURCES, &mut client.rng);
+    let lock = client.choose_lock(Workload::FencedCounter, LOCKS_OF_RESOURCES);
     let lease = Lease::random(&mut client.rng);
     let request = [LockRequest::exclusive(&lock)];
     let Some(grant) = client.acquire(&request, &lease, 3_000, None).await else {

@@ -15,7 +15,7 @@ use crate::system::client_process::ClientHandle;
 use crate::system::{Feature, LockEvent, Watched};
 
 /// How many locks a workload uses at a time.
-const LOCKS: u64 = 3;
+pub(super) const LOCKS: u64 = 3;
 /// Of a workload with long holds, so that clients rarely wait for each other.
 pub(super) const LOCKS_OF_LONG_HOLDS: u64 = 8;
 /// Of a workload with resources: so few that another client arrives while a paused one still uses a resource.
@@ -136,29 +136,15 @@ impl Shared {
         format!("r{}", self.next_request.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Chooses a lock of a workload that has `count` of them at a time.
-    pub(super) fn choose_lock_of(
-        &self,
-        workload: &'static str,
-        count: u64,
-        rng: &mut StdRng,
-    ) -> String {
-        self.use_object(workload, rng.random_range(0..count), USES)
-    }
-
-    pub(super) fn choose_lock(&self, workload: &'static str, rng: &mut StdRng) -> String {
-        self.choose_lock_of(workload, LOCKS, rng)
-    }
-
     pub(super) fn choose_two_locks(&self, workload: &'static str, rng: &mut StdRng) -> [String; 2] {
         let first = rng.random_range(0..LOCKS);
         let second = (first + rng.random_range(1..LOCKS)) % LOCKS;
-        [first, second].map(|slot| self.use_object(workload, slot, USES))
+        [first, second].map(|slot| self.use_lock(workload, slot))
     }
 
-    /// The object in this slot. After `most_uses`, another one replaces it.
-    fn use_object(&self, workload: &'static str, slot: u64, most_uses: u64) -> String {
-        let number = self.object_number(workload, slot, most_uses);
+    /// The lock in this slot. After [`USES`], another one replaces it.
+    pub(super) fn use_lock(&self, workload: &'static str, slot: u64) -> String {
+        let number = self.object_number(workload, slot, USES);
         format!("{workload}/{number}")
     }
 
@@ -335,14 +321,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn choose_lock_limits_the_uses_of_a_lock() {
+    fn use_lock_limits_the_uses_of_a_lock() {
         let (_, stop) = watch::channel(false);
         let recorder = Recorder::new(tempfile::tempfile().unwrap());
         let shared = Shared::new(recorder, Vec::new(), Vec::new(), Vec::new(), stop);
         let mut rng = StdRng::seed_from_u64(1);
         let mut uses: BTreeMap<String, u64> = BTreeMap::new();
         for _ in 0..1_000 {
-            let lock = shared.choose_lock("lock", &mut rng);
+            let lock = shared.use_lock("lock", rng.random_range(0..LOCKS));
             *uses.entry(lock).or_default() += 1;
             let [one, other] = shared.choose_two_locks("several-locks", &mut rng);
             assert_ne!(one, other);

@@ -1,6 +1,7 @@
 //! An HTTP client that sends each request at most once.
 
 use std::error::Error;
+use std::iter::successors;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use hyper::{Request, Response};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use itertools::Itertools;
 use serde_json::Value as Json;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,12 +31,7 @@ pub(super) struct NoAnswer {
 
 impl NoAnswer {
     fn new(not_sent: bool, error: &dyn Error) -> Self {
-        let mut reason = error.to_string();
-        let mut cause = error.source();
-        while let Some(error) = cause {
-            reason = format!("{reason}: {error}");
-            cause = error.source();
-        }
+        let reason = successors(Some(error), |error| (*error).source()).join(": ");
         Self { not_sent, reason }
     }
 }

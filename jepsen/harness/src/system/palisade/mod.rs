@@ -97,6 +97,11 @@ impl Palisade {
         self.get_as(token, node, path).await
     }
 
+    async fn get_ok(&self, node: &NodeSpec, path: &str) -> Option<Json> {
+        let (status, body) = self.get(node, path).await?;
+        (status == StatusCode::OK).then_some(body)
+    }
+
     /// Asks a node with an access token.
     pub(crate) async fn get_as(
         &self,
@@ -114,10 +119,8 @@ impl Palisade {
 
     /// The leases that live. `None` if the node does not answer in time.
     pub(crate) async fn leases(&self, node: &NodeSpec) -> Option<Vec<Json>> {
-        match self.get(node, "/v1/leases").await? {
-            (StatusCode::OK, body) => body["leases"].as_array().cloned(),
-            _ => None,
-        }
+        let body = self.get_ok(node, "/v1/leases").await?;
+        body["leases"].as_array().cloned()
     }
 
     async fn member_id(&self, node: &NodeSpec, name: &str) -> Result<String, String> {
@@ -150,22 +153,19 @@ impl Palisade {
         if let Some((file, _)) = &self.access {
             command.arg("--auth-file").arg(file);
         }
-        match membership {
-            Membership::Bootstrap(peers) => command.args(["--initial-peers", &joined(peers)]),
-            Membership::Join(peers) => command.args(["--join", &joined(peers)]),
+        let (option, peers) = match membership {
+            Membership::Bootstrap(peers) => ("--initial-peers", peers),
+            Membership::Join(peers) => ("--join", peers),
         };
+        command.arg(option).arg(peers.iter().join(","));
     }
 
     pub(super) async fn is_ready(&self, node: &NodeSpec) -> bool {
-        let response = self.get(node, "/readyz").await;
-        matches!(response, Some((StatusCode::OK, _)))
+        self.get_ok(node, "/readyz").await.is_some()
     }
 
     pub(super) async fn status(&self, node: &NodeSpec) -> Option<NodeStatus> {
-        let (status, cluster) = self.get(node, "/v1/cluster").await?;
-        if status != StatusCode::OK {
-            return None;
-        }
+        let cluster = self.get_ok(node, "/v1/cluster").await?;
         let mut members = cluster["members"].as_array().into_iter().flatten();
         let own = members.find(|member| member["node_id"] == cluster["answered_by"]);
         Some(NodeStatus {
@@ -205,10 +205,6 @@ impl Palisade {
     }
 }
 
-fn joined(addresses: &[SocketAddr]) -> String {
-    addresses.iter().join(",")
-}
-
 /// A line with which the harness asks for one attempt at one node.
 #[derive(Deserialize)]
 pub(crate) struct Line {
@@ -222,16 +218,8 @@ pub(crate) struct Line {
     request_id: Option<String>,
 }
 
-/// One client. It runs in a process of its own.
-pub(crate) struct Client {
-    http: Http,
-}
-
-impl Client {
-    pub(crate) fn new() -> Self {
-        Client { http: Http::new() }
-    }
-
+/// What a client does. Each runs in a process of its own.
+impl Palisade {
     pub(crate) async fn answer(&self, line: &Line) -> Json {
         let limit = Duration::from_millis(line.timeout_ms);
         if line.f == "watch" {
