@@ -1,8 +1,7 @@
 //! Ports for programs that a test starts without a [`crate::Cluster`].
 
-use std::sync::{Mutex, PoisonError};
-
 use faults::Ports;
+use parking_lot::Mutex;
 
 /// Ports that stay claimed until this process ends.
 static CLAIMED: Mutex<Vec<Ports>> = Mutex::new(Vec::new());
@@ -11,7 +10,6 @@ static CLAIMED: Mutex<Vec<Ports>> = Mutex::new(Vec::new());
 pub fn free_in_a_row(count: u16) -> u16 {
     let ports = Ports::consecutive(count).expect("free ports");
     let first = ports.numbers()[0];
-    let mut claimed = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
-    claimed.push(ports);
+    CLAIMED.lock().push(ports);
     first
 }

@@ -1,6 +1,6 @@
 //! Waiting for conditions.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a test waits for a condition before it fails. It is not a promise of the product.
 pub const PATIENCE: Duration = Duration::from_secs(180);
@@ -23,7 +23,6 @@ pub async fn within<T>(
     what: &str,
     mut probe: impl AsyncFnMut() -> Option<T>,
 ) -> T {
-    let deadline = Instant::now() + limit;
     let asking = async {
         loop {
             if let Some(answer) = probe().await {
@@ -32,8 +31,6 @@ pub async fn within<T>(
             tokio::time::sleep(PAUSE).await;
         }
     };
-    match tokio::time::timeout_at(deadline.into(), asking).await {
-        Ok(answer) => answer,
-        Err(_) => panic!("not within {limit:?}: {what}"),
-    }
+    let answer = tokio::time::timeout(limit, asking).await;
+    answer.unwrap_or_else(|_| panic!("not within {limit:?}: {what}"))
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use faults::{Ports, Process};
+use itertools::Itertools;
 use nix::sys::signal::Signal;
 use power_cut::{Cut, Fsync};
 use serde_json::Value;
@@ -21,7 +22,7 @@ use crate::http::Http;
 use crate::link::Links;
 use crate::wait::{PATIENCE, eventually, until};
 pub use node::NodeFiles;
-use node::{Node, Origin, join};
+use node::{Node, Origin};
 pub use pool::PooledCluster;
 
 /// How long a node may take to end after SIGTERM. It may drain requests for 5 s.
@@ -139,7 +140,7 @@ impl ClusterBuilder {
         let ports = Ports::free(2 * self.nodes).expect("free ports");
         let (http, peer) = ports.numbers().split_at(self.nodes);
         let address = |port: &u16| SocketAddr::from(([127, 0, 0, 1], *port));
-        let origin = Origin::InitialPeers(join(peer.iter().map(address)));
+        let origin = Origin::InitialPeers(peer.iter().map(address).join(","));
         let nodes = (0..self.nodes).map(|number| {
             let (http, peer) = (address(&http[number]), address(&peer[number]));
             self.node(folder.path(), number, http, peer, origin.clone())
@@ -225,7 +226,7 @@ impl Cluster {
     /// [`Cluster::join`] at these addresses.
     pub fn join_at(&mut self, http: SocketAddr, peer: SocketAddr, arguments: &[&str]) -> usize {
         let number = self.nodes.len();
-        let origin = Origin::Join(join(self.nodes.iter().map(|node| node.peer)));
+        let origin = Origin::Join(self.nodes.iter().map(|node| node.peer).join(","));
         let builder = self.builder.clone().arguments(arguments.iter().copied());
         let mut node = builder.node(self.folder.path(), number, http, peer, origin);
         node.start();
@@ -247,7 +248,7 @@ impl Cluster {
         for (node, address) in self.nodes.iter_mut().zip(&links.addresses) {
             let advertise = ["--advertise-peer".to_owned(), address.to_string()];
             node.arguments.extend(advertise);
-            node.origin = Origin::InitialPeers(join(links.addresses.iter().copied()));
+            node.origin = Origin::InitialPeers(links.addresses.iter().join(","));
         }
         links
     }

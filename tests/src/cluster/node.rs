@@ -30,12 +30,6 @@ pub enum Origin {
     Existing,
 }
 
-/// The addresses as one argument.
-pub fn join(addresses: impl Iterator<Item = SocketAddr>) -> String {
-    let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
-    addresses.join(",")
-}
-
 pub struct Node {
     pub http: SocketAddr,
     pub peer: SocketAddr,

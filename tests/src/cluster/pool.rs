@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::ops::Deref;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::Cluster;
@@ -23,8 +23,7 @@ struct Returned(Vec<Idle>);
 
 impl Drop for Returned {
     fn drop(&mut self) {
-        let mut idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.append(&mut self.0);
+        IDLE.lock().append(&mut self.0);
     }
 }
 
@@ -44,11 +43,7 @@ impl Cluster {
     pub async fn pooled() -> PooledCluster {
         loop {
             let returned = RETURNED.with_borrow_mut(|returned| returned.0.pop());
-            let idle = returned.or_else(|| {
-                let mut idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner);
-                idle.pop()
-            });
-            let Some(idle) = idle else {
+            let Some(idle) = returned.or_else(|| IDLE.lock().pop()) else {
                 let cluster = Self::start().await;
                 let _cleaner = delete_after_this_process(cluster.folder());
                 return PooledCluster(Some(Idle { cluster, _cleaner }));

@@ -56,6 +56,11 @@ impl Recording {
         Self { series, clock_rate }
     }
 
+    /// Scrapes until a recording shows what the test waits for.
+    async fn when(what: &str, cluster: &Cluster, shows: impl Fn(&Self) -> bool) -> Self {
+        eventually(what, async || Some(Self::of(cluster).await).filter(&shows)).await
+    }
+
     fn values(&self, metric: &str) -> impl Iterator<Item = f64> {
         let series = self.series.iter();
         let series = series.filter(move |(name, _)| metric_of(name) == metric);
@@ -217,25 +222,18 @@ async fn alerts_fire_only_for_their_outage() {
     tests.push(held_back.test("a hold-back", "LocksHeldBack"));
 
     cluster.kill9(cluster.leader().await);
-    let one_lost = eventually("a new leader misses the old one", async || {
-        let recording = Recording::of(&cluster).await;
-        let is_missed = recording
-            .values("raft_peer_acknowledged_seconds")
-            .any(|silence| silence > 10.0);
-        is_missed.then_some(recording)
-    })
-    .await;
+    let is_missed = |recording: &Recording| {
+        let mut silences = recording.values("raft_peer_acknowledged_seconds");
+        silences.any(|silence| silence > 10.0)
+    };
+    let one_lost = Recording::when("a new leader misses the old one", &cluster, is_missed).await;
     tests.push(one_lost.test("one node lost", "LocksHeldBack NodeLost"));
 
     // Only the leader stays, and believes for a moment that it still leads.
     cluster.kill9_others(cluster.leader().await);
-    let mut no_quorum = eventually("the survivor misses the quorum", async || {
-        let recording = Recording::of(&cluster).await;
-        let is_zero = |metric| recording.values(metric).all(|value| value == 0.0);
-        let is_lost = is_zero("raft_has_quorum") && is_zero("raft_is_leader");
-        is_lost.then_some(recording)
-    })
-    .await;
+    let is_zero = |recording: &Recording, metric| recording.values(metric).all(|it| it == 0.0);
+    let is_lost = |it: &Recording| is_zero(it, "raft_has_quorum") && is_zero(it, "raft_is_leader");
+    let mut no_quorum = Recording::when("the survivor misses the quorum", &cluster, is_lost).await;
     // The leader reports its peers until it gives up its term.
     let series = &mut no_quorum.series;
     series.retain(|name, _| !name.starts_with("raft_peer_"));
@@ -245,12 +243,8 @@ async fn alerts_fire_only_for_their_outage() {
     cluster.restart_all_and_wait().await;
     let follower = cluster.follower().await;
     cluster.kill9_others(follower);
-    let follower_is_left = eventually("a follower misses the quorum", async || {
-        let recording = Recording::of(&cluster).await;
-        let is_lost = recording.values("raft_has_quorum").all(|it| it == 0.0);
-        is_lost.then_some(recording)
-    })
-    .await;
+    let is_lost = |recording: &Recording| is_zero(recording, "raft_has_quorum");
+    let follower_is_left = Recording::when("a follower misses the quorum", &cluster, is_lost).await;
     tests.push(follower_is_left.test("only a follower is left", expected));
 
     cluster.kill9_all();

@@ -175,9 +175,9 @@ async fn join_can_be_interrupted() {
         }
         // The request came too late: the leader had stepped down.
         cluster.kill9(joining);
-        others(old_leader)
-            .into_iter()
-            .for_each(|node| cluster.restart(node));
+        for node in others(old_leader) {
+            cluster.restart(node);
+        }
         // Until then the old leader still takes itself for the leader.
         cluster.wait_node_ready(others(old_leader)[0]).await;
         old_leader = leave_the_leader_alone(&mut cluster).await;
@@ -197,9 +197,9 @@ async fn join_can_be_interrupted() {
     // The uncommitted membership is lost, and a newer one without the node is committed.
     cluster.stop(joining);
     cluster.kill9(old_leader);
-    others(old_leader)
-        .into_iter()
-        .for_each(|node| cluster.restart(node));
+    for node in others(old_leader) {
+        cluster.restart(node);
+    }
     let another = cluster.join(&["--learner"]);
     wait_until_member(&cluster, another).await;
     cluster.cont(joining);

@@ -33,6 +33,11 @@ fn admin(cluster: &Cluster, node: usize) -> Http {
     cluster.http(node).with_token(ADMIN)
 }
 
+/// Runs `palisade` as the administrator. It must end with this status.
+async fn run(cluster: &Cluster, line: &str, status: i32) -> (String, String) {
+    run_to_end(cluster.palisade(line).env("PALISADE_TOKEN", ADMIN), status).await
+}
+
 /// The statuses of the same request with this token on every node.
 async fn statuses(cluster: &Cluster, token: &str) -> Vec<u16> {
     let mut statuses = Vec::new();
@@ -183,11 +188,7 @@ async fn end_restore_hold_lets_a_restored_cluster_grant() {
     let problem = refused.expect_problem(503, "held_back");
     let ready = http.get(path::READYZ).await.expect(200);
     assert!(ready["held_back_ms"].as_u64() > Some(0), "{ready}");
-    let run = async |line: &str| {
-        let mut palisade = cluster.palisade(line);
-        run_to_end(palisade.env("PALISADE_TOKEN", ADMIN), 0).await
-    };
-    let (status, _) = run("status").await;
+    let (status, _) = run(&cluster, "status", 0).await;
     let [refused, ready] = [problem, ready].map(|body| body["detail"].to_string());
     for text in [restored, cluster.log(0), refused, ready, status] {
         assert!(text.contains("palisade end-restore-hold"), "{text}");
@@ -198,11 +199,11 @@ async fn end_restore_hold_lets_a_restored_cluster_grant() {
     waits.seen_queued(&http).await;
     let mut stranger = cluster.palisade("end-restore-hold");
     run_to_end(stranger.env("PALISADE_TOKEN", "guess"), 2).await;
-    let (shown, said) = run("end-restore-hold").await;
+    let (shown, said) = run(&cluster, "end-restore-hold", 0).await;
     assert!(said.contains("may still be held"), "{said}");
     assert!(shown.contains("grants locks, "), "{shown}");
     waiting.await.unwrap().expect(200);
-    let (shown, _) = run("end-restore-hold").await;
+    let (shown, _) = run(&cluster, "end-restore-hold", 0).await;
     assert!(shown.contains("nothing to end"), "{shown}");
 }
 
@@ -210,8 +211,7 @@ async fn end_restore_hold_lets_a_restored_cluster_grant() {
 async fn restore_ends_the_access_tokens_of_the_backup() {
     let folder = tempfile::tempdir().unwrap();
     let old = start_with_administrator(1).await;
-    let mut add = old.palisade("token add billing");
-    let (billing, _) = run_to_end(add.env("PALISADE_TOKEN", ADMIN), 0).await;
+    let (billing, _) = run(&old, "token add billing", 0).await;
     let backup = back_up(&admin(&old, 0), folder.path()).await;
     let new_token = folder.path().join("new.token");
     let again = folder.path().join("again");
@@ -236,31 +236,27 @@ async fn restore_ends_the_access_tokens_of_the_backup() {
 #[tokio::test]
 async fn token_add_prints_only_the_access_token() {
     let cluster = start_with_administrator(3).await;
-    let run = async |line: &str, status: i32| {
-        let mut palisade = cluster.palisade(line);
-        run_to_end(palisade.env("PALISADE_TOKEN", ADMIN), status).await
-    };
     let add = "token add billing --prefixes billing/,jobs/*";
-    let (first, said) = run(add, 0).await;
+    let (first, said) = run(&cluster, add, 0).await;
     assert_eq!(said, "");
     assert_eq!((first.len(), first.trim().len()), (65, 64), "{first}");
     assert_eq!(statuses(&cluster, first.trim()).await, [200; 3]);
-    let (_, said) = run(add, 75).await;
+    let (_, said) = run(&cluster, add, 75).await;
     assert!(said.contains("already an access token"), "{said}");
 
-    let (second, _) = run("token rotate billing --overlap 1h", 0).await;
+    let (second, _) = run(&cluster, "token rotate billing --overlap 1h", 0).await;
     assert_eq!(statuses(&cluster, second.trim()).await, [200; 3]);
-    let (list, _) = run("token list", 0).await;
+    let (list, _) = run(&cluster, "token list", 0).await;
     for words in ["billing/,jobs/", "valid for "] {
         assert!(list.contains(words), "{list}");
     }
     assert!(!list.contains(second.trim()));
 
-    run("token remove billing", 0).await;
+    run(&cluster, "token remove billing", 0).await;
     for token in [&first, &second] {
         assert_eq!(statuses(&cluster, token.trim()).await, [401; 3]);
     }
-    let (_, said) = run("token remove billing", 75).await;
+    let (_, said) = run(&cluster, "token remove billing", 75).await;
     assert!(said.contains("has no token `billing`"), "{said}");
 }
 

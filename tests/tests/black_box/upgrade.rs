@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
 use lock_api::{EventType, TokenHash};
 use lock_client::{Client, Error};
 use lock_specification::{AppliedLog, Specification, difference};
+use parking_lot::Mutex;
 use serde_json::json;
 use tests::{Cluster, NodeFiles, bin_dir, holder, old_bin_dir, replace_program, until};
 use tokio::task::JoinSet;
@@ -37,7 +38,7 @@ async fn rolling_upgrade_loses_no_lock() {
     let mut cluster = Cluster::builder(3)
         .arguments(["--snapshot-after-entries", "300", "--keep-entries", "20"])
         .customise(move |files, command| {
-            let program = current.lock().unwrap()[files.number].join("palisaded");
+            let program = current.lock()[files.number].join("palisaded");
             replace_program(command, Command::new(program));
             command.arg("--record-applied").arg(record(files));
         })
@@ -48,7 +49,7 @@ async fn rolling_upgrade_loses_no_lock() {
     // The second step undoes the first, as an operator may do who doubts the new version.
     for (node, folder) in [(0, &new), (0, &old), (0, &new), (1, &new), (2, &new)] {
         cluster.terminate(node).await;
-        programs.lock().unwrap()[node].clone_from(folder);
+        programs.lock()[node].clone_from(folder);
         cluster.restart_and_wait(node).await;
         for leader in 0..3 {
             transfer_leadership(&cluster, leader).await;
@@ -136,7 +137,7 @@ impl Clients {
                     let lock = worker % LOCKS;
                     let worked = work(&endpoints, lock, &is_held[lock], &seen).await;
                     if let Err(error) = worked {
-                        seen.lock().unwrap().errors.push(error);
+                        seen.lock().errors.push(error);
                     }
                 }
             });
@@ -150,13 +151,13 @@ impl Clients {
     }
 
     async fn stop(mut self, cluster: &Cluster) {
-        let held = self.seen.lock().unwrap().held.clone();
+        let held = self.seen.lock().held.clone();
         until("the stream has every grant", async || {
-            held.is_subset(&self.seen.lock().unwrap().watched)
+            held.is_subset(&self.seen.lock().watched)
         })
         .await;
         self.workers.shutdown().await;
-        assert_eq!(self.seen.lock().unwrap().errors, [""; 0]);
+        assert_eq!(self.seen.lock().errors, [""; 0]);
         for guard in &self.kept {
             let (lock, token) = (guard.holds()[0].lock.as_str(), guard.token().unwrap().0);
             for node in 0..3 {
@@ -187,10 +188,7 @@ async fn work(
     if is_held.swap(true, Ordering::SeqCst) {
         return Err("two hold the lock".to_owned());
     }
-    seen.lock()
-        .unwrap()
-        .held
-        .extend(guard.token().map(|token| token.0));
+    seen.lock().held.extend(guard.token().map(|token| token.0));
     sleep(Duration::from_millis(1)).await;
     is_held.store(false, Ordering::SeqCst);
     guard.release().await.map_err(failed)?;
@@ -202,7 +200,7 @@ async fn watch(events: lock_client::WatchRequest, seen: Arc<Mutex<Seen>>) {
     let mut events = pin!(events.stream());
     let mut last = None;
     while let Some(event) = events.next().await {
-        let mut seen = seen.lock().unwrap();
+        let mut seen = seen.lock();
         match event {
             Ok(event) => {
                 if last >= Some(event.position) {

@@ -23,6 +23,7 @@ mod shown;
 
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use page::{Block, Language};
 use shell::Shell;
 use shown::Bindings;
@@ -127,9 +128,7 @@ fn rust_in_the_book_is_quoted_from_a_file_that_is_compiled() {
 
 #[test]
 fn pages_are_in_the_book_once() {
-    let mut pages = book();
-    pages.sort();
-    let twice: Vec<_> = pages.windows(2).filter(|pair| pair[0] == pair[1]).collect();
+    let twice: Vec<_> = book().into_iter().duplicates().collect();
     assert!(twice.is_empty(), "mdbook refuses {twice:?}");
 }
 

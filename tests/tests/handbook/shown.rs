@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use itertools::Itertools;
 use regex_lite::{Regex, escape};
 
 /// Random values: hexadecimal of 12 or 32 digits, or a number of 15 digits or more.
@@ -89,8 +90,7 @@ impl Bindings {
 }
 
 fn trim_lines(text: &str) -> String {
-    let lines: Vec<&str> = text.trim_end().lines().map(str::trim_end).collect();
-    lines.join("\n")
+    text.trim_end().lines().map(str::trim_end).join("\n")
 }
 
 #[test]
