@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead, IsTerminal};
 
+use itertools::Itertools;
 use lock_api::{
     BlockReason, ChangeQuotaRequest, END_EARLIER, EndDelayRequest, ForceReleaseRequest, HolderView,
     LeaseView, LockDelay, LockView, NEVER_MS, Owner, QuotaResponse, RevokeLeaseResponse,
@@ -173,8 +174,8 @@ fn describe_consequences(
     lease: &LeaseView,
     now: bool,
 ) -> String {
-    let locks = lease.holds.iter().map(|hold| format!("\"{}\"", hold.lock));
-    let locks = locks.collect::<Vec<_>>().join(", ");
+    let mut locks = lease.holds.iter().map(|hold| format!("\"{}\"", hold.lock));
+    let locks = locks.join(", ");
     let (it, more) = match lease.holds.len() {
         1 => ("it", "lock delay"),
         _ => ("them", "lock delay or minimum hold"),

@@ -33,9 +33,7 @@ pub(crate) async fn run(client: &Client, path: &Path, output: Output) -> Outcome
 /// Streams the backup to the file.
 async fn write(client: &Client, path: &Path, output: Output) -> Outcome {
     let file = path.display();
-    let target = Target::open(path);
-    let mut target =
-        target.map_err(|error| Failure::usage(format_args!("cannot write {file}: {error}")))?;
+    let mut target = Target::open(path).map_err(Failure::cannot_write(path))?;
     let mut pieces = client.backup().await?;
     let progress = io::stderr().is_terminal();
     let (mut bytes, mut shown) = (0_u64, 0);

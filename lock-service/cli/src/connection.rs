@@ -45,22 +45,8 @@ impl Connection {
         Ok(connection)
     }
 
-    /// For `palisade login`, which asks for the access token if the arguments have none.
-    pub(crate) fn for_login(
-        arguments: &ConnectionArguments,
-        endpoints: Vec<Endpoint>,
-        ask: impl FnOnce() -> std::io::Result<Option<String>>,
-    ) -> Result<Self, String> {
-        let mut connection = Self::from_arguments(arguments, endpoints)?;
-        if connection.token.is_none() {
-            let token = ask().map_err(|error| format!("cannot read the token: {error}"));
-            connection.token = token?;
-        }
-        Ok(connection)
-    }
-
     /// Uses only the arguments, and `PALISADE_TOKEN` if they name no file with an access token.
-    fn from_arguments(
+    pub(crate) fn from_arguments(
         arguments: &ConnectionArguments,
         endpoints: Vec<Endpoint>,
     ) -> Result<Self, String> {

@@ -1,9 +1,10 @@
 //! `palisade status --details`: what each member runs with, and where members differ.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use itertools::Itertools;
 use lock_api::{ClusterResponse, ErrorCode, MemberView, NodeResponse};
 use lock_client::Error;
 use serde::Serialize;
@@ -94,10 +95,9 @@ impl<'a> Details<'a> {
         }
         let mut text = String::new();
         for (name, of) in values {
-            let distinct: BTreeSet<&str> = of.iter().map(|(_, value)| *value).collect();
-            if distinct.len() > 1 {
+            if !of.iter().map(|(_, value)| value).all_equal() {
                 let of = of.iter().map(|(member, value)| format!("{member} {value}"));
-                let of = of.collect::<Vec<_>>().join(", ");
+                let of = of.format(", ");
                 text.push_str(&format!("DIFFERENT {name}: {of}\n"));
             }
         }
@@ -134,17 +134,14 @@ async fn ask(member: &MemberView, connection: &Connection) -> Result<NodeRespons
 fn time_left(end: u64, now: u64) -> String {
     match end.checked_sub(now) {
         None => "EXPIRED".to_owned(),
-        Some(left) => match left / 86_400 {
-            0 => format!("{} hours left", left / 3_600),
-            days => format!("{days} days left"),
-        },
+        Some(left @ ..86_400) => format!("{} hours left", left / 3_600),
+        Some(left) => format!("{} days left", left / 86_400),
     }
 }
 
 pub(crate) fn members_by_name(cluster: &ClusterResponse) -> Vec<&MemberView> {
-    let mut members: Vec<&MemberView> = cluster.members.iter().collect();
-    members.sort_by(|one, other| one.name.cmp(&other.name));
-    members
+    let members = cluster.members.iter();
+    members.sorted_by_key(|member| &member.name).collect()
 }
 
 #[cfg(test)]

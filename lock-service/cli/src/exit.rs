@@ -3,9 +3,11 @@
 use std::fmt::Display;
 use std::io::Write;
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use itertools::Itertools;
 use lock_api::{BlockReason, ErrorCode, Problem};
 use lock_client::Error;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -42,6 +44,11 @@ impl Failure {
     /// For `map_err`: what this machine or the cluster cannot do.
     pub(crate) fn cannot<E: Display>(what: impl Display) -> impl FnOnce(E) -> Self {
         move |error| Self::new(UNAVAILABLE, format_args!("cannot {what}: {error}"))
+    }
+
+    /// For `map_err`: a file that the user has named cannot be written.
+    pub(crate) fn cannot_write(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
+        move |error| Self::usage(format_args!("cannot write {}: {error}", path.display()))
     }
 
     /// The command line is wrong.
@@ -96,11 +103,11 @@ pub(crate) fn outside_limits(
     let detail = problem.detail.split_once("`: ");
     let detail = detail.map_or(problem.detail.as_str(), |(_, detail)| detail);
     // The API speaks of milliseconds.
-    let words = detail.split(' ').map(|word| match word.parse() {
+    let mut words = detail.split(' ').map(|word| match word.parse() {
         Ok(ms) => time(ms),
         Err(_) => word.to_owned(),
     });
-    let detail = words.collect::<Vec<_>>().join(" ").replace(" ms", "");
+    let detail = words.join(" ").replace(" ms", "");
     let given = duration::show(given);
     format!(
         "{flag} {given} is outside the limits of this cluster: {}. An administrator can change them, for example with \

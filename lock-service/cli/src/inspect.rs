@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use itertools::Itertools;
 use lock_api::{ErrorCode, FenceVerdict, LeasesQuery, LockMode, LockResponse, LockView, NEVER_MS};
 use lock_client::{Client, FencingToken, LockName};
 
@@ -154,10 +155,8 @@ pub(crate) async fn show_leases(client: &Client, output: Output) -> Outcome {
         if all.is_empty() {
             return "no leases are live\n".to_owned();
         }
-        let names = |locks: Vec<&LockName>| {
-            let names: Vec<_> = locks.into_iter().map(LockName::as_str).collect();
-            or_dash((!names.is_empty()).then(|| names.join(" ")))
-        };
+        let names =
+            |locks: Vec<&LockName>| or_dash((!locks.is_empty()).then(|| locks.iter().join(" ")));
         let rows = all.iter().map(|lease| {
             [
                 lease.lease_id.to_string(),

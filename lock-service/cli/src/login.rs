@@ -22,8 +22,11 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
     let host = first.as_str().split("://").last().unwrap_or_default();
     let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
     let name = arguments.name.clone().unwrap_or_else(|| host.to_owned());
-    let connection = Connection::for_login(common, endpoints, ask_for_token);
-    let connection = connection.map_err(Failure::usage)?;
+    let mut connection = Connection::from_arguments(common, endpoints).map_err(Failure::usage)?;
+    if connection.token.is_none() {
+        let unread = |error| Failure::usage(format_args!("cannot read the token: {error}"));
+        connection.token = ask_for_token().map_err(unread)?;
+    }
     let client = connection.client().map_err(Failure::usage)?;
     if let Err(error) = client.cluster().await {
         match (error.code(), &connection.token) {
@@ -40,13 +43,9 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
             _ => return Err(error.into()),
         }
     }
-    let ca = connection.authorities;
+    let (endpoints, ca) = (connection.endpoints, connection.authorities);
     let cluster = StoredCluster {
-        endpoints: connection
-            .endpoints
-            .iter()
-            .map(Endpoint::to_string)
-            .collect(),
+        endpoints: endpoints.iter().map(Endpoint::to_string).collect(),
         ca: ca.map(|pem| String::from_utf8_lossy(&pem).into_owned()),
         token: connection.token,
     };

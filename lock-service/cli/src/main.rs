@@ -78,52 +78,49 @@ fn run(arguments: Arguments) -> Outcome {
         .enable_all()
         .build();
     let runtime = runtime.map_err(Failure::cannot("start"))?;
+    let outcome = runtime.block_on(use_cluster(arguments, output));
+    // Do not wait for a name lookup that hangs.
+    runtime.shutdown_background();
+    outcome
+}
+
+/// Runs a command that talks to a cluster.
+async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
     if let Command::Login(login) = &arguments.command {
-        let outcome = runtime.block_on(login::login(login, &arguments.connection));
-        runtime.shutdown_background();
-        return outcome;
+        return login::login(login, &arguments.connection).await;
     }
     let connection = Connection::new(&arguments.connection, names_cluster());
     let connection = connection.map_err(Failure::usage)?;
     let client = connection.client().map_err(Failure::usage)?;
-    let outcome = runtime.block_on(async {
-        match arguments.command {
-            Command::Lock(arguments) => lock::run(client, *arguments).await,
-            Command::Sidecar(arguments) => sidecar::run(client, *arguments).await,
-            Command::Status { details } => status::run(&client, &connection, details, output).await,
-            Command::Locks { prefix } => inspect::show_locks(&client, &prefix, output).await,
-            Command::LockInfo { name } => inspect::show_lock(&client, &name, output).await,
-            Command::Leases => inspect::show_leases(&client, output).await,
-            Command::Watch {
-                name,
-                prefix,
-                after,
-            } => watch::run(&client, name, prefix, after, output).await,
-            Command::FenceCheck { name, token } => {
-                inspect::check_fencing_token(&client, &name, token, output).await
-            }
-            Command::Members { command } => {
-                members::run(&client, &connection, command, output).await
-            }
-            Command::Bench(arguments) => bench::run(&connection, &arguments, output).await,
-            Command::Backup { file } => backup::run(&client, &file, output).await,
-            Command::ForceRelease(arguments) => {
-                admin::force_release(&client, arguments, output).await
-            }
-            Command::Settings { changes } => settings::run(&client, &changes, output).await,
-            Command::Quota(arguments) => admin::show_quota(&client, arguments, output).await,
-            Command::Token { command } => token::run(&client, command, output).await,
-            Command::EndRestoreHold { yes } => admin::end_restore_hold(&client, yes, output).await,
-            Command::Completions { .. }
-            | Command::Man(_)
-            | Command::Login(_)
-            | Command::Logout { .. }
-            | Command::Watchdog { .. } => Ok(ExitCode::SUCCESS),
+    match arguments.command {
+        Command::Lock(arguments) => lock::run(client, *arguments).await,
+        Command::Sidecar(arguments) => sidecar::run(client, *arguments).await,
+        Command::Status { details } => status::run(&client, &connection, details, output).await,
+        Command::Locks { prefix } => inspect::show_locks(&client, &prefix, output).await,
+        Command::LockInfo { name } => inspect::show_lock(&client, &name, output).await,
+        Command::Leases => inspect::show_leases(&client, output).await,
+        Command::Watch {
+            name,
+            prefix,
+            after,
+        } => watch::run(&client, name, prefix, after, output).await,
+        Command::FenceCheck { name, token } => {
+            inspect::check_fencing_token(&client, &name, token, output).await
         }
-    });
-    // Do not wait for a name lookup that hangs.
-    runtime.shutdown_background();
-    outcome
+        Command::Members { command } => members::run(&client, &connection, command, output).await,
+        Command::Bench(arguments) => bench::run(&connection, &arguments, output).await,
+        Command::Backup { file } => backup::run(&client, &file, output).await,
+        Command::ForceRelease(arguments) => admin::force_release(&client, arguments, output).await,
+        Command::Settings { changes } => settings::run(&client, &changes, output).await,
+        Command::Quota(arguments) => admin::show_quota(&client, arguments, output).await,
+        Command::Token { command } => token::run(&client, command, output).await,
+        Command::EndRestoreHold { yes } => admin::end_restore_hold(&client, yes, output).await,
+        Command::Completions { .. }
+        | Command::Man(_)
+        | Command::Login(_)
+        | Command::Logout { .. }
+        | Command::Watchdog { .. } => Ok(ExitCode::SUCCESS),
+    }
 }
 
 /// Removes empty variables of ours, which count as unset, and what files of variables leave around values: quotes by

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use itertools::Itertools;
 use lock_api::{
     AddressRequest, FinishChangeRequest, MemberRequest, MemberView, MembershipResponse,
     ModelVersionRequest, NodeId, ReplaceRequest, TransferRequest,
@@ -222,13 +223,10 @@ fn resolve(text: &str, members: &[MemberView]) -> Result<NodeId, String> {
                 "no member has the name `{text}`. Check `palisade status`."
             )),
         },
-        ids => {
-            let ids: Vec<_> = ids.iter().map(NodeId::to_string).collect();
-            Err(format!(
-                "`{text}` can mean several members. Give an id instead: {}.",
-                ids.join(", ")
-            ))
-        }
+        ids => Err(format!(
+            "`{text}` can mean several members. Give an id instead: {}.",
+            ids.iter().join(", ")
+        )),
     }
 }
 

@@ -47,11 +47,7 @@ pub(crate) async fn run(
     } else {
         let details = Details::ask_members(&cluster, connection).await;
         output.show(&details, |details| {
-            format!(
-                "{}\n{}",
-                describe(&cluster, output),
-                details.describe(output)
-            )
+            describe(&cluster, output) + "\n" + &details.describe(output)
         })
     };
     let shown = shown.unwrap_or_else(Failure::report);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use data_encoding::HEXLOWER;
+use itertools::Itertools;
 use lock_api::{
     AddTokenRequest, Principal, RemoveTokenRequest, RotateTokenRequest, TokenHash,
     TokensChangedResponse, TokensResponse,
@@ -34,17 +35,12 @@ impl NewToken {
     /// nobody has.
     fn new(name: &Principal, out: Option<PathBuf>) -> Result<Self, Failure> {
         let token = HEXLOWER.encode(&rand::random::<[u8; 32]>());
-        let file = out.map(|path| match write(&token, &path) {
-            Ok(file) => Ok((file, path)),
-            Err(error) => {
-                let path = path.display();
-                Err(Failure::usage(format_args!("cannot write {path}: {error}")))
-            }
-        });
+        let write = |path| write(&token, path).map_err(Failure::cannot_write(path));
+        let file = out.as_deref().map(write).transpose()?;
         Ok(Self {
             name: name.clone(),
             token,
-            file: file.transpose()?,
+            file: file.zip(out),
         })
     }
 
@@ -157,14 +153,13 @@ fn report(changed: &TokensChangedResponse) {
 
 fn table(answer: &TokensResponse, output: Output) -> String {
     let rows = answer.tokens.iter().map(|token| {
-        let prefixes: Vec<&str> = token.prefixes.iter().map(|it| it.as_str()).collect();
         let old = token.old_valid_ms.map(time);
         [
             token.name.to_string(),
             token.role.to_string(),
-            match prefixes.as_slice() {
+            match token.prefixes.as_slice() {
                 [] => "(all)".to_owned(),
-                prefixes => prefixes.join(","),
+                prefixes => prefixes.iter().join(","),
             },
             or_dash(old.map(|left| format!("valid for {left}"))),
         ]

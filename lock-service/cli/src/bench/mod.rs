@@ -86,10 +86,7 @@ pub(crate) async fn run(
         }
     }
     if let Some(path) = &arguments.plot {
-        draw(&results, path).map_err(|error| {
-            let path = path.display();
-            Failure::usage(format_args!("cannot write {path}: {error}"))
-        })?;
+        draw(&results, path).map_err(Failure::cannot_write(path))?;
     }
     let shown = output.show(&results, |results| table(results, output));
     let shown = shown.unwrap_or_else(Failure::report);

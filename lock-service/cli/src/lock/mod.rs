@@ -8,6 +8,7 @@ mod terminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use itertools::Itertools;
 use lock_api::{BlockReason, END_EARLIER, ErrorCode};
 use lock_client::{Client, Error, LeaseId, LockGuard, LockRequest, Owner, fits, smallest_ttl};
 use tokio::time::Instant;
@@ -154,24 +155,23 @@ async fn acquire(
             return Err(signals::die_of(signal));
         }
     };
-    match result {
-        Ok(held) => Ok(held),
-        Err(error) => {
-            client.settle(CANCEL_TIMEOUT).await;
-            let status = match exit::status_of(&error) {
-                exit::NOT_ACQUIRED => arguments.conflict_exit_code,
-                status => status,
-            };
-            if arguments.quiet && is_held_by_others(&error) {
-                return Err(ExitCode::from(status));
-            }
-            let message = match error.code() {
-                Some(ErrorCode::ModeMismatch) => describe_mismatch(client, arguments, &error).await,
-                _ => describe_error(&error, arguments, wait),
-            };
-            Err(Failure::new(status, message).report())
-        }
+    let error = match result {
+        Ok(held) => return Ok(held),
+        Err(error) => error,
+    };
+    client.settle(CANCEL_TIMEOUT).await;
+    let status = match exit::status_of(&error) {
+        exit::NOT_ACQUIRED => arguments.conflict_exit_code,
+        status => status,
+    };
+    if arguments.quiet && is_held_by_others(&error) {
+        return Err(ExitCode::from(status));
     }
+    let message = match error.code() {
+        Some(ErrorCode::ModeMismatch) => describe_mismatch(client, arguments, &error).await,
+        _ => describe_error(&error, arguments, wait),
+    };
+    Err(Failure::new(status, message).report())
 }
 
 /// Acquires the lock. While others use it in another mode or with another limit, as during a rolling deployment, the
@@ -194,8 +194,8 @@ async fn acquire_in_mode(request: LockRequest, wait: Duration) -> Result<LockGua
 }
 
 fn quote_names(arguments: &LockArguments) -> String {
-    let quoted = arguments.names().map(|name| format!("\"{name}\""));
-    quoted.collect::<Vec<_>>().join(", ")
+    let mut quoted = arguments.names().map(|name| format!("\"{name}\""));
+    quoted.join(", ")
 }
 
 /// Whether somebody else has the lock. After a restore, nobody has.

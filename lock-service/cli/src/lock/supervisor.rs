@@ -8,6 +8,7 @@ use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use itertools::Itertools;
 use lock_client::{BootTime, BootTimer, Client, Error, HoldState, LockGuard, Loss};
 
 use super::group::{Ended, Group};
@@ -110,13 +111,11 @@ impl Supervisor {
         grace: Duration,
         signals: Signals,
     ) -> io::Result<Option<Self>> {
-        let endpoints = client.endpoints().iter().map(|endpoint| endpoint.as_str());
-        let endpoints = endpoints.collect::<Vec<_>>().join(",");
         let environment = vec![
             ("PALISADE_LOCK", name_of(held)),
             ("PALISADE_FENCING_TOKEN", held.token_unchecked().to_string()),
             ("PALISADE_LOCKS", serde_json::to_string(held.holds())?),
-            ("PALISADE_ENDPOINTS", endpoints),
+            ("PALISADE_ENDPOINTS", client.endpoints().iter().join(",")),
         ];
         let timer = BootTimer::new()?;
         let watchdog = Watchdog::start(None)

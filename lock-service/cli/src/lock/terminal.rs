@@ -47,8 +47,7 @@ impl Terminal {
 /// Puts a group into the foreground of a terminal. Async-signal-safe: it only makes system calls.
 pub(super) fn set_foreground(terminal: BorrowedFd<'_>, group: Pid) -> nix::Result<()> {
     // Otherwise SIGTTOU stops a background process that calls `tcsetpgrp`.
-    let mut ttou = SigSet::empty();
-    ttou.add(Signal::SIGTTOU);
+    let ttou = SigSet::from(Signal::SIGTTOU);
     ttou.thread_block()?;
     let given = tcsetpgrp(terminal, group);
     ttou.thread_unblock()?;

@@ -94,11 +94,8 @@ impl Sidecar {
             tasks.spawn(leader_file::keep_current(path, leader.published()));
         }
         if let Some(command) = arguments.on_leader.clone() {
-            tasks.spawn(on_leader::run(
-                command,
-                arguments.election.clone(),
-                leader.published(),
-            ));
+            let election = arguments.election.clone();
+            tasks.spawn(on_leader::run(command, election, leader.published()));
         }
         Ok(Self {
             client,
@@ -161,14 +158,10 @@ impl Sidecar {
                 return None;
             }
         };
-        let SidecarArguments {
-            on_lost,
-            leader_file,
-            ..
-        } = &self.arguments;
-        let on_lost = if on_lost.is_some() || leader_file.is_some() {
-            let command = on_lost.as_deref().unwrap_or_default();
-            let leader_file = leader_file.as_deref();
+        let command = self.arguments.on_lost.as_deref();
+        let leader_file = self.arguments.leader_file.as_deref();
+        let on_lost = if command.is_some() || leader_file.is_some() {
+            let command = command.unwrap_or_default();
             match OnLost::start(command, leader_file, &environment, deadline) {
                 Ok(on_lost) => Some(on_lost),
                 Err(error) => {

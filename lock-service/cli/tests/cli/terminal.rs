@@ -71,13 +71,10 @@ impl OnTerminal {
 
     /// The exit status, as a shell shows it, and what is on the screen.
     fn wait_for_end(&mut self) -> (Option<i32>, String) {
-        let mut status = None;
-        wait_until("the session's leader ends", || {
-            status = self.child.try_wait().unwrap();
-            status.is_some()
-        });
+        let has_ended = || self.child.try_wait().unwrap().is_some();
+        wait_until("the session's leader ends", has_ended);
         wait_until("the screen is complete", || self.reader.is_finished());
-        let status = status.unwrap();
+        let status = self.child.wait().unwrap();
         let screen = self.screen.lock().unwrap().clone();
         (exit_status(status), screen)
     }
