@@ -4,11 +4,7 @@
 //! Reads the sources as text: what follows `crate::`, outside of tests. To see it without building anything else:
 //! `rustc --test tests/tests/layers.rs -o /tmp/layers && (cd tests && /tmp/layers)`.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
+#![cfg(test)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{read_dir, read_to_string};

@@ -3,13 +3,7 @@
 //!
 //! `PALISADE_SIMULATION_SEED` and `PALISADE_SIMULATION_SEEDS` say where to begin and how many seeds to run.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "a test fails by panicking, and prints how to repeat it"
-)]
+#![cfg(test)]
 
 #[path = "../../lock-service/model/tests/model/commands.rs"]
 mod commands;

@@ -1,8 +1,5 @@
 //! Data directories and backups of released builds open in this one. `scripts/stored-data` says what is in them.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a script that cannot run fails its test"
-)]
+#![cfg(test)]
 
 use std::path::Path;
 use std::process::Command;

@@ -1,10 +1,6 @@
 //! The adapters in `jepsen/adapters` still find what the handbook says about these systems (docs/testing/findings.md).
 //! A system that is not installed is `SKIPPED`; `scripts/set-up systems` installs them.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test may crash: that is how it fails"
-)]
+#![cfg(test)]
 
 use std::path::Path;
 use std::process::Command;

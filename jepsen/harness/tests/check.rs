@@ -1,9 +1,5 @@
 //! `palisade-jepsen check` as users see it: output, exit status, page.
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test may crash: that is how it fails"
-)]
+#![cfg(test)]
 
 use std::fmt::Display;
 use std::process::{Command, Output, Stdio};

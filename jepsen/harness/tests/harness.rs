@@ -2,12 +2,7 @@
 //! processes and ends with a verdict and a folder. Build the binaries first (`make test` does).
 //!
 //! Seeds are fixed; a failure prints the verdict and the command that repeats the run.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test may crash: that is how it fails"
-)]
+#![cfg(test)]
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;

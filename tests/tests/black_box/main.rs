@@ -1,12 +1,7 @@
 //! Tests of the built programs: clusters of `palisaded` on loopback, `palisade`, and programs that use the
 //! Rust client. One module for each subject, in one binary, which links once.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
+#![cfg(test)]
 
 mod access;
 mod alerts;

@@ -9,12 +9,7 @@
 //!
 //! `UPDATE_HANDBOOK=1` writes what was printed into the pages wherever they show something else.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
+#![cfg(test)]
 
 mod links;
 mod page;

@@ -3,12 +3,7 @@
 //! Tests with random histories print how to repeat a failure: `PALISADE_SEED` is the seed of the first history
 //! (number N has the seed plus N), and `PALISADE_HISTORIES` the number of histories.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
+#![cfg(test)]
 
 mod brute_force;
 mod differential;

@@ -1,11 +1,6 @@
 //! The built `palisade` against a scripted server. One module for each subject, in one binary, which links once.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
+#![cfg(test)]
 
 #[path = "../../../client/tests/client/fake_server.rs"]
 mod fake_server;

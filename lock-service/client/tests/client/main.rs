@@ -1,11 +1,6 @@
 //! The client against scripted and simulated servers. One module for each subject, in one binary, which links once.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "a test may crash: that is how it fails"
-)]
+#![cfg(test)]
 
 mod certificates;
 mod deadlines;

@@ -1,11 +1,5 @@
 //! Tests of the lock model. Each drives a [`judged::Judged`] table, by [scripts] or by random commands.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "what breaks a rule fails its test, which prints how to repeat it"
-)]
+#![cfg(test)]
 
 mod access_tokens;
 mod commands;
