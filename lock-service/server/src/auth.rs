@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use derive_more::From;
+use itertools::Itertools;
 use lock_api::{Principal, TokenHash};
 pub use lock_model::Role;
 use lock_model::{AccessToken, AccessTokens, LockTable, TokenChange};
@@ -398,10 +399,8 @@ fn fingerprint(entries: &[TokenOwner]) -> [u8; 32] {
         let role = role.unwrap_or(FileRole::Backup).as_str();
         (entry.name.as_str(), entry.hash.to_string(), role, prefixes)
     });
-    let mut entries: Vec<_> = entries.collect();
-    entries.sort_unstable();
     let mut hasher = Sha256::new();
-    for (name, hash, role, prefixes) in entries {
+    for (name, hash, role, prefixes) in entries.sorted_unstable() {
         for part in [name, &hash, role].into_iter().chain(prefixes) {
             hasher.update(part.len().to_be_bytes());
             hasher.update(part);
@@ -481,8 +480,8 @@ pub fn make_token(name: &str, role: impl Into<FileRole>, prefixes: &[String]) ->
         role.as_str()
     );
     if !prefixes.is_empty() {
-        let prefixes: Vec<String> = prefixes.iter().map(|prefix| quoted(prefix)).collect();
-        let _ = writeln!(entry, "prefixes = [{}]", prefixes.join(", "));
+        let prefixes = prefixes.iter().map(|prefix| quoted(prefix)).join(", ");
+        let _ = writeln!(entry, "prefixes = [{prefixes}]");
     }
     (token, entry)
 }

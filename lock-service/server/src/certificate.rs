@@ -107,10 +107,8 @@ struct Loaded {
 }
 
 fn load_certificate(chain: &Path, key: &Path, address: &str) -> Result<Loaded, String> {
-    let (certificate, private) = (
-        format!("--http-cert {}", chain.display()),
-        format!("--http-key {}", key.display()),
-    );
+    let certificate = format!("--http-cert {}", chain.display());
+    let private = format!("--http-key {}", key.display());
     let (certificates, private) = certificates_with_key(
         (&certificate, &read_certificate_file(&certificate, chain)?),
         (&private, &read_certificate_file(&private, key)?),

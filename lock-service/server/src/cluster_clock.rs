@@ -14,37 +14,33 @@ use raft_core::Stamper;
 
 /// The cluster time of the applied state, and when the last entry was applied.
 #[derive(Clone, Debug)]
-pub struct AppliedClock {
-    shared: Arc<Mutex<(Timestamp, Instant)>>,
-}
+pub struct AppliedClock(Arc<Mutex<(Timestamp, Instant)>>);
 
 impl Default for AppliedClock {
     fn default() -> Self {
-        Self {
-            shared: Arc::new(Mutex::new((Timestamp(0), Instant::now()))),
-        }
+        Self(Arc::new(Mutex::new((Timestamp(0), Instant::now()))))
     }
 }
 
 impl AppliedClock {
     /// Records that an entry was applied, which moved cluster time to `clock`.
     pub fn record_applied(&self, clock: Timestamp) {
-        *self.shared.lock() = (clock, Instant::now());
+        *self.0.lock() = (clock, Instant::now());
     }
 
     fn applied_time(&self) -> Timestamp {
-        self.shared.lock().0
+        self.0.lock().0
     }
 
     /// Estimates the stamp that an entry would get now. It can be slightly low, and is only used to decide when to
     /// propose a tick.
     pub fn estimate(&self) -> Timestamp {
-        let (clock, at) = *self.shared.lock();
+        let (clock, at) = *self.0.lock();
         clock.plus_ms(whole_ms(at.elapsed()))
     }
 
     pub fn last_applied_at(&self) -> Instant {
-        self.shared.lock().1
+        self.0.lock().1
     }
 }
 

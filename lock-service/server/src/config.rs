@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, FromArgMatches};
+use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, TokenHash};
 use raft_core::{Config, Member, MutualTls, PeerSecurity, Pem, Start};
 
@@ -277,11 +278,10 @@ impl ServeArgs {
                 )));
             };
             let value = match value {
-                toml::Value::Array(items) if arg.get_value_delimiter().is_some() => items
-                    .into_iter()
-                    .map(as_text)
-                    .collect::<Option<Vec<_>>>()
-                    .map(|items| items.join(",")),
+                toml::Value::Array(items) if arg.get_value_delimiter().is_some() => {
+                    let items: Option<Vec<_>> = items.into_iter().map(as_text).collect();
+                    items.map(|items| items.join(","))
+                }
                 value => as_text(value),
             };
             let value = value.ok_or_else(|| failed(&format_args!("`{key}` has the wrong type")))?;
@@ -515,10 +515,9 @@ fn peer_security(settings: &ServeArgs) -> Result<PeerSecurity, String> {
         })),
         _ => {
             let missing = files.iter().filter(|(_, file)| file.is_none());
-            let missing: Vec<&str> = missing.map(|(flag, _)| *flag).collect();
+            let missing = missing.map(|(flag, _)| flag).join(" and ");
             error(format!(
-                "{} missing: TLS between peers requires --peer-cert, --peer-key and --peer-ca",
-                missing.join(" and ")
+                "{missing} missing: TLS between peers requires --peer-cert, --peer-key and --peer-ca"
             ))
         }
     }
@@ -567,8 +566,6 @@ fn advertised_address(
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
     use crate::shared_inputs::rows;
 
@@ -577,8 +574,8 @@ mod tests {
     }
 
     fn from_file_and(lines: &str, flags: ServeArgs) -> Result<ServeConfig, String> {
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        file.write_all(lines.as_bytes()).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, lines).unwrap();
         let config = Some(file.path().to_owned());
         ServeArgs { config, ..flags }.resolve()
     }
@@ -721,8 +718,7 @@ mod tests {
         assert!(matches!(alone.node.start, Start::Existing));
         let (above, below) = packaged.split_once("all lines below").unwrap();
         let (end_of_line, below) = below.split_once('\n').unwrap();
-        let below = below.lines().map(|line| line.trim_start_matches('#'));
-        let below: Vec<_> = below.collect();
+        let mut below = below.lines().map(|line| line.trim_start_matches('#'));
         let lines = format!("{above}{end_of_line}\n{}", below.join("\n"));
         let node = from_file(&lines).unwrap().node;
         assert!(matches!(&node.start, Start::InitialPeers(peers) if peers.len() == 3));

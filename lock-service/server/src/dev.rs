@@ -17,6 +17,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
+use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, DEFAULT_REDIS_PORT, path};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
@@ -93,8 +94,7 @@ pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Resul
     let (nodes, data) = (args.nodes, args.data.display());
     say!("Palisade, {nodes} nodes, data in {data}");
     // Start the nodes.
-    let peers: Vec<_> = peer.iter().map(ToString::to_string).collect();
-    let peers = peers.join(",");
+    let peers = peer.iter().join(",");
     let (mut running, mut inputs) = (FuturesUnordered::new(), Vec::new());
     for number in 0..http.len() {
         let name = format!("n{}", number + 1);
@@ -203,9 +203,7 @@ fn lock_data_dir(args: &DevArgs) -> io::Result<File> {
     file.read_to_string(&mut text).map_err(in_file)?;
     let has_run = args.data.join("n1").exists();
     match serde_json::from_str::<FixedSettings>(&text) {
-        Ok(FixedSettings { nodes, peer_port })
-            if has_run && (nodes, peer_port) != (args.nodes, args.peer_port) =>
-        {
+        Ok(found @ FixedSettings { nodes, peer_port }) if has_run && found != requested => {
             Err(invalid(format!(
                 "{data} contains a cluster of {nodes} nodes with peer ports from {peer_port} on. Continue it \
                  with --nodes {nodes} --peer-port {peer_port}, or use another --data"
@@ -214,7 +212,7 @@ fn lock_data_dir(args: &DevArgs) -> io::Result<File> {
         // Written by an older version, or incomplete.
         Err(_) if has_run => Ok(file),
         _ => {
-            let text = serde_json::to_vec(&requested).map_err(io::Error::from)?;
+            let text = serde_json::to_vec(&requested)?;
             file.set_len(0).map_err(in_file)?;
             file.write_all_at(&text, 0).map_err(in_file)?;
             Ok(file)

@@ -43,9 +43,7 @@ impl FileOwner {
             return Ok(());
         }
         // The owner could replace a file by a link to a file of root.
-        let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-        let file = OpenOptions::new().read(true).custom_flags(flags).open(path);
-        let file = file?;
+        let file = open_unless_link(path)?;
         let opened = file.metadata()?;
         if opened.uid() == 0 && (opened.is_dir() || opened.nlink() == 1) {
             fchown(&file, Some(self.user), Some(self.group))?;
@@ -70,6 +68,12 @@ impl Drop for FileOwner {
             );
         }
     }
+}
+
+/// Opens a file or folder for reading. Follows no symbolic link, and does not wait for the other end of a pipe.
+pub fn open_unless_link(path: &Path) -> io::Result<fs::File> {
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    OpenOptions::new().read(true).custom_flags(flags).open(path)
 }
 
 /// The directory, or its nearest parent that exists.

@@ -23,6 +23,15 @@ impl NewFolder {
         partial.map_err(|error| cannot("create", path, &error))
     }
 
+    /// As [`NewFolder::create`], if nothing has that name yet.
+    pub fn create_new(path: &Path) -> Result<Self, String> {
+        if path.exists() {
+            let path = path.display();
+            return Err(format!("{path} exists already; remove it first"));
+        }
+        Self::create(path)
+    }
+
     pub fn path(&self) -> &Path {
         self.0.path()
     }

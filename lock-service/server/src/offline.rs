@@ -36,7 +36,8 @@ pub struct VerifyArgs {
 }
 
 /// The result of a check; also the process's exit status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 #[repr(u8)]
 pub enum Verdict {
     /// No problem was found.
@@ -44,6 +45,7 @@ pub enum Verdict {
     /// A node cannot start with this data.
     Damaged = 1,
     /// The data cannot be checked: it is in use, missing or not readable.
+    #[strum(to_string = "not checked")]
     Unknown = 2,
 }
 
@@ -85,15 +87,10 @@ pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
             (verdict, seen)
         }
     };
-    let word = match verdict {
-        Verdict::Sound => "sound",
-        Verdict::Damaged => "damaged",
-        Verdict::Unknown => "not checked",
-    };
     if args.json {
         let mut body = seen.json;
         body[kind] = json!(path);
-        body["verdict"] = json!(word);
+        body["verdict"] = json!(verdict.to_string());
         body["problems"] = json!(seen.problems);
         serde_json::to_writer_pretty(&mut *out, &body)?;
         writeln!(out)?;
@@ -108,7 +105,7 @@ pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
         // Scripts discard the output, and cron mails the errors.
         let _ = writeln!(io::stderr(), "problem     {problem}");
     }
-    writeln!(out, "{word}")?;
+    writeln!(out, "{verdict}")?;
     Ok(verdict)
 }
 

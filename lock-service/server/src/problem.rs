@@ -40,11 +40,9 @@ pub fn invalid(detail: impl Into<String>) -> Failure {
 }
 
 pub fn invalid_field(field: &str, why: impl std::fmt::Display) -> Failure {
-    InvalidRequest {
-        field: Some(field.to_owned()),
-        detail: format!("`{field}`: {why}"),
-    }
-    .into()
+    let mut failure = invalid(format!("`{field}`: {why}"));
+    failure.0.field = Some(field.to_owned());
+    failure
 }
 
 impl From<InvalidRequest> for Failure {

@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::Path;
 
+use itertools::Itertools;
 use lock_api::{Principal, TokenHash};
 use lock_model::{LockTable, Role, TokenChange};
 
@@ -33,7 +34,7 @@ impl RestoredTokens {
         if let Some(missing) = missing.find(|name| !name.is_empty()) {
             return Err(format!(
                 "--keep-tokens: the backup has no access token `{missing}`, only {}",
-                join_names(&ended)
+                ended.iter().join(", ")
             ));
         }
         if all.is_empty() {
@@ -99,20 +100,15 @@ impl RestoredTokens {
             tracing::warn!(
                 "these access tokens have ended, because the backup may have some that were removed later: {}. Make new \
                  ones with `palisade token add`, or restore again with --keep-tokens",
-                join_names(&self.ended)
+                self.ended.iter().join(", ")
             );
         }
         if !self.kept.is_empty() {
             tracing::warn!(
                 "these access tokens are valid as in the backup: {}. If one was replaced since, its old text works again: \
                  `palisade token rotate NAME --overlap 0s`",
-                join_names(&self.kept)
+                self.kept.iter().join(", ")
             );
         }
     }
-}
-
-fn join_names(names: &[Principal]) -> String {
-    let names: Vec<&str> = names.iter().map(Principal::as_str).collect();
-    names.join(", ")
 }

@@ -1,6 +1,5 @@
 //! Runs one node until it is stopped or fails.
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -195,10 +194,7 @@ pub async fn run(
     if let Some(exporter) = exporter {
         exporter.finish().await;
     }
-    match failure {
-        None => Ok(()),
-        Some(why) => Err(ServeError::Failed(why)),
-    }
+    failure.map_or(Ok(()), |why| Err(ServeError::Failed(why)))
 }
 
 /// Access tokens and certificate of the API. SIGHUP reloads both.
@@ -268,13 +264,10 @@ async fn drain_clients(mut clients: JoinSet<()>) -> Result<(), ServeError> {
         }
         Ok(())
     };
-    match timeout(DRAIN_TIMEOUT, ended).await {
-        Ok(ended) => ended,
-        Err(_) => {
-            tracing::info!("some requests did not finish in time and are aborted");
-            Ok(())
-        }
-    }
+    timeout(DRAIN_TIMEOUT, ended).await.unwrap_or_else(|_| {
+        tracing::info!("some requests did not finish in time and are aborted");
+        Ok(())
+    })
 }
 
 async fn stop_node(node: &Node<LockMachine>) -> Result<(), ServeError> {

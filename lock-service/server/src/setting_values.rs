@@ -39,11 +39,7 @@ pub(crate) fn whole<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, &'static
     let with_exponent = || {
         let number: f64 = text.parse().ok()?;
         let is_exact = number.fract() == 0.0 && (0.0..=MAX_EXACT).contains(&number);
-        if is_exact {
-            T::try_from(number as u64).ok()
-        } else {
-            None
-        }
+        T::try_from(number as u64).ok().filter(|_| is_exact)
     };
     let expected = "expected a whole number without unit or separators, for example 10000";
     text.parse().ok().or_else(with_exponent).ok_or(expected)

@@ -11,7 +11,6 @@ const CLUSTER: &str = "c0ffee";
 struct Node {
     table: Arc<Mutex<LockTable>>,
     broadcaster: EventBroadcaster,
-    index: u64,
 }
 
 impl Node {
@@ -19,7 +18,6 @@ impl Node {
         let mut node = Self {
             table: Arc::default(),
             broadcaster: EventBroadcaster::new(Arc::default(), CLUSTER),
-            index: 0,
         };
         let settings = Settings {
             events_max,
@@ -35,16 +33,13 @@ impl Node {
     }
 
     fn apply(&mut self, command: &Command) {
-        self.index += 1;
-        let entry = Entry {
-            index: self.index,
-            now: Timestamp(1),
-        };
-        self.table.lock().apply(entry, command);
+        let mut table = self.table.lock();
+        let (index, now) = (table.last_position().index + 1, Timestamp(1));
+        table.apply(Entry { index, now }, command);
     }
 
     fn grant(&mut self, lock: &str) {
-        let lease = u128::from(self.index).to_be_bytes();
+        let lease = u128::from(self.table.lock().last_position().index).to_be_bytes();
         self.apply(&Command::Acquire(Acquire {
             lease: LeaseId(lease),
             request: RequestId::new("r").unwrap(),

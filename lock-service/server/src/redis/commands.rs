@@ -3,6 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use itertools::Itertools;
 use lock_api::{LockValue, NEVER_MS};
 use lock_model::{LeaseId, LockChange, LockName};
 
@@ -59,11 +60,10 @@ pub fn check_count(command: &str, arguments: &[Vec<u8>]) -> Result<(), String> {
     let takes = |(name, _, min, max): &(&str, bool, usize, usize)| {
         *name == command && (*min..=*max).contains(&arguments.len())
     };
-    if COMMANDS.iter().any(takes) {
-        Ok(())
-    } else {
-        Err(wrong_count(command))
+    if !COMMANDS.iter().any(takes) {
+        return Err(wrong_count(command));
     }
+    Ok(())
 }
 
 pub fn wrong_count(command: &str) -> String {
@@ -120,12 +120,10 @@ impl<'a> Keys<'a> {
 
     /// Runs an operation that may only use these keys. If it fails, it changes nothing.
     pub fn run_with(&mut self, keys: &[Vec<u8>], run: impl FnOnce(&mut Self) -> Reply) -> Reply {
-        let mut usable: Vec<usize> = keys.iter().filter_map(|key| self.place(key)).collect();
-        usable.sort_unstable();
-        usable.dedup();
-        let before = usable.iter().map(|at| self.changes[*at].clone());
+        let usable = keys.iter().filter_map(|key| self.place(key));
+        self.usable = usable.sorted_unstable().dedup().collect();
+        let before = self.usable.iter().map(|at| self.changes[*at].clone());
         let before: Vec<_> = before.collect();
-        self.usable = usable;
         let reply = run(self);
         if matches!(reply, Reply::Error(_)) {
             for (at, change) in self.usable.iter().zip(before) {
@@ -422,11 +420,7 @@ impl<'a> Keys<'a> {
         if self.entry(at).is_none() {
             return Ok(false);
         }
-        self.may_change(at)?;
-        self.changes[at] = match self.changes[at] {
-            Some(LockChange::Grant { .. }) => None,
-            _ => Some(LockChange::Release),
-        };
+        self.set_ttl(at, Some(0))?;
         Ok(true)
     }
 }
@@ -467,10 +461,9 @@ impl<'a> SetOptions<'a> {
         let contradicts = conditions.into_iter().filter(|is_given| *is_given).count() > 1
             || (options.keep_ttl && options.ttl_ms.is_some());
         if contradicts {
-            Err(SYNTAX.to_owned())
-        } else {
-            Ok(options)
+            return Err(SYNTAX.to_owned());
         }
+        Ok(options)
     }
 }
 

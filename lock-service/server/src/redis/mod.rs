@@ -182,14 +182,17 @@ mod tests {
     use std::net::SocketAddr;
 
     use lock_model::ModelVersion;
+    use tempfile::TempDir;
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::auth::{Role, make_token};
     use crate::service::tests::cluster;
 
-    /// Serves on a free port.
-    async fn serve(service: &Arc<Service>, auth: Auth) -> SocketAddr {
+    /// Starts a cluster of one node in a temporary folder, and serves on a free port.
+    async fn serve(auth: Auth) -> (TempDir, Arc<Service>, SocketAddr) {
+        let folder = tempfile::tempdir().unwrap();
+        let service = cluster(folder.path(), ModelVersion::LATEST).await;
         service.read(|table| auth.update_from(table));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -201,7 +204,7 @@ mod tests {
         };
         let (auth, stop) = (Arc::new(auth), CancellationToken::new());
         tokio::spawn(run(listener, service.clone(), auth, false, stop));
-        address
+        (folder, service, address)
     }
 
     /// Sends commands at once, and returns all replies.
@@ -223,9 +226,7 @@ mod tests {
 
     #[tokio::test]
     async fn exec_replies_like_redis() {
-        let folder = tempfile::tempdir().unwrap();
-        let service = cluster(folder.path(), ModelVersion::LATEST).await;
-        let address = serve(&service, Auth::default()).await;
+        let (_folder, service, address) = serve(Auth::default()).await;
         let too_long = format!("MULTI; {}EXEC\r\n", "DEL a; ".repeat(2_100));
         // StackExchange.Redis extends a lock with the second. The third changes its own lock after WATCH. A command
         // that fails while it runs does not stop the others, as `SET a you`; one that is rejected does, as `LPUSH`.
@@ -262,11 +263,9 @@ mod tests {
 
     /// A command as clients send it.
     fn encoded(words: &[&str]) -> String {
-        let words = words
-            .iter()
-            .map(|word| format!("${}\r\n{word}\r\n", word.len()));
-        let words: Vec<_> = words.collect();
-        format!("*{}\r\n{}", words.len(), words.concat())
+        let encode = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
+        let strings: String = words.iter().map(encode).collect();
+        format!("*{}\r\n{strings}", words.len())
     }
 
     #[tokio::test]
@@ -289,9 +288,7 @@ mod tests {
                 return true
             end
             return false";
-        let folder = tempfile::tempdir().unwrap();
-        let service = cluster(folder.path(), ModelVersion::LATEST).await;
-        let address = serve(&service, Auth::default()).await;
+        let (_folder, service, address) = serve(Auth::default()).await;
         let acquire = |client| encoded(&["EVAL", ACQUIRE, "1", "registry:job", client, "60000"]);
         let release = |client| encoded(&["EVAL", RELEASE, "1", "registry:job", client, "channel"]);
         for (command, reply) in [
@@ -321,9 +318,7 @@ mod tests {
 
     #[tokio::test]
     async fn subscribers_learn_that_a_lock_is_free() {
-        let folder = tempfile::tempdir().unwrap();
-        let service = cluster(folder.path(), ModelVersion::LATEST).await;
-        let address = serve(&service, Auth::default()).await;
+        let (_folder, service, address) = serve(Auth::default()).await;
         tokio::spawn(service.events.clone().run(service.node().clone()));
         assert_eq!(replies(address, "SET job me NX PX 60000\r\n").await, "+OK");
         let mut subscriber = TcpStream::connect(address).await.unwrap();
@@ -341,13 +336,11 @@ mod tests {
 
     #[tokio::test]
     async fn long_commands_need_authentication() {
-        let folder = tempfile::tempdir().unwrap();
-        let service = cluster(folder.path(), ModelVersion::LATEST).await;
         let (token, entry) = make_token("ci", Role::Lock, &[]);
-        let file = folder.path().join("tokens.toml");
+        let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, entry).unwrap();
-        let auth = Auth::open(Some(&file), None).unwrap();
-        let address = serve(&service, auth).await;
+        let auth = Auth::open(Some(file.path()), None).unwrap();
+        let (_folder, service, address) = serve(auth).await;
 
         let long = format!("*2\r\n$4\r\nECHO\r\n$20000\r\n{}\r\n", "a".repeat(20_000));
         let many = format!("*11\r\n{}", "$3\r\nDEL\r\n".repeat(11));

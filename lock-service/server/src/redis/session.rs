@@ -286,7 +286,7 @@ impl Session {
                 let loaded = self.shared.scripts.load(caller.name(), text);
                 let operation =
                     loaded.and_then(|(script, hash)| Operation::script(script, hash, rest));
-                return self.check(caller, operation);
+                return check(caller, operation);
             }
             ("EVALSHA", [hash, rest @ ..]) => {
                 let hash = String::from_utf8_lossy(hash).to_ascii_lowercase();
@@ -294,10 +294,10 @@ impl Session {
                     let error = "NOSCRIPT No matching script. Use EVAL.";
                     return Err(Reply::Error(error.to_owned()));
                 };
-                return self.check(caller, Operation::script(script, hash, rest));
+                return check(caller, Operation::script(script, hash, rest));
             }
             _ if only_reads(name).is_some() => {
-                return self.check(caller, Operation::command(name, arguments));
+                return check(caller, Operation::command(name, arguments));
             }
             _ if all_commands().any(|known| known == name) => Reply::error(wrong_count(name)),
             _ => Reply::error(format!(
@@ -310,17 +310,6 @@ impl Session {
             Reply::Error(_) => Err(reply),
             reply => Ok(Queued::Done(reply)),
         }
-    }
-
-    /// Checks that a caller may run an operation.
-    fn check(
-        &self,
-        caller: &Caller,
-        operation: Result<Operation, String>,
-    ) -> Result<Queued, Reply> {
-        let operation = operation.map_err(Reply::error)?;
-        allowed_locks(caller, operation.role(), operation.keys())?;
-        Ok(Queued::Operation(operation))
     }
 
     async fn watch(&mut self, caller: &Caller, keys: &[Vec<u8>]) -> Result<(), Reply> {
@@ -445,11 +434,17 @@ impl Session {
     }
 }
 
+/// Checks that a caller may run an operation.
+fn check(caller: &Caller, operation: Result<Operation, String>) -> Result<Queued, Reply> {
+    let operation = operation.map_err(Reply::error)?;
+    allowed_locks(caller, operation.role(), operation.keys())?;
+    Ok(Queued::Operation(operation))
+}
+
 /// The locks with these keys, if the caller has this role on them. Sorted, each once.
 fn allowed_locks(caller: &Caller, role: Role, keys: &[Vec<u8>]) -> Result<Vec<LockName>, Reply> {
-    let names = keys.iter().map(|key| lock_name(key));
-    let names: Result<Vec<LockName>, _> = names.collect();
-    let mut names = names.map_err(Reply::error)?;
+    let names = keys.iter().map(|key| lock_name(key).map_err(Reply::error));
+    let mut names: Vec<LockName> = names.collect::<Result<_, _>>()?;
     names.sort_unstable();
     names.dedup();
     match names.iter().find(|name| !caller.may(role, name.as_str())) {

@@ -79,10 +79,8 @@ impl Transaction {
             rejected => {
                 queue.commands.clear();
                 queue.is_aborted = true;
-                match rejected {
-                    Err(error) => error,
-                    Ok(_) => Reply::error("the transaction is too long"),
-                }
+                let too_long = || Reply::error("the transaction is too long");
+                rejected.err().unwrap_or_else(too_long)
             }
         }
     }

@@ -27,8 +27,9 @@ const NODE_LIFETIME: Duration = DAY.saturating_mul(365);
 /// The clock of a node may be behind that of the operator's machine.
 const BACKDATED: Duration = DAY;
 
-/// What a CA's certificates are for. The files in the operator's folder are named after it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a CA's certificates are for. The files in the operator's folder are named after it: `peer.crt`, `peer-ca.crt`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Purpose {
     /// Connections between nodes. Everybody with such a certificate is a peer.
     Peer,
@@ -36,14 +37,6 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// How its files are named: `peer.crt`, `peer-ca.crt`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Peer => "peer",
-            Self::Http => "http",
-        }
-    }
-
     fn ca_params(self) -> CertificateParams {
         let name = match self {
             Self::Peer => "Palisade peers",
@@ -83,7 +76,7 @@ impl Ca {
 
     /// Reads a CA that [`Ca::save`] wrote.
     pub fn open(operator: &Path, purpose: Purpose) -> Result<Self, String> {
-        let path = |end| operator.join(format!("{}-ca.{end}", purpose.as_str()));
+        let path = |end| operator.join(format!("{purpose}-ca.{end}"));
         let certificate = read_file(&path("crt"))?;
         let key = read_file(&path("key"))?;
         // The parser's message could quote the key.
@@ -115,7 +108,7 @@ impl Ca {
 
     /// Writes the certificate and the key for [`Ca::open`].
     pub fn save(&self, operator: &Path) -> Result<(), String> {
-        let file = |end| operator.join(format!("{}-ca.{end}", self.purpose.as_str()));
+        let file = |end| operator.join(format!("{}-ca.{end}", self.purpose));
         write_file(&file("crt"), 0o644, &self.certificate)?;
         write_file(&file("key"), 0o600, &self.key)
     }
@@ -142,13 +135,13 @@ impl Ca {
         let key = KeyPair::generate().map_err(cannot_make)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(cannot_make)?;
         self.verify(certificate.der(), &hosts).map_err(|why| {
-            let name = self.purpose.as_str();
+            let name = self.purpose;
             format!(
                 "certificates that {name}-ca.key signs are not valid under {name}-ca.crt: {why}. Was one of the \
                  files replaced?"
             )
         })?;
-        let file = |end| folder.join(format!("{}.{end}", self.purpose.as_str()));
+        let file = |end| folder.join(format!("{}.{end}", self.purpose));
         write_file(&file("crt"), 0o644, &certificate.pem())?;
         write_file(&file("key"), 0o640, &key.serialize_pem())
     }

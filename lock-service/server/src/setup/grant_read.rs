@@ -1,15 +1,15 @@
 //! Lets the group of the service read its settings, keys and certificates, which administrators usually copy as root.
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use raft_core::{PeerSecurity, Pem};
-use rustix::fs::OFlags;
 
 use crate::config::{ServeArgs, ServeConfig};
+use crate::file_owner::open_unless_link;
 
 fn named_files(settings: &ServeConfig) -> BTreeSet<PathBuf> {
     let mut files: BTreeSet<PathBuf> = settings.auth_file.iter().cloned().collect();
@@ -55,9 +55,7 @@ pub fn grant_read(config: &Path) -> io::Result<()> {
 }
 
 fn grant_to_group(path: &Path, user: u32, group: u32) -> io::Result<()> {
-    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-    let file = OpenOptions::new().read(true).custom_flags(flags).open(path);
-    let file = match file {
+    let file = match open_unless_link(path) {
         // Links lead to files of others, such as those of certbot.
         Err(error) if error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) => {
             return Ok(());

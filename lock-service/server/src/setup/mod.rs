@@ -158,11 +158,7 @@ fn add_nodes(args: &SetupArgs) -> Result<Cluster, String> {
     let mut folders = Vec::new();
     for node in &args.nodes {
         let path = args.out.join(&node.name);
-        if path.exists() {
-            let path = path.display();
-            return Err(format!("{path} exists already; remove it first"));
-        }
-        let folder = NewFolder::create(&path)?;
+        let folder = NewFolder::create_new(&path)?;
         ca.write_node(&cluster, node, &start, folder.path())?;
         folders.push((folder, path));
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use itertools::Itertools;
 use raft_core::server_name;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -40,8 +41,8 @@ pub fn renew(args: &RenewArgs) -> Result<String, String> {
     let operator = out.join(OPERATOR);
     let cluster = Cluster::open(&operator)?;
     let hosts = cluster.nodes.get(node).ok_or_else(|| {
-        let known: Vec<&str> = cluster.nodes.keys().map(String::as_str).collect();
-        format!("there is no node `{node}`, only {}", known.join(", "))
+        let known = cluster.nodes.keys().join(", ");
+        format!("there is no node `{node}`, only {known}")
     })?;
     let path = out.join(format!("{node}.renewed"));
     let host = &hosts[0];
@@ -66,11 +67,7 @@ pub fn renew(args: &RenewArgs) -> Result<String, String> {
     }
     let peers = Ca::open(&operator, Purpose::Peer)?;
     let clients = Ca::open(&operator, Purpose::Http)?;
-    if path.exists() {
-        let path = path.display();
-        return Err(format!("{path} exists already; remove it first"));
-    }
-    let folder = NewFolder::create(&path)?;
+    let folder = NewFolder::create_new(&path)?;
     peers.issue(node, hosts, folder.path())?;
     clients.issue(node, hosts, folder.path())?;
     folder.finish(&path, 0o750)?;

@@ -18,7 +18,7 @@ pub fn settings_of_first_start(peers: Vec<String>, until: SystemTime) -> String 
          initial_peers = {}\n\
          # Nodes without data begin a new cluster only until then. Later, they wait for their disks or a restored backup.\n\
          bootstrap_until = \"{until}\"\n",
-        toml_list(peers)
+        Value::from(peers)
     )
 }
 
@@ -26,12 +26,8 @@ pub fn settings_of_first_start(peers: Vec<String>, until: SystemTime) -> String 
 pub fn settings_to_join(peers: Vec<String>) -> String {
     format!(
         "# Only for the first start, when one of them must be up.\njoin = {}\n",
-        toml_list(peers)
+        Value::from(peers)
     )
-}
-
-fn toml_list(peers: Vec<String>) -> Value {
-    Value::Array(peers.into_iter().map(Value::String).collect())
 }
 
 /// The whole file. It ends with `first_start`.

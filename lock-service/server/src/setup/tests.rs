@@ -7,16 +7,28 @@ use super::*;
 use crate::config::ServeArgs;
 
 #[derive(Parser)]
-struct Cli {
+struct Cli<A: Args> {
     #[command(flatten)]
-    args: SetupArgs,
+    args: A,
+}
+
+fn parse<A: Args>(out: &Path, words: &str) -> Result<A, String> {
+    let out = ["setup", "--out", out.to_str().unwrap()];
+    let words = out.into_iter().chain(words.split_whitespace());
+    let cli = Cli::<A>::try_parse_from(words).map_err(|error| error.to_string())?;
+    Ok(cli.args)
 }
 
 fn setup(out: &Path, words: &str) -> Result<String, String> {
-    let out = ["setup", "--out", out.to_str().unwrap()];
-    let words = out.into_iter().chain(words.split_whitespace());
-    let cli = Cli::try_parse_from(words).map_err(|error| error.to_string())?;
-    run(&cli.args)
+    run(&parse(out, words)?)
+}
+
+/// Sets up a cluster in a temporary folder. Returns that, and the folder of the cluster.
+fn new_cluster(words: &str) -> (tempfile::TempDir, PathBuf) {
+    let folder = tempfile::tempdir().unwrap();
+    let out = folder.path().join("cluster");
+    setup(&out, words).unwrap();
+    (folder, out)
 }
 
 /// All files below a folder, with their permissions and text.
@@ -62,9 +74,7 @@ fn setup_writes_settings_that_a_node_accepts() {
 
 #[test]
 fn add_node_uses_the_same_cas() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("cluster");
-    setup(&out, "a=10.0.0.1 --single").unwrap();
+    let (_folder, out) = new_cluster("a=10.0.0.1 --single");
     let before = files(&out);
     setup(&out, "--add b=10.0.0.2 c=10.0.0.3").unwrap();
     setup(&out, "--add d=10.0.0.4").unwrap();
@@ -81,9 +91,7 @@ fn add_node_uses_the_same_cas() {
 /// Earlier builds wrote the administrator's access token into the file for the nodes.
 #[test]
 fn add_node_copies_the_tokens_of_an_older_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("cluster");
-    setup(&out, "a=10.0.0.1 --single").unwrap();
+    let (_folder, out) = new_cluster("a=10.0.0.1 --single");
     let operator = out.join(OPERATOR);
     let cluster = fs::read_to_string(operator.join("cluster.toml")).unwrap();
     let lines = cluster.lines().filter(|it| !it.contains("initial_admin"));
@@ -101,9 +109,7 @@ fn add_node_copies_the_tokens_of_an_older_folder() {
 
 #[test]
 fn setup_names_mistakes_and_changes_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("cluster");
-    setup(&out, "a=10.0.0.1 b=10.0.0.2 c=10.0.0.3").unwrap();
+    let (folder, _) = new_cluster("a=10.0.0.1 b=10.0.0.2 c=10.0.0.3");
     let before = files(folder.path());
     let cases = "
         new     a=10.0.0.1 a=10.0.0.2             | two nodes with the name `a`
@@ -137,9 +143,7 @@ fn setup_names_mistakes_and_changes_nothing() {
 
 #[test]
 fn issue_refuses_an_expired_or_mixed_up_ca() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("cluster");
-    setup(&out, "a=10.0.0.1 --single").unwrap();
+    let (_folder, out) = new_cluster("a=10.0.0.1 --single");
     let certificate = out.join("operator/http-ca.crt");
     let key =
         rcgen::KeyPair::from_pem(&fs::read_to_string(out.join("operator/http-ca.key")).unwrap());
@@ -198,19 +202,8 @@ fn grant_read_changes_only_copied_files() {
 
 #[test]
 fn renew_writes_a_new_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("cluster");
-    setup(&out, "a=10.0.0.1 --single").unwrap();
-    let renew = |words: &str| {
-        #[derive(Parser)]
-        struct Cli {
-            #[command(flatten)]
-            args: RenewArgs,
-        }
-        let out = ["renew", "--out", out.to_str().unwrap()];
-        let cli = Cli::try_parse_from(out.into_iter().chain(words.split_whitespace())).unwrap();
-        super::renew(&cli.args)
-    };
+    let (_folder, out) = new_cluster("a=10.0.0.1 --single");
+    let renew = |words: &str| super::renew(&parse(&out, words).unwrap());
     assert!(renew("b").unwrap_err().contains("no node `b`, only a"));
     let before = files(&out);
     let next = renew("a").unwrap();

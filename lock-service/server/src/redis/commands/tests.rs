@@ -49,7 +49,7 @@ fn run_again(locks: &str, repeated: &[LeaseId], commands: &str) -> (String, Stri
     }
     let ms = |ms: Option<u64>| ms.map_or("ever".to_owned(), |ms| ms.to_string());
     let changes = seen.iter().zip(keys.changes);
-    let changes = changes.filter_map(|(SeenLock { lock, .. }, change)| {
+    let mut changes = changes.filter_map(|(SeenLock { lock, .. }, change)| {
         Some(match change? {
             LockChange::Release => format!("release {lock}"),
             LockChange::SetTtl { ttl_ms } => format!("keep {lock} {}", ms(ttl_ms)),
@@ -59,8 +59,7 @@ fn run_again(locks: &str, repeated: &[LeaseId], commands: &str) -> (String, Stri
         })
     });
     let reply = String::from_utf8(reply).unwrap().replace("\r\n", " ");
-    let changes = changes.collect::<Vec<_>>().join(", ");
-    (reply.trim_end().to_owned(), changes)
+    (reply.trim_end().to_owned(), changes.join(", "))
 }
 
 #[test]

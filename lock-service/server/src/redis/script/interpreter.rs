@@ -66,10 +66,9 @@ impl Interpreter<'_> {
     fn step(&mut self, cost: usize) -> Result<(), ScriptError> {
         *self.steps = self.steps.saturating_add(cost);
         if *self.steps > MAX_STEPS {
-            self.fail("the script runs for too long; this port is for locks")
-        } else {
-            Ok(())
+            return self.fail("the script runs for too long; this port is for locks");
         }
+        Ok(())
     }
 
     /// Counts the memory of a value that is copied or made.

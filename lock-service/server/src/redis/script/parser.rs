@@ -105,11 +105,10 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, text: &str) -> Result<(), ScriptError> {
-        if self.take(text) {
-            Ok(())
-        } else {
-            Err(self.unexpected(&format!("`{text}`")))
+        if !self.take(text) {
+            return Err(self.unexpected(&format!("`{text}`")));
         }
+        Ok(())
     }
 
     fn unexpected(&self, expected: &str) -> ScriptError {
@@ -166,7 +165,9 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn block_until_end(&mut self) -> Result<Block, ScriptError> {
+    /// `do`, a block, and `end`.
+    fn do_block(&mut self) -> Result<Block, ScriptError> {
+        self.expect("do")?;
         let block = self.block()?;
         self.expect("end")?;
         Ok(block)
@@ -193,11 +194,10 @@ impl<'a> Parser<'a> {
         }
         if self.take("while") {
             let condition = self.expression()?;
-            self.expect("do")?;
-            return Ok(Statement::While(condition, self.block_until_end()?));
+            return Ok(Statement::While(condition, self.do_block()?));
         }
-        if self.take("do") {
-            return Ok(Statement::If(vec![(ALWAYS, self.block_until_end()?)]));
+        if self.is("do") {
+            return Ok(Statement::If(vec![(ALWAYS, self.do_block()?)]));
         }
         if self.take("break") {
             return Ok(Statement::Break);
@@ -249,9 +249,7 @@ impl<'a> Parser<'a> {
             } else {
                 Expression::Constant(Value::Number(1.0))
             };
-            self.expect("do")?;
-            let block = self.block_until_end()?;
-            return Ok(Statement::For(first, [from, to, step], block));
+            return Ok(Statement::For(first, [from, to, step], self.do_block()?));
         }
         self.expect(",")?;
         let second = self.name()?;
@@ -262,9 +260,7 @@ impl<'a> Parser<'a> {
         self.expect("(")?;
         let list = self.expression()?;
         self.expect(")")?;
-        self.expect("do")?;
-        let block = self.block_until_end()?;
-        Ok(Statement::ForEach([first, second], list, block))
+        Ok(Statement::ForEach([first, second], list, self.do_block()?))
     }
 
     fn expressions(&mut self) -> Result<Vec<Expression>, ScriptError> {
