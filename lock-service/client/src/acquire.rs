@@ -13,7 +13,7 @@ use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
 use crate::keep_alive::{KeepAlive, NewLease, check_ttl};
-use crate::retry::{AttemptLimit, CallLimit, Effect, Ids};
+use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::transport::WireRequest;
 use crate::{BootTime, Client, Error, LockGuard, Loss};
@@ -324,11 +324,7 @@ impl Client {
             request_id: body.request_id,
         };
         let wait = Duration::from_millis(body.wait_ms);
-        let limit = CallLimit {
-            total: wait + self.request_timeout,
-            contact: self.request_timeout,
-        };
-        let mut call = self.call(request, Effect::OnceFor { wait }, ids, limit);
+        let mut call = self.call(request, Effect::OnceFor { wait }, ids);
         let (granted, answer) = loop {
             let limit = if wait.is_zero() {
                 AttemptLimit::for_quick_call(self.attempt_timeout)

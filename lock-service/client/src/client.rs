@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
-use crate::retry::{AttemptLimit, Call, CallLimit, Effect, Ids};
+use crate::retry::{AttemptLimit, Call, Effect, Ids};
 use crate::transport::{Transport, WireRequest};
 use crate::{BootTime, Endpoint, Error, Timer};
 
@@ -139,18 +139,12 @@ impl Client {
         }
     }
 
-    pub(crate) fn call(
-        &self,
-        request: WireRequest,
-        effect: Effect,
-        ids: Ids,
-        limit: CallLimit,
-    ) -> Call<'_> {
+    pub(crate) fn call(&self, request: WireRequest, effect: Effect, ids: Ids) -> Call<'_> {
         let request = WireRequest {
             trace_parent: self.trace_parent,
             ..request
         };
-        Call::new(&self.transport, request, effect, ids, limit)
+        Call::new(&self.transport, request, effect, ids, self.request_timeout)
     }
 
     /// Sends a request that does not wait in a queue. Returns the response, and when the attempt that was answered
@@ -162,11 +156,7 @@ impl Client {
         ids: Ids,
         accepted: &[u16],
     ) -> Result<(T, BootTime), Error> {
-        let limit = CallLimit {
-            total: self.request_timeout,
-            contact: self.request_timeout,
-        };
-        let mut call = self.call(request, effect, ids, limit);
+        let mut call = self.call(request, effect, ids);
         loop {
             let limit = AttemptLimit::for_quick_call(self.attempt_timeout);
             let answer = call.next_answer(limit, accepted).await?;

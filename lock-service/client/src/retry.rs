@@ -98,21 +98,15 @@ impl AttemptLimit {
     }
 }
 
-/// How long a call may take from its first attempt on.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct CallLimit {
-    pub(crate) total: Duration,
-    /// Until some node has answered anything.
-    pub(crate) contact: Duration,
-}
-
 /// The state of one call across its attempts.
 pub(crate) struct Call<'a> {
     transport: &'a Arc<Transport>,
     request: WireRequest,
     effect: Effect,
     ids: Ids,
-    limit: CallLimit,
+    /// How long the call may take from its first attempt on, beside its wait in a queue. Until some node has answered
+    /// anything, the wait does not count.
+    timeout: Duration,
     /// When the first attempt began. Until then, the call waits for its turn.
     began: Option<BootTime>,
     /// How much later than due this process noticed that attempts had taken too long. The deadline of the call moves by
@@ -151,9 +145,10 @@ struct Failure {
 }
 
 impl Failure {
-    fn lost(reason: String) -> Self {
+    /// Of one node. Another one may answer.
+    fn of_node(reason: String, uncertain: bool) -> Self {
         Self {
-            uncertain: true,
+            uncertain,
             of_cluster: false,
             retry_after: Duration::ZERO,
             reason,
@@ -175,7 +170,7 @@ impl<'a> Call<'a> {
         request: WireRequest,
         effect: Effect,
         ids: Ids,
-        limit: CallLimit,
+        timeout: Duration,
     ) -> Self {
         // Each call earns a fraction of a retry.
         transport.budget.deposit();
@@ -184,7 +179,7 @@ impl<'a> Call<'a> {
             request,
             effect,
             ids,
-            limit,
+            timeout,
             began: None,
             delayed: Duration::ZERO,
             turn: None,
@@ -217,10 +212,7 @@ impl<'a> Call<'a> {
         } else {
             &self.transport.calls
         };
-        let turn = self
-            .transport
-            .wait_for_turn(places, self.limit.contact)
-            .await;
+        let turn = self.transport.wait_for_turn(places, self.timeout).await;
         self.turn = Some(turn.map_err(|failures| Error::Unavailable { failures })?);
         self.began = Some(self.now());
         Ok(())
@@ -240,7 +232,8 @@ impl<'a> Call<'a> {
         match T::decode(&answer.reply.body) {
             Ok(body) => Ok(Some(body)),
             Err(error) => {
-                let failure = Failure::lost(format!("the answer cannot be read ({error})"));
+                let failure =
+                    Failure::of_node(format!("the answer cannot be read ({error})"), true);
                 self.handle_failure(self.last_endpoint, answer.sent, failure)
                     .await?;
                 Ok(None)
@@ -312,10 +305,7 @@ impl<'a> Call<'a> {
                             Verdict::Failed(failure) => failure,
                         }
                     }
-                    Err(no_reply) => Failure {
-                        uncertain: no_reply.may_have_arrived,
-                        ..Failure::lost(no_reply.reason)
-                    },
+                    Err(no_reply) => Failure::of_node(no_reply.reason, no_reply.may_have_arrived),
                 };
                 // Otherwise try again, after a pause if all nodes have failed.
                 self.handle_failure(endpoint, sent, failure).await?;
@@ -337,21 +327,15 @@ impl<'a> Call<'a> {
             return match reply.status {
                 status if accepted.contains(&status) => Verdict::Answered,
                 // The port for other nodes. It executes nothing.
-                421 => Verdict::Failed(Failure {
-                    uncertain: false,
-                    ..Failure::lost(reply.text())
-                }),
-                _ => Verdict::Failed(Failure::lost(reply.not_palisade())),
+                421 => Verdict::Failed(Failure::of_node(reply.text(), false)),
+                _ => Verdict::Failed(Failure::of_node(reply.not_palisade(), true)),
             };
         };
         if problem.code == ErrorCode::StillWaiting {
             return Verdict::Answered;
         }
         if problem.code == ErrorCode::Unauthenticated && self.token_may_be_accepted() {
-            return Verdict::Failed(Failure {
-                uncertain: false,
-                ..Failure::lost(problem.to_string())
-            });
+            return Verdict::Failed(Failure::of_node(problem.to_string(), false));
         }
         let uncertain = problem.outcome == Outcome::Unknown && self.effect != Effect::Read;
         if problem.retryable {
@@ -380,9 +364,16 @@ impl<'a> Call<'a> {
         Verdict::Refused(Box::new(problem))
     }
 
-    /// Whether the request can wait in a queue.
+    /// How long the request can wait in a queue.
+    fn wait(&self) -> Duration {
+        match self.effect {
+            Effect::OnceFor { wait } => wait,
+            Effect::Read | Effect::Repeatable => Duration::ZERO,
+        }
+    }
+
     fn waits(&self) -> bool {
-        matches!(self.effect, Effect::OnceFor { wait } if !wait.is_zero())
+        !self.wait().is_zero()
     }
 
     /// Whether another node, or the same one later, may accept the access token that was just rejected.
@@ -457,10 +448,10 @@ impl<'a> Call<'a> {
         if self.effect != Effect::Repeatable {
             // If the cluster has served other calls since then, it is slow, but not unavailable. So the time counts
             // from there.
-            let latest = began + 2 * self.limit.contact;
+            let latest = began + 2 * self.timeout;
             began = self.transport.nodes.lock().served_at.clamp(began, latest);
         }
-        let mut end = began + self.delayed + self.limit.total;
+        let mut end = began + self.delayed + self.wait() + self.timeout;
         // Until a node has answered anything, the shorter limit applies.
         if !self.contacted {
             let may_be_busy = self.waits() && self.uncertain_since.is_some();
@@ -469,7 +460,7 @@ impl<'a> Call<'a> {
             } else {
                 1
             };
-            end = end.min(began + self.delayed + self.limit.contact * patience);
+            end = end.min(began + self.delayed + self.timeout * patience);
         }
         // Later, the cluster may have forgotten the request, and a repeat could have a second effect.
         if let (Effect::OnceFor { wait }, Some(since)) = (self.effect, self.uncertain_since) {

@@ -16,12 +16,8 @@ use crate::Error;
 /// How this crate verifies nodes, for connections of your own: by the authorities in this PEM text, or by the machine's
 /// if there is none. Fails if these authorities cannot be used.
 pub fn tls_config(authorities_pem: Option<&[u8]>) -> Result<ClientConfig, Error> {
-    config(
-        authorities_pem
-            .map(read_authorities)
-            .transpose()?
-            .as_deref(),
-    )
+    let authorities = authorities_pem.map(read_authorities).transpose()?;
+    config(authorities.as_deref())
 }
 
 /// Parses the certificates of a file. Errors never quote it, because it may be the wrong file, such as a key.

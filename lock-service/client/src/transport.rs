@@ -152,13 +152,9 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    pub(crate) async fn read(reply: WireReply) -> Result<Self, NoReply> {
-        let WireReply {
-            status,
-            body: mut pieces,
-        } = reply;
-        let mut body = Vec::new();
-        while let Some(piece) = pieces.next().await {
+    pub(crate) async fn read(mut reply: WireReply) -> Result<Self, NoReply> {
+        let (status, mut body) = (reply.status, Vec::new());
+        while let Some(piece) = reply.body.next().await {
             let piece = piece?;
             if body.len() + piece.len() > MAX_ANSWER_BYTES {
                 return Err(NoReply {

@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use lock_client::{Client, Error, HoldState, LockGuard, LockRequest, Loss};
+use lock_client::{Error, HoldState, LockGuard, LockRequest, Loss};
 use serde_json::json;
 
 use crate::fake_server::{FakeServer, Reaction, answer, cluster, granted, problem, renewed};
+use crate::outages::client;
 
 const TTL: Duration = Duration::from_millis(3_000);
 
@@ -16,15 +17,8 @@ fn server(renew: impl Fn(usize) -> Reaction + Send + Sync + 'static) -> FakeServ
     cluster(move |_| renew(count.fetch_add(1, Ordering::SeqCst)))
 }
 
-fn client(server: &FakeServer) -> Client {
-    Client::builder()
-        .endpoints([&server.endpoint])
-        .build()
-        .unwrap()
-}
-
 fn request(server: &FakeServer) -> LockRequest {
-    client(server)
+    client(&[&server.endpoint])
         .lock("a")
         .ttl(TTL)
         .stop_time(Duration::from_millis(800))
@@ -157,7 +151,7 @@ async fn session_renews_all_its_guards_together() {
         })),
         other => panic!("nobody should ask for {other}"),
     });
-    let session = client(&server).session();
+    let session = client(&[&server.endpoint]).session();
     let session = session.ttl(TTL).stop_time(Duration::from_millis(100));
     let session = session.open().await.unwrap();
     let first = session.lock("a").acquire().await.unwrap();

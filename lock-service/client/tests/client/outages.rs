@@ -19,7 +19,7 @@ fn unreachable_endpoint() -> String {
     format!("http://{}", listener.local_addr().unwrap())
 }
 
-fn client(endpoints: &[&str]) -> Client {
+pub fn client(endpoints: &[&str]) -> Client {
     Client::builder().endpoints(endpoints).build().unwrap()
 }
 
