@@ -4,7 +4,6 @@
 //! Production uses tokio. The simulation uses one thread and virtual time.
 
 use std::fmt::Debug;
-use std::future::Future;
 use std::io;
 
 use openraft::{AsyncRuntime, Instant};

@@ -1,6 +1,5 @@
 //! Sends openraft's requests to the other members, by its network traits. Each target has one connection per purpose.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

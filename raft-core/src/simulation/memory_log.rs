@@ -27,6 +27,7 @@ struct Contents {
     entries: BTreeMap<u64, Entry>,
 }
 
+#[derive(Default)]
 struct Disk {
     synced: Contents,
     /// `synced`, and what was written since.
@@ -36,7 +37,7 @@ struct Disk {
 }
 
 /// The log of one process. Clones share it. The simulated disk outlives the process.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct MemoryLog {
     disk: Arc<Mutex<Disk>>,
     /// The number of crashes before this process began. After the next one, its handles fail.
@@ -44,18 +45,6 @@ pub(crate) struct MemoryLog {
 }
 
 impl MemoryLog {
-    pub fn new() -> Self {
-        Self {
-            disk: Arc::new(Mutex::new(Disk {
-                synced: Contents::default(),
-                written: Contents::default(),
-                waiting: Vec::new(),
-                crashes: 0,
-            })),
-            born_after: 0,
-        }
-    }
-
     /// Whether something written is not synced yet.
     pub fn is_dirty(&self) -> bool {
         !self.disk.lock().waiting.is_empty()
@@ -88,11 +77,10 @@ impl MemoryLog {
 
     fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let disk = self.disk.lock();
-        if disk.crashes == self.born_after {
-            Ok(disk)
-        } else {
-            Err(io::Error::other("this process has crashed"))
+        if disk.crashes != self.born_after {
+            return Err(io::Error::other("this process has crashed"));
         }
+        Ok(disk)
     }
 }
 

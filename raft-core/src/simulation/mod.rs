@@ -20,7 +20,6 @@ pub(crate) mod register;
 mod scenario;
 mod world;
 
-use std::future::Future;
 use std::io;
 
 use openraft_rt_sim::SimRuntime;

@@ -3,7 +3,6 @@
 //! A sender notices a lost message by its timeout.
 
 use std::fmt::{Debug, Display};
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

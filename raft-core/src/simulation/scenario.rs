@@ -228,7 +228,7 @@ fn simulate_in_this_thread<S: Subject>(
         world: world.clone(),
         folder: folder.path().to_owned(),
         lives: BTreeMap::new(),
-        disks: nodes().map(|node| (node, MemoryLog::new())).into(),
+        disks: nodes().map(|node| (node, MemoryLog::default())).into(),
         entries_lost: 0,
         crashes: 0,
         outcomes: Arc::default(),

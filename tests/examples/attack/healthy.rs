@@ -1,10 +1,11 @@
 //! Clients that behave well.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use lock_client::{Client, Error};
 use lock_load::Latencies;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, interval};
@@ -64,7 +65,7 @@ impl Healthy {
                 let lock = format!("{}{number}", crate::attacks::PREFIX);
                 loop {
                     if cycle(&client, &lock).await.is_ok() {
-                        locked(&seen).others += 1;
+                        seen.lock().others += 1;
                     }
                 }
             });
@@ -79,7 +80,7 @@ impl Healthy {
 
     /// What the clients have noticed since the last call.
     pub fn take(&self) -> Seen {
-        let mut seen = std::mem::take(&mut *locked(&self.seen));
+        let mut seen = std::mem::take(&mut *self.seen.lock());
         seen.took = seen.since.elapsed();
         seen
     }
@@ -92,10 +93,6 @@ impl Healthy {
     }
 }
 
-fn locked(seen: &Mutex<Seen>) -> std::sync::MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Each cycle has a lock of its own, so that a slow one does not hold up the next.
 async fn cycle_regularly(client: Client, seen: Arc<Mutex<Seen>>) {
     let mut ticks = interval(Duration::from_secs(1) / CYCLES_PER_SECOND);
@@ -105,7 +102,7 @@ async fn cycle_regularly(client: Client, seen: Arc<Mutex<Seen>>) {
         let (client, seen) = (client.clone(), seen.clone());
         cycles.spawn(async move {
             let done = cycle(&client, &format!("healthy/{number}")).await;
-            let mut seen = locked(&seen);
+            let mut seen = seen.lock();
             seen.cycles.add(due.elapsed());
             seen.errors
                 .extend(done.err().map(|error| error.to_string()));
