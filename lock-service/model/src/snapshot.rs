@@ -167,35 +167,22 @@ impl Frozen {
             tombstones: table.tombstones.len() as u64,
             events: table.events.len() as u64,
         })?;
-        table
-            .leases
-            .iter()
-            .try_for_each(|(id, lease)| writer.record(&(id, lease.as_ref())))?;
-        table
-            .waits
-            .iter()
-            .try_for_each(|(place, wait)| writer.record(&(place, wait.as_ref())))?;
-        delayed().try_for_each(|delayed| writer.record(&delayed))?;
-        table
-            .tombstones
-            .iter()
-            .try_for_each(|(id, tombstone)| writer.record(&(id, tombstone.as_ref())))?;
-        table
-            .events
-            .iter()
-            .try_for_each(|event| writer.record(event))?;
+        writer.records(&table.leases)?;
+        writer.records(&table.waits)?;
+        writer.records(delayed())?;
+        writer.records(&table.tombstones)?;
+        writer.records(&table.events)?;
         // What later formats have added.
         writer.additions(table)?;
         if format >= 4 {
             let delays = &table.delay_principals;
             writer.record(&(table.quota.locks_max, delays.len() as u64))?;
-            delays.iter().try_for_each(|delay| writer.record(&delay))?;
+            writer.records(delays)?;
         }
         if format >= 5 {
             let tokens = &table.access_tokens;
             writer.record(&(tokens.len() as u64))?;
-            let mut tokens = tokens.iter();
-            tokens.try_for_each(|(name, token)| writer.record(&(name, token.as_ref())))?;
+            writer.records(tokens.iter())?;
         }
         if format >= 6 {
             writer.attempts(table)?;
@@ -225,6 +212,10 @@ impl Writer<'_> {
         self.to.write_all(&self.record)
     }
 
+    fn records(&mut self, values: impl IntoIterator<Item: Serialize>) -> io::Result<()> {
+        values.into_iter().try_for_each(|value| self.record(&value))
+    }
+
     fn additions(&mut self, table: &LockTable) -> io::Result<()> {
         let leases = table.leases.iter().map(|(id, it)| (id, &it.principal));
         let ended = table.tombstones.iter().map(|(id, it)| (id, &it.principal));
@@ -241,8 +232,8 @@ impl Writer<'_> {
             principals: principals.len() as u64,
             waits: waits().count() as u64,
         })?;
-        principals.iter().try_for_each(|it| self.record(&it))?;
-        waits().try_for_each(|wait| self.record(&wait))
+        self.records(principals)?;
+        self.records(waits())
     }
 
     fn attempts(&mut self, table: &LockTable) -> io::Result<()> {
@@ -256,8 +247,8 @@ impl Writer<'_> {
             leases.filter(|(_, attempts)| **attempts != unknown)
         };
         self.record(&(waits().count() as u64, leases().count() as u64))?;
-        waits().try_for_each(|wait| self.record(&wait))?;
-        leases().try_for_each(|lease| self.record(&lease))
+        self.records(waits())?;
+        self.records(leases())
     }
 }
 

@@ -357,6 +357,10 @@ impl LastGrant {
     pub(crate) fn tokens(&self) -> impl Iterator<Item = Token> {
         self.more.iter().copied().chain([self.token])
     }
+
+    pub(crate) fn has(&self, token: Token) -> bool {
+        self.token == token || self.more.contains(&token)
+    }
 }
 
 impl Tombstone {

@@ -32,12 +32,8 @@ impl Transition<'_> {
         }
         let cap = self.table.settings.expiry_cap;
         let mut freed: u64 = 0;
-        while let Some(deadline) = self
-            .table
-            .deadlines
-            .get_min()
-            .cloned()
-            .filter(|deadline| self.table.is_past(deadline.0))
+        while let Some(deadline) = self.table.deadlines.get_min().cloned()
+            && self.table.is_past(deadline.0)
         {
             let more = freed.saturating_add(self.freed_by(&deadline));
             if freed > 0 && more > cap {

@@ -169,21 +169,21 @@ impl Transition<'_> {
     }
 
     pub(super) fn revoke(&mut self, id: LeaseId) -> Result<Response, Refusal> {
-        if let Some(lease) = self.table.leases.get(&id) {
-            let released = grants_of(lease);
-            self.end_lease(id, LeaseEnd::Revoked, true);
-            return Ok(Response::Revoked {
-                was_live: true,
-                released,
-            });
+        self.check_known(id)?;
+        let released = self.table.leases.get(&id).map(|lease| grants_of(lease));
+        self.end_lease(id, LeaseEnd::Revoked, true);
+        Ok(Response::Revoked {
+            was_live: released.is_some(),
+            released: released.unwrap_or_default(),
+        })
+    }
+
+    /// Fails unless the lease lives or is remembered.
+    fn check_known(&self, id: LeaseId) -> Result<(), Refusal> {
+        if !self.table.leases.contains_key(&id) && !self.table.tombstones.contains_key(&id) {
+            return Err(Refusal::LeaseNotFound);
         }
-        if self.table.tombstones.contains_key(&id) {
-            return Ok(Response::Revoked {
-                was_live: false,
-                released: Vec::new(),
-            });
-        }
-        Err(Refusal::LeaseNotFound)
+        Ok(())
     }
 
     pub(super) fn force_release(
@@ -203,15 +203,8 @@ impl Transition<'_> {
     }
 
     pub(super) fn revoke_by_id(&mut self, id: LeaseId, now: bool) -> Result<Response, Refusal> {
-        let (is_live, is_remembered) = (
-            self.table.leases.contains_key(&id),
-            self.table.tombstones.contains_key(&id),
-        );
-        if is_live || is_remembered {
-            Ok(self.end_by_force(id, LeaseEnd::RevokedById, now))
-        } else {
-            Err(Refusal::LeaseNotFound)
-        }
+        self.check_known(id)?;
+        Ok(self.end_by_force(id, LeaseEnd::RevokedById, now))
     }
 
     fn end_by_force(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Response {

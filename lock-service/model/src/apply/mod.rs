@@ -107,13 +107,8 @@ impl<'a> Transition<'a> {
 
     /// Adds the events to those that are kept, and returns the outcome.
     fn finish(self, position: Position, response: Response) -> EntryOutcome {
-        let Self {
-            table,
-            events,
-            last_position,
-            ..
-        } = self;
-        table.last_position = last_position;
+        let (table, events) = (self.table, self.events);
+        table.last_position = self.last_position;
         let events_max = usize::try_from(table.settings.events_max).unwrap_or(usize::MAX);
         table.events.extend(events.iter().cloned());
         while table.events.len() > events_max

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::Transition;
 use super::lease::check_size;
 use crate::decided_requests::{Decided, Verdict};
-use crate::state::Hold;
+use crate::state::{Hold, LastGrant};
 use crate::{
     Cancelled, EventKind, Field, Grant, LeaseEnd, LeaseId, Refusal, Released, ReleasedBy,
     RequestId, Response, Token, Value,
@@ -46,25 +46,17 @@ impl Transition<'_> {
 
     /// A release after the lease has ended, most often a repeat of the release that ended it.
     fn release_after_lease_end(&self, id: LeaseId, tokens: &[Token]) -> Result<Response, Refusal> {
-        let last_grant = self
-            .table
-            .tombstones
-            .get(&id)
-            .and_then(|tombstone| tombstone.last_grant.as_ref());
-        match last_grant {
-            Some(grant)
-                if tokens
-                    .iter()
-                    .all(|token| grant.tokens().any(|granted| granted == *token)) =>
-            {
-                let not_held = |token: &Token| Released {
-                    token: *token,
-                    was_held: false,
-                };
-                Ok(Response::Released(tokens.iter().map(not_held).collect()))
-            }
-            _ => Err(self.missing_lease(id)),
+        let tombstone = self.table.tombstones.get(&id);
+        let last_grant = tombstone.and_then(|tombstone| tombstone.last_grant.as_ref());
+        let has_all = |grant: &LastGrant| tokens.iter().all(|token| grant.has(*token));
+        if !last_grant.is_some_and(has_all) {
+            return Err(self.missing_lease(id));
         }
+        let not_held = |token: &Token| Released {
+            token: *token,
+            was_held: false,
+        };
+        Ok(Response::Released(tokens.iter().map(not_held).collect()))
     }
 
     /// Releases those locks of a lease for which `is_wanted` is true, in the order of their names, and remembers their

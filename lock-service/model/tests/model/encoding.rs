@@ -2,6 +2,7 @@
 //! what an older one wrote. So these bytes never change, and a new format gets new bytes beside
 //! them.
 
+use data_encoding::HEXLOWER;
 use lock_model::{Command, ModelVersion};
 
 use crate::commands::{Words, command};
@@ -48,10 +49,6 @@ const COMMANDS: &str = "
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// The bytes that are written as in [`COMMANDS`].
 fn written(words: &str) -> String {
     let word = |word: &str| match word.split_once('x') {
@@ -68,7 +65,7 @@ fn encoding_of_commands_does_not_change() {
         let (line, expected) = row.split_once(" | ").unwrap();
         let command = command(&mut Words::of(line)).unwrap();
         let bytes = postcard::to_stdvec(&command).unwrap();
-        assert_eq!(hex(&bytes), written(expected), "{line}");
+        assert_eq!(HEXLOWER.encode(&bytes), written(expected), "{line}");
         assert_eq!(postcard::from_bytes::<Command>(&bytes).unwrap(), command);
         variants = variants.max(bytes[0] + 1);
     }
@@ -96,7 +93,7 @@ fn encoding_of_snapshots_does_not_change() {
             let said = runner.run(line).join("\n");
             assert!(!said.contains("refused"), "{line}: {said}");
         }
-        hex(&encode(&runner.judged.table))
+        HEXLOWER.encode(&encode(&runner.judged.table))
     };
     let written = [
         snapshot_after(&[
