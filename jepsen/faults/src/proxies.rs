@@ -4,9 +4,9 @@
 //! Bytes that a rule stops are kept, as TCP would keep and resend them, and delivered when the rule ends. All nodes
 //! connect to the same address of a peer, so `dialers` finds out which node has opened a connection.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ struct State {
     /// Nodes that listen for clients.
     listening: HashSet<usize>,
     /// By node: the id of its process, also of one that is ending.
-    pids: HashMap<usize, u32>,
+    pids: BTreeMap<usize, u32>,
 }
 
 impl State {
@@ -46,7 +46,7 @@ impl State {
 }
 
 /// The proxies of a cluster. Dropping it ends them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Proxies {
     state: Arc<watch::Sender<State>>,
     dialers: Arc<Dialers>,
@@ -60,14 +60,10 @@ pub struct Proxies {
 
 impl Proxies {
     /// No links yet.
-    fn new(ports: Ports, seed: u64) -> Self {
+    fn new(seed: u64) -> Self {
         Proxies {
-            ports,
-            nodes: Vec::new(),
-            state: Arc::new(watch::Sender::new(State::default())),
-            dialers: Arc::default(),
-            links: JoinSet::new(),
             seed,
+            ..Proxies::default()
         }
     }
 
@@ -79,7 +75,7 @@ impl Proxies {
         peer_ports: u16,
         seed: u64,
     ) -> io::Result<(Self, Layout)> {
-        let mut proxies = Proxies::new(Ports::default(), seed);
+        let mut proxies = Proxies::new(seed);
         let mut layout = Layout::default();
         for number in 0..nodes {
             let client = proxies.ports.add(1)?;
@@ -114,13 +110,11 @@ impl Proxies {
 
     /// Links from client 0 to nodes that run already. Returns the address that it dials for each node.
     pub fn connect_to_running_nodes(nodes: Vec<SocketAddr>) -> io::Result<(Self, Vec<SocketAddr>)> {
-        let ports = Ports::free(nodes.len())?;
-        let listens = ports.numbers().iter();
-        let listens = listens.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, *port)));
-        let listens: Vec<SocketAddr> = listens.collect();
-        let mut proxies = Proxies::new(ports, 0);
-        for (number, (listen, node)) in listens.iter().zip(nodes).enumerate() {
-            proxies.link(Some(End::Client(0)), number, *listen, node);
+        let (mut proxies, mut listens) = (Proxies::new(0), Vec::new());
+        for (number, node) in nodes.into_iter().enumerate() {
+            let listen = proxies.ports.add(1)?;
+            listens.push(listen);
+            proxies.link(Some(End::Client(0)), number, listen, node);
             proxies.state.send_modify(|state| {
                 state.up.insert(number);
                 state.listening.insert(number);
@@ -136,8 +130,7 @@ impl Proxies {
 
     /// Two nodes of which the first is connected to the other one without a proxy. No rule can affect that connection.
     pub async fn find_direct_connection(&self) -> Option<(usize, usize)> {
-        let pids = self.state.borrow().pids.clone();
-        let nodes: Vec<(usize, u32)> = pids.into_iter().collect();
+        let nodes = Vec::from_iter(self.state.borrow().pids.clone());
         let found = tokio::task::spawn_blocking(move || find_direct_connection(&nodes));
         found.await.ok()?
     }
@@ -293,12 +286,7 @@ impl Link {
         if self.dialler.is_some() {
             return self.dialler;
         }
-        let nodes = || {
-            let state = self.state.borrow();
-            let mut nodes: Vec<_> = state.pids.iter().map(|(node, pid)| (*node, *pid)).collect();
-            nodes.sort_unstable();
-            nodes
-        };
+        let nodes = || Vec::from_iter(self.state.borrow().pids.clone());
         let ends = (from.port(), self.listen.port());
         self.dialers.find_node(ends, nodes).await.map(End::Node)
     }
@@ -393,11 +381,9 @@ mod tests {
                 });
             }
         });
-        let ports = Ports::free(1).unwrap();
-        let port = ports.numbers()[0];
-        let mut network = Proxies::new(ports, 1);
+        let mut network = Proxies::new(1);
+        let listen = network.ports.add(1).unwrap();
         network.nodes.push(target);
-        let listen = SocketAddr::from(([127, 0, 0, 1], port));
         network.set_node_process(0, Some(std::process::id()));
         network.link(Some(End::Client(0)), 0, listen, target);
         (network, listen)

@@ -15,7 +15,7 @@ use std::time::UNIX_EPOCH;
 /// How often to try again if a name refers to another file by the time it is linked.
 const ATTEMPTS: u32 = 100;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct HardLinks {
     pub(crate) folder: PathBuf,
 }

@@ -43,7 +43,7 @@ pub(crate) enum Span {
 }
 
 /// The disk of the programs that use a directory.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Disk {
     /// With symbolic links resolved.
     pub(crate) directory: PathBuf,
@@ -76,15 +76,7 @@ impl Disk {
             directory,
             device,
             hard_links,
-            durable: Mutex::default(),
-            programs: Arc::default(),
-            fsync: Mutex::default(),
-            is_full: AtomicBool::new(false),
-            keeps_names: AtomicBool::new(false),
-            disturbed_syncs: AtomicU64::new(0),
-            refused_writes: AtomicU64::new(0),
-            has_synchronous_files: AtomicBool::new(false),
-            refused_asynchronous_io: AtomicBool::new(false),
+            ..Disk::default()
         };
         *disk.durable.lock() = disk.survey()?;
         Ok(disk)
