@@ -1,7 +1,10 @@
-//! Finds the built programs.
+//! Finds and runs the built programs.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::cluster::Cluster;
 use crate::wait::PATIENCE;
@@ -83,6 +86,10 @@ pub async fn run_to_end(command: &mut tokio::process::Command, status: i32) -> (
     let code = output.status.code();
     assert_eq!(code, Some(status), "{command:?}: {printed}{said}");
     (printed, said)
+}
+
+pub fn send_signal(pid: u32, signal: Signal) {
+    kill(Pid::from_raw(pid.cast_signed()), signal).expect("a signal to a process of the test");
 }
 
 /// A `palisade` whose output is captured, and which ends at the latest with the test.

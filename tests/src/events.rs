@@ -1,7 +1,5 @@
 //! Reads `GET /v1/events`.
 
-use std::collections::VecDeque;
-
 use hyper::Method;
 use lock_api::EventPosition;
 use serde_json::Value;
@@ -19,7 +17,6 @@ pub struct SentEvent {
 pub struct EventStream {
     reply: OpenReply,
     text: String,
-    ready: VecDeque<SentEvent>,
 }
 
 impl Http {
@@ -38,7 +35,6 @@ impl Http {
         Ok(EventStream {
             reply,
             text: String::new(),
-            ready: VecDeque::new(),
         })
     }
 }
@@ -47,17 +43,15 @@ impl EventStream {
     /// Returns the next event, or `None` if the stream has ended.
     pub async fn next(&mut self) -> Option<SentEvent> {
         loop {
-            if let Some(event) = self.ready.pop_front() {
+            if let Some((event, rest)) = self.text.split_once("\n\n") {
+                let event = parse(event);
+                self.text = rest.to_owned();
                 return Some(event);
             }
             let chunk = tokio::time::timeout(crate::PATIENCE, self.reply.piece()).await;
             let chunk = chunk.expect("a stream is never silent for long").ok()??;
             self.text
                 .push_str(std::str::from_utf8(&chunk).expect("whole characters"));
-            while let Some((event, rest)) = self.text.split_once("\n\n") {
-                self.ready.push_back(parse(event));
-                self.text = rest.to_owned();
-            }
         }
     }
 

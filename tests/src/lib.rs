@@ -35,6 +35,7 @@ mod wait;
 pub use acquire::{Acquire, Granted, holder, position, queue};
 pub use binaries::{
     bin_dir, old_bin_dir, palisade, palisade_command, palisaded, run_palisaded, run_to_end,
+    send_signal,
 };
 pub use certificates::{Authority, NodeCertificate, put};
 pub use cluster::{

@@ -119,9 +119,7 @@ impl ClusterBuilder {
     /// Starts the nodes and waits until each answers HTTP, even if it is not a member yet.
     pub async fn launch(self) -> Cluster {
         let mut cluster = self.prepare();
-        for node in &mut cluster.nodes {
-            node.start();
-        }
+        cluster.restart_all();
         for node in &mut cluster.nodes {
             let http = node.client();
             eventually("a node answers /healthz", async || {

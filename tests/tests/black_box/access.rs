@@ -7,8 +7,7 @@ use std::path::Path;
 
 use hyper::Method;
 use lock_api::{TokenHash, path};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{
@@ -36,8 +35,7 @@ async fn token_file_can_be_read_only_by_its_owner() {
 
 /// Makes the first node read its files again, and waits until it logs these words.
 async fn reload(cluster: &Cluster, words: &str) {
-    let pid = Pid::from_raw(cluster.pid(0).cast_signed());
-    kill(pid, Signal::SIGHUP).unwrap();
+    tests::send_signal(cluster.pid(0), Signal::SIGHUP);
     cluster.until_logged(0, &[words]).await;
 }
 

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use tests::{Cluster, PATIENCE, palisade_command, run_to_end, until};
 use tokio::time::{sleep, timeout};
@@ -52,8 +51,7 @@ async fn bench_prints_its_results_after_ctrl_c() {
     until("all clients hold their locks", all_hold).await;
     // Some of their reads are counted.
     sleep(Duration::from_millis(200)).await;
-    let pid = Pid::from_raw(bench.id().unwrap().cast_signed());
-    kill(pid, Signal::SIGINT).unwrap();
+    tests::send_signal(bench.id().unwrap(), Signal::SIGINT);
     let output = timeout(PATIENCE, bench.wait_with_output()).await;
     let output = output.expect("it ends").unwrap();
     assert_eq!(output.status.code(), Some(130), "{output:?}");

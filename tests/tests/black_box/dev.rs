@@ -4,8 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use tests::measure::is_alive;
 use tests::{Acquire, Http, eventually, free_in_a_row, palisaded, run_to_end, until, within};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -77,8 +76,7 @@ impl Dev {
 
     /// Reads until a line contains these words.
     async fn says(&mut self, words: &str) -> String {
-        let what = format!("dev says {words:?}");
-        within(tests::PATIENCE, &what, async || {
+        eventually(&format!("dev says {words:?}"), async || {
             let line = self.output.next_line().await.unwrap();
             let line = line.unwrap_or_else(|| panic!("it ended before it said {words:?}"));
             line.contains(words).then_some(line)
@@ -88,8 +86,7 @@ impl Dev {
 
     /// Ends `palisaded dev` as Ctrl-C does.
     async fn interrupt(mut self) {
-        let pid = self.process.id().unwrap();
-        kill(Pid::from_raw(pid.cast_signed()), Signal::SIGINT).unwrap();
+        tests::send_signal(self.process.id().unwrap(), Signal::SIGINT);
         let status = eventually("dev ends", async || self.process.try_wait().unwrap()).await;
         assert!(status.success(), "{status}");
         for node in &self.nodes {
@@ -116,8 +113,7 @@ async fn dev_keeps_its_data_after_ctrl_c() {
 async fn dev_continues_without_a_node_that_ended() {
     let folder = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(folder.path(), free_in_a_row(3), free_in_a_row(3)).await;
-    let first = dev.nodes[0].pid;
-    kill(Pid::from_raw(first.cast_signed()), Signal::SIGKILL).unwrap();
+    tests::send_signal(dev.nodes[0].pid, Signal::SIGKILL);
     let line = dev.says("n1 ended").await;
     assert!(line.contains("signal: 9"), "{line}");
     let others = [dev.nodes[1].http.clone(), dev.nodes[2].http.clone()];

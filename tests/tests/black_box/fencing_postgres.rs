@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, Uid, User, chown};
+use nix::sys::signal::Signal;
+use nix::unistd::{Uid, User, chown};
 use tempfile::TempDir;
 use tests::{eventually, until};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -155,9 +155,8 @@ impl Session {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        let pid = Pid::from_raw(i32::try_from(self.server.id()).unwrap());
         // SIGQUIT ends PostgreSQL and its children at once, without a checkpoint.
-        kill(pid, Signal::SIGQUIT).unwrap();
+        tests::send_signal(self.server.id(), Signal::SIGQUIT);
         self.server.wait().unwrap();
     }
 }

@@ -25,12 +25,10 @@ fn members(view: &Value) -> (BTreeSet<String>, BTreeSet<String>) {
 /// Waits until this node shows exactly these voters and no change in progress.
 async fn wait_until_voters(http: &Http, expected: &BTreeSet<String>) {
     let what = format!("{} shows the voters {expected:?}", http.base);
-    eventually(&what, async || {
-        let reply = http.try_get("/v1/cluster").await.ok()?;
-        if reply.status != 200 || reply.body["joint"] != false {
-            return None;
-        }
-        (members(&reply.body).0 == *expected).then_some(())
+    until(&what, async || {
+        let reply = http.try_get("/v1/cluster").await.ok();
+        let settled = reply.filter(|reply| reply.status == 200 && reply.body["joint"] == false);
+        settled.is_some_and(|reply| members(&reply.body).0 == *expected)
     })
     .await;
 }

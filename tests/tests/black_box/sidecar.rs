@@ -9,8 +9,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tests::measure::memory_kib;
 use tests::{Acquire, Cluster, Http, Links, PATIENCE, eventually, holder, others, queue, until};
@@ -61,12 +60,12 @@ impl Sidecar {
         Self { child, http, said }
     }
 
-    fn pid(&self) -> Pid {
-        Pid::from_raw(self.child.id().expect("it runs").cast_signed())
+    fn pid(&self) -> u32 {
+        self.child.id().expect("it runs")
     }
 
     fn send(&self, signal: Signal) {
-        kill(self.pid(), signal).expect("a signal to an own child");
+        tests::send_signal(self.pid(), signal);
     }
 
     async fn leads(&self) -> bool {
@@ -159,7 +158,7 @@ async fn sidecars_name_the_same_leader() {
         for _ in 0..200 {
             sidecar.http.get("/leader").await.expect(200);
         }
-        let peak = memory_kib(sidecar.pid().as_raw().cast_unsigned(), "VmHWM");
+        let peak = memory_kib(sidecar.pid(), "VmHWM");
         assert!(peak < 20_000, "{peak} KiB");
     }
 }
@@ -283,7 +282,7 @@ async fn sidecar_resigns_without_its_watchdog() {
     let pid = one.pid();
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
     let watchdog = children.trim().parse().expect("one child");
-    kill(Pid::from_raw(watchdog), Signal::SIGKILL).unwrap();
+    tests::send_signal(watchdog, Signal::SIGKILL);
     two.wait_to_lead().await;
     assert_eq!(std::fs::read_to_string(&lost).unwrap(), "lost\n");
 }
