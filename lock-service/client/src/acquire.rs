@@ -233,20 +233,15 @@ impl LockRequest {
             tokio::time::sleep(pause).await;
             body.wait_ms = whole_milliseconds(left.saturating_sub(pause));
         };
-        let Acquired {
-            granted,
-            holds,
-            sent,
-            at_once,
-        } = acquired;
+        let (holds, sent) = (acquired.holds, acquired.sent);
         let lease = NewLease {
             secret,
             stop_time,
             sent,
-            ttl: Duration::from_millis(granted.ttl_ms),
-            renew_after_ms: granted.renew_after_ms,
+            ttl: Duration::from_millis(acquired.granted.ttl_ms),
+            renew_after_ms: acquired.granted.renew_after_ms,
             holds: holds.iter().map(|hold| hold.token).collect(),
-            is_fresh: at_once,
+            is_fresh: acquired.at_once,
             // The lease ends when its locks are released.
             revoke_on_drop: false,
         };

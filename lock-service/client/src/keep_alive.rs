@@ -71,13 +71,7 @@ impl KeepAlive {
     /// Starts to renew the lease. Fails with [`Error::Unknown`] if the answer is not fresh and no
     /// renewal is confirmed in time.
     pub(crate) async fn start(client: &Client, lease: NewLease) -> Result<Self, Error> {
-        let NewLease {
-            secret,
-            stop_time,
-            sent,
-            ttl,
-            ..
-        } = lease;
+        let (stop_time, sent, ttl) = (lease.stop_time, lease.sent, lease.ttl);
         check_ttl(ttl, stop_time)?;
         let timers = [client.timer()?, client.timer()?];
         let mut renewer = Renewer {
@@ -85,7 +79,7 @@ impl KeepAlive {
                 attempt_timeout: (ttl / 6).min(client.attempt_timeout),
                 ..client.clone()
             },
-            lease: secret.clone(),
+            lease: lease.secret.clone(),
             stop_time,
             renew_at: sent + renewal_period(ttl, lease.renew_after_ms),
             live: LiveLease {
@@ -109,7 +103,7 @@ impl KeepAlive {
         let task = tokio::spawn(renewer.run(sender, timers));
         Ok(Self {
             client: client.clone(),
-            secret,
+            secret: lease.secret,
             ttl,
             stop_time,
             state,

@@ -392,18 +392,13 @@ impl<'a> Call<'a> {
         sent: BootTime,
         failure: Failure,
     ) -> Result<(), Error> {
-        let Failure {
-            uncertain,
-            of_cluster,
-            retry_after,
-            reason,
-        } = failure;
+        let reason = failure.reason;
         tracing::debug!(endpoint = %self.transport.endpoints[endpoint], reason, "attempt failed");
-        if uncertain && self.effect != Effect::Read {
+        if failure.uncertain && self.effect != Effect::Read {
             self.record_effect(sent);
         }
         // If the whole cluster rejects such requests, this node is not at fault.
-        if !of_cluster {
+        if !failure.of_cluster {
             self.transport.record_failure(endpoint, &reason);
         }
         self.record_reason(endpoint, reason);
@@ -420,18 +415,18 @@ impl<'a> Call<'a> {
         if self.asked.len() == count {
             self.asked.clear();
             self.rounds += 1;
-        } else if !of_cluster {
+        } else if !failure.of_cluster {
             return Ok(());
         }
         // Pause before the next attempt.
         let remaining = self.remaining();
-        if retry_after >= remaining {
+        if failure.retry_after >= remaining {
             return Err(self.give_up());
         }
         let jittered = self.next_pause.mul_f64(rand::random::<f64>());
         self.next_pause = (2 * self.next_pause).min(LONGEST_PAUSE);
         // Keep half of the remaining time for the attempt.
-        tokio::time::sleep(jittered.min(remaining / 2).max(retry_after)).await;
+        tokio::time::sleep(jittered.min(remaining / 2).max(failure.retry_after)).await;
         // Renewals and releases are exempt from the budget. Each lease sends one at a time.
         if self.effect != Effect::Repeatable {
             self.transport.wait_for_retry(self.remaining() / 2).await;

@@ -427,11 +427,9 @@ async fn with_time_limit<T>(
     limit: Duration,
     exchange: impl Future<Output = Result<T, NoReply>>,
 ) -> Result<T, NoReply> {
-    match tokio::time::timeout(limit, exchange).await {
-        Ok(result) => result,
-        Err(_) => Err(NoReply {
-            may_have_arrived: true,
-            reason: format!("no answer within {} ms", limit.as_millis()),
-        }),
-    }
+    let in_time = tokio::time::timeout(limit, exchange).await;
+    in_time.map_err(|_| NoReply {
+        may_have_arrived: true,
+        reason: format!("no answer within {} ms", limit.as_millis()),
+    })?
 }
