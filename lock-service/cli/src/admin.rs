@@ -20,16 +20,10 @@ pub(crate) async fn force_release(
     arguments: ForceReleaseArguments,
     output: Output,
 ) -> Outcome {
-    let ForceReleaseArguments {
-        name,
-        lease,
-        token,
-        now,
-        yes,
-    } = arguments;
+    let ForceReleaseArguments { lease, now, .. } = arguments;
     // Whoever gives the fencing token has already looked at the holder, so do not ask.
-    let yes = yes || token.is_some();
-    let view = client.lock_view(&name).await?.lock;
+    let yes = arguments.yes || arguments.token.is_some();
+    let view = client.lock_view(&arguments.name).await?.lock;
     if let Some(lease) = lease
         && view.holders.iter().all(|holder| holder.lease_id != lease)
         && let Some(waiter) = view.queue.iter().find(|waiter| waiter.lease_id == lease)
@@ -43,7 +37,7 @@ pub(crate) async fn force_release(
     }
     let not_acquired = |message| Failure::new(exit::NOT_ACQUIRED, message);
     let holder = choose_holder(&view, lease).map_err(not_acquired)?;
-    if let Some(token) = token.filter(|token| *token != holder.token) {
+    if let Some(token) = arguments.token.filter(|token| *token != holder.token) {
         let (lock, current) = (&view.lock, holder.token);
         return Err(not_acquired(format!(
             "\"{lock}\" is held under fencing token {current}, not {token}; nothing was changed"
@@ -54,7 +48,7 @@ pub(crate) async fn force_release(
     confirm(yes, "End the lease?")?;
     // Lock, fencing token and lease together cannot hit the next holder.
     let request = ForceReleaseRequest {
-        lock: name,
+        lock: arguments.name,
         token: holder.token,
         lease_id: holder.lease_id,
         now: now.then_some(true),

@@ -95,19 +95,14 @@ impl SessionRequest {
     /// Cancellation safe: if the future is dropped or fails, the client revokes the lease in the
     /// background.
     pub async fn open(self) -> Result<Session, Error> {
-        let Self {
-            client,
-            ttl,
-            stop_time,
-            owner,
-        } = self;
+        let (client, ttl, stop_time) = (self.client, self.ttl, self.stop_time);
         check_ttl(ttl, stop_time)?;
         let secret = new_lease_secret();
         let revoke = scopeguard::guard((), |()| revoke_in_background(&client, &secret, ttl));
         let body = CreateLeaseRequest {
             lease: Some(secret.clone()),
             ttl_ms: Some(whole_milliseconds(ttl)),
-            owner,
+            owner: self.owner,
             ..CreateLeaseRequest::default()
         };
         let request = WireRequest::post(path::LEASES, &body)?;

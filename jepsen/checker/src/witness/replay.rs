@@ -101,6 +101,7 @@ fn first_returns(places: &[&Place]) -> Vec<Option<Moment>> {
 /// This relies on two properties. If a derived call is illegal after its operation took effect, it stays illegal:
 /// the lease was renewed, or has ended. And if a derived call helps an illegal call, the reason why that is
 /// illegal changes, because reasons name the holders.
+#[derive(Default)]
 struct Derived {
     of_operation: HashMap<OperationId, Vec<u32>>,
     /// Derived calls of operations that took effect. They have not been illegal so far.
@@ -111,17 +112,14 @@ struct Derived {
 
 impl Derived {
     fn from_calls<C>(calls: &[TimedCall<C>]) -> Self {
-        let mut of_operation: HashMap<OperationId, Vec<u32>> = HashMap::new();
+        let mut derived = Self::default();
         for (index, timed) in calls.iter().enumerate() {
             if let Origin::Derived(id) = timed.origin {
-                of_operation.entry(id).or_default().push(index as u32);
+                let of_operation = derived.of_operation.entry(id).or_default();
+                of_operation.push(index as u32);
             }
         }
-        Derived {
-            of_operation,
-            possible: Vec::new(),
-            gave_up: false,
-        }
+        derived
     }
 
     fn begin(&mut self, operation: OperationId) {

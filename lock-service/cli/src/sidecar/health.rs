@@ -143,10 +143,9 @@ impl HttpCheck {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let checked = match tokio::time::timeout(self.timeout, self.check()).await {
-                Ok(checked) => checked,
-                Err(_) => Err(format!("no answer within {}", duration::show(self.timeout))),
-            };
+            let late = |_| Err(format!("no answer within {}", duration::show(self.timeout)));
+            let checked = tokio::time::timeout(self.timeout, self.check()).await;
+            let checked = checked.unwrap_or_else(late);
             let now = match &checked {
                 Ok(()) => {
                     failures = 0;
