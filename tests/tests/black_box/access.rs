@@ -135,10 +135,8 @@ fn get(path: &'static str, sent: &str, needs: Needs) -> Rule {
 fn post(path: &'static str, body: Value, needs: Needs) -> Rule {
     Rule {
         method: Method::POST,
-        path,
-        sent: None,
         body: Some(body),
-        needs,
+        ..get(path, "", needs)
     }
 }
 

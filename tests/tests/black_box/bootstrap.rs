@@ -94,20 +94,18 @@ async fn bootstrap_names_the_peers_that_it_waits_for() {
 #[tokio::test]
 async fn bootstrap_waits_until_the_peer_lists_agree() {
     let differs = Arc::new(AtomicBool::new(true));
-    let mut cluster = {
-        let differs = differs.clone();
-        let builder = Cluster::builder(3).customise(move |files, command| {
-            if files.number != 2 || !differs.load(Ordering::SeqCst) {
-                return;
-            }
-            let mut variables = command.get_envs();
-            let peers = variables.find(|(name, _)| *name == "PALISADE_INITIAL_PEERS");
-            let peers = peers.unwrap().1.unwrap().to_str().unwrap().rsplit(',');
-            let reversed = peers.collect::<Vec<_>>().join(",");
-            command.env("PALISADE_INITIAL_PEERS", reversed);
-        });
-        builder.launch().await
-    };
+    let is_reversed = differs.clone();
+    let builder = Cluster::builder(3).customise(move |files, command| {
+        if files.number != 2 || !is_reversed.load(Ordering::SeqCst) {
+            return;
+        }
+        let mut variables = command.get_envs();
+        let peers = variables.find(|(name, _)| *name == "PALISADE_INITIAL_PEERS");
+        let peers = peers.unwrap().1.unwrap().to_str().unwrap().rsplit(',');
+        let reversed = peers.collect::<Vec<_>>().join(",");
+        command.env("PALISADE_INITIAL_PEERS", reversed);
+    });
+    let mut cluster = builder.launch().await;
     let address = |node| cluster.peer_address(node).to_string();
     let list = |nodes: [usize; 3]| nodes.map(address).join(",");
     let (usual, reversed) = (list([0, 1, 2]), list([2, 1, 0]));

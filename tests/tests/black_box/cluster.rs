@@ -11,7 +11,8 @@ fn members(view: &Value) -> &Vec<Value> {
     view["members"].as_array().unwrap()
 }
 
-fn named<'a>(view: &'a Value, name: &str) -> &'a Value {
+fn member_of(view: &Value, node: usize) -> &Value {
+    let name = format!("n{}", node + 1);
     let named = members(view).iter().find(|member| member["name"] == name);
     named.unwrap_or_else(|| panic!("{name} is missing: {view}"))
 }
@@ -25,7 +26,7 @@ async fn cluster_names_all_members_on_each_node() {
     for node in 0..3 {
         let view = eventually("all members have reported their roles", async || {
             let view = cluster.http(node).cluster().await;
-            let shown = named(&view, &format!("n{}", leader + 1));
+            let shown = member_of(&view, leader);
             let is_new = shown["role"] == "leader" && shown["term"] == view["term"];
             let is_whole = members(&view)
                 .iter()
@@ -34,12 +35,11 @@ async fn cluster_names_all_members_on_each_node() {
         })
         .await;
         assert_eq!(members(&view).len(), 3, "{view}");
-        let own = named(&view, &format!("n{}", node + 1));
+        let own = member_of(&view, node);
         assert_eq!(view["answered_by"], own["node_id"], "{view}");
         assert_eq!(view["leader"]["name"], format!("n{}", leader + 1), "{view}");
         for member in 0..3 {
-            let name = format!("n{}", member + 1);
-            let shown = named(&view, &name);
+            let shown = member_of(&view, member);
             let role = if member == leader {
                 "leader"
             } else {
@@ -59,11 +59,8 @@ async fn cluster_names_all_members_on_each_node() {
             let indexes = ["applied_index", "committed_index", "last_log_index"];
             let indexes = indexes.map(|field| shown[field].as_u64().unwrap());
             assert!(indexes[0] > 0 && indexes.is_sorted(), "{view}");
-            told.insert((
-                shown["node_id"].to_string(),
-                name,
-                view["cluster_id"].to_string(),
-            ));
+            let [node_id, cluster_id] = [&shown["node_id"], &view["cluster_id"]];
+            told.insert((node_id.to_string(), member, cluster_id.to_string()));
         }
     }
     assert_eq!(
@@ -85,22 +82,22 @@ async fn status_names_a_member_that_is_down() {
     let alive = cluster.running();
     let view = eventually("the new leader has heard of the others", async || {
         let view = cluster.http(asked).cluster().await;
-        let is_gone = named(&view, &format!("n{}", leader + 1))["reachable"] == false;
-        let new = named(&view, &format!("n{}", new_leader + 1));
-        let is_heard = |node: &usize| named(&view, &format!("n{}", node + 1))["reachable"] == true;
+        let is_gone = member_of(&view, leader)["reachable"] == false;
+        let new = member_of(&view, new_leader);
+        let is_heard = |node: &usize| member_of(&view, *node)["reachable"] == true;
         let all_heard = alive.iter().all(is_heard);
         (is_gone && all_heard && new["role"] == "leader" && view["leader"]["name"] == new["name"])
             .then_some(view)
     })
     .await;
-    let gone = named(&view, &format!("n{}", leader + 1));
+    let gone = member_of(&view, leader);
     for field in "role term last_log_index committed_index applied_index".split(' ') {
         assert_eq!(gone[field], Value::Null, "{field}: {view}");
     }
     let address = cluster.http_address(leader).to_string();
     assert_eq!(gone["http_address"], address);
     for node in alive {
-        let member = named(&view, &format!("n{}", node + 1));
+        let member = member_of(&view, node);
         assert!(member["term"].is_u64(), "{view}");
     }
 }
@@ -120,14 +117,14 @@ async fn node_serves_stale_reads_while_the_others_hang() {
     for _ in 0..REQUESTS {
         let view = http.cluster().await;
         assert_eq!(members(&view).len(), 3, "{view}");
-        assert!(named(&view, "n1")["reported_ms_ago"].is_u64(), "{view}");
+        assert!(member_of(&view, 0)["reported_ms_ago"].is_u64(), "{view}");
     }
     // A request that waits for the other nodes takes this long.
     assert!(began.elapsed() < REQUESTS * Duration::from_millis(350));
     until("the others are unreachable", async || {
         let view = http.cluster().await;
-        let is_gone = |name| named(&view, name)["reported_ms_ago"].is_null();
-        is_gone("n2") && is_gone("n3")
+        let is_gone = |node| member_of(&view, node)["reported_ms_ago"].is_null();
+        is_gone(1) && is_gone(2)
     })
     .await;
     for path in ["/readyz", lock_api::path::BACKUP] {

@@ -126,7 +126,8 @@ impl Lagging {
         let expected = self.group.node(leader).read(Register::commands);
         let is_same = || absent.read(Register::commands) == expected;
         wait_for("both nodes hold the same", is_same).await;
-        assert_eq!(count_restores(absent), 1, "one snapshot was enough");
+        let restores = absent.read(|machine| machine.restored.load(Ordering::Relaxed));
+        assert_eq!(restores, 1, "one snapshot was enough");
     }
 
     fn snapshot_files(&self, number: usize) -> Vec<PathBuf> {
@@ -139,10 +140,6 @@ impl Lagging {
 fn is_whole(path: &Path) -> bool {
     path.extension()
         .is_some_and(|extension| extension == "snapshot")
-}
-
-fn count_restores(node: &Node<Register>) -> u64 {
-    node.read(|machine| machine.restored.load(Ordering::Relaxed))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
