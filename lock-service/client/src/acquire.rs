@@ -13,7 +13,7 @@ use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
 use crate::keep_alive::{KeepAlive, NewLease, check_ttl};
-use crate::retry::{AttemptLimit, CallLimit, Effect, Ids};
+use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::transport::WireRequest;
 use crate::{BootTime, Client, Error, LockGuard, Loss};
@@ -233,20 +233,15 @@ impl LockRequest {
             tokio::time::sleep(pause).await;
             body.wait_ms = whole_milliseconds(left.saturating_sub(pause));
         };
-        let Acquired {
-            granted,
-            holds,
-            sent,
-            at_once,
-        } = acquired;
+        let (holds, sent) = (acquired.holds, acquired.sent);
         let lease = NewLease {
             secret,
             stop_time,
             sent,
-            ttl: Duration::from_millis(granted.ttl_ms),
-            renew_after_ms: granted.renew_after_ms,
+            ttl: Duration::from_millis(acquired.granted.ttl_ms),
+            renew_after_ms: acquired.granted.renew_after_ms,
             holds: holds.iter().map(|hold| hold.token).collect(),
-            is_fresh: at_once,
+            is_fresh: acquired.at_once,
             // The lease ends when its locks are released.
             revoke_on_drop: false,
         };
@@ -324,11 +319,7 @@ impl Client {
             request_id: body.request_id,
         };
         let wait = Duration::from_millis(body.wait_ms);
-        let limit = CallLimit {
-            total: wait + self.request_timeout,
-            contact: self.request_timeout,
-        };
-        let mut call = self.call(request, Effect::OnceFor { wait }, ids, limit);
+        let mut call = self.call(request, Effect::OnceFor { wait }, ids);
         let (granted, answer) = loop {
             let limit = if wait.is_zero() {
                 AttemptLimit::for_quick_call(self.attempt_timeout)

@@ -152,13 +152,9 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    pub(crate) async fn read(reply: WireReply) -> Result<Self, NoReply> {
-        let WireReply {
-            status,
-            body: mut pieces,
-        } = reply;
-        let mut body = Vec::new();
-        while let Some(piece) = pieces.next().await {
+    pub(crate) async fn read(mut reply: WireReply) -> Result<Self, NoReply> {
+        let (status, mut body) = (reply.status, Vec::new());
+        while let Some(piece) = reply.body.next().await {
             let piece = piece?;
             if body.len() + piece.len() > MAX_ANSWER_BYTES {
                 return Err(NoReply {
@@ -431,11 +427,9 @@ async fn with_time_limit<T>(
     limit: Duration,
     exchange: impl Future<Output = Result<T, NoReply>>,
 ) -> Result<T, NoReply> {
-    match tokio::time::timeout(limit, exchange).await {
-        Ok(result) => result,
-        Err(_) => Err(NoReply {
-            may_have_arrived: true,
-            reason: format!("no answer within {} ms", limit.as_millis()),
-        }),
-    }
+    let in_time = tokio::time::timeout(limit, exchange).await;
+    in_time.map_err(|_| NoReply {
+        may_have_arrived: true,
+        reason: format!("no answer within {} ms", limit.as_millis()),
+    })?
 }

@@ -25,12 +25,10 @@ fn members(view: &Value) -> (BTreeSet<String>, BTreeSet<String>) {
 /// Waits until this node shows exactly these voters and no change in progress.
 async fn wait_until_voters(http: &Http, expected: &BTreeSet<String>) {
     let what = format!("{} shows the voters {expected:?}", http.base);
-    eventually(&what, async || {
-        let reply = http.try_get("/v1/cluster").await.ok()?;
-        if reply.status != 200 || reply.body["joint"] != false {
-            return None;
-        }
-        (members(&reply.body).0 == *expected).then_some(())
+    until(&what, async || {
+        let reply = http.try_get("/v1/cluster").await.ok();
+        let settled = reply.filter(|reply| reply.status == 200 && reply.body["joint"] == false);
+        settled.is_some_and(|reply| members(&reply.body).0 == *expected)
     })
     .await;
 }
@@ -175,9 +173,9 @@ async fn join_can_be_interrupted() {
         }
         // The request came too late: the leader had stepped down.
         cluster.kill9(joining);
-        others(old_leader)
-            .into_iter()
-            .for_each(|node| cluster.restart(node));
+        for node in others(old_leader) {
+            cluster.restart(node);
+        }
         // Until then the old leader still takes itself for the leader.
         cluster.wait_node_ready(others(old_leader)[0]).await;
         old_leader = leave_the_leader_alone(&mut cluster).await;
@@ -197,9 +195,9 @@ async fn join_can_be_interrupted() {
     // The uncommitted membership is lost, and a newer one without the node is committed.
     cluster.stop(joining);
     cluster.kill9(old_leader);
-    others(old_leader)
-        .into_iter()
-        .for_each(|node| cluster.restart(node));
+    for node in others(old_leader) {
+        cluster.restart(node);
+    }
     let another = cluster.join(&["--learner"]);
     wait_until_member(&cluster, another).await;
     cluster.cont(joining);

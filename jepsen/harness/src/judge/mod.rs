@@ -269,8 +269,7 @@ fn find_final_refusal(history: &History) -> Option<String> {
             OperationOutcome::Ok(_) => return None,
             OperationOutcome::Info => {}
             OperationOutcome::Fail(_) => {
-                let completion = history.completion(operation);
-                let error = completion.and_then(|event| event.error.as_ref());
+                let error = history.error(operation);
                 let code = error.map(|error| error.field("code").unwrap_or(error).to_string());
                 *reasons.entry(code.unwrap_or_default()).or_default() += 1;
             }
@@ -448,9 +447,7 @@ fn count_faults(faults: &[FaultRecord]) -> Vec<FaultCount> {
         let count = counts.entry(key).or_insert_with(|| FaultCount {
             fault: fault.fault.clone(),
             group: fault.group.clone(),
-            installed: 0,
-            skipped: 0,
-            indeterminate: 0,
+            ..FaultCount::default()
         });
         match fault.outcome {
             FaultOutcome::Installed => count.installed += 1,
