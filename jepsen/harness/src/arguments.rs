@@ -95,7 +95,7 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "SYSTEM", default_value = "palisade")]
     pub(crate) system: String,
 
-    /// The isolation of transactions, of those that the adapter offers: read-uncommitted, read-committed,
+    /// The isolation level of transactions, which the adapter must offer: read-uncommitted, read-committed,
     /// snapshot-isolation, serializable or strict-serializable [default: the strongest]
     #[arg(long, value_name = "LEVEL")]
     pub(crate) isolation: Option<Isolation>,
@@ -226,10 +226,10 @@ pub(crate) struct CheckArguments {
     #[arg(required = true, value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
 
-    /// The model: register, cas-register, kv, set, list, counter, queue, mutex, owner-mutex, fenced-mutex, rw-lock, semaphore:N,
-    /// multi-lock or lease-lock. register:V and cas-register:V start with the value V, or with nil. transactions:LEVEL looks for
-    /// anomalies that an isolation level forbids, without LEVEL strict-serializable [default: guessed, if the operations
-    /// allow only one]
+    /// The model: register, cas-register, kv, set, list, counter, queue, mutex, owner-mutex, fenced-mutex, rw-lock,
+    /// semaphore:N, multi-lock or lease-lock. register:V and cas-register:V start with the value V, which may be nil.
+    /// transactions:LEVEL looks for anomalies that an isolation level forbids. Without LEVEL, the level is
+    /// strict-serializable [default: guessed, if the operations allow only one]
     #[arg(long, value_name = "MODEL")]
     pub(crate) model: Option<Model>,
 

@@ -33,7 +33,7 @@ pub(crate) fn bind_to_this_thread(command: &mut Command) {
             if getppid() == this_process {
                 Ok(())
             } else {
-                // It has already died, so the signal will never be sent.
+                // The harness has already died, so the signal will never be sent.
                 Err(Errno::ESRCH.into())
             }
         });
@@ -48,8 +48,8 @@ pub(crate) struct LineProcess {
     pub(crate) output: Lines<BufReader<ChildStdout>>,
 }
 
-/// Starts a child that reads and writes lines. Ctrl-C at a terminal does not reach it, so that the harness can end its
-/// run in order. Call this from a thread that lives as long as the child should.
+/// Starts a child that reads and writes lines. Ctrl-C in a terminal does not reach the child, so that the harness can
+/// end the run cleanly. Call this from a thread that lives as long as the child should.
 pub(crate) fn spawn_line_process(mut command: Command, errors: Stdio) -> io::Result<LineProcess> {
     bind_to_this_thread(&mut command);
     let mut child = tokio::process::Command::from(command)

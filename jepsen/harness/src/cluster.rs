@@ -1,5 +1,5 @@
-//! A cluster of real processes on this machine, with a proxy on every link between nodes and from clients. It does
-//! what the nemesis asks for and reports whether that worked.
+//! Runs a cluster of real processes on this machine. Every link between two nodes, or between a client and a node, has
+//! a proxy. The nemesis uses this module to start, kill and pause nodes, and learns whether that worked.
 
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
@@ -17,9 +17,9 @@ use crate::system::{AdminRequest, Membership, NodeSpec, System};
 
 /// How long a node may take to serve after the first start.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// A node that has done nothing for this long, and listens, has started. If it does not listen where it should, it never
-/// will.
-const ELSEWHERE_LIMIT: Duration = Duration::from_secs(6);
+/// If a node has been idle for this long and listens only at wrong ports, the harness stops waiting for it. Such a node
+/// has finished its start, and will never open the right port.
+const WRONG_PORT_LIMIT: Duration = Duration::from_secs(6);
 const NO_URING: &str = " (it asked for io_uring or io_submit, which no program has while its disk is watched: run it \
                         without the faults `power` and `disk`)";
 /// How many of a node's last lines are shown after it has exited.
@@ -37,7 +37,7 @@ pub(crate) struct Node {
 
 /// How nodes reacted to a requested stop.
 pub(crate) struct Stopped {
-    /// They crashed, or did not end.
+    /// Describes the nodes that crashed or did not end.
     pub(crate) problems: Vec<String>,
     pub(crate) exit_statuses: Vec<String>,
 }
@@ -48,7 +48,7 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<usize>,
     pub(crate) network: Proxies,
     system: Arc<System>,
-    /// By client: the addresses that it dials for each node.
+    /// For each client, the addresses that it dials to reach the nodes.
     pub(crate) client_addresses: Vec<Vec<SocketAddr>>,
     states: Arc<Mutex<Vec<ProcessState>>>,
 }
@@ -100,7 +100,7 @@ impl Cluster {
         })
     }
 
-    /// Prepares what faults need in the nodes. Call this before the first start.
+    /// Sets up the libraries that disk faults and clock faults preload into the nodes. Call this before the first start.
     pub(crate) fn set_up_preload(
         &mut self,
         with_disk: bool,
@@ -109,7 +109,7 @@ impl Cluster {
         for node in &mut self.nodes {
             let preload = Preload::new(&node.spec.data, with_disk, with_faketime)?;
             node.preload = match self.system.adapter() {
-                // Palisade promises more than other systems.
+                // Only Palisade must survive the loss of a synced file whose directory was not synced.
                 None => preload,
                 Some(_) => preload.keeping_names(),
             };
@@ -170,8 +170,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sends SIGTERM and waits for the end. Returns an exit status other than 0 for the record: programs choose it
-    /// freely (Java's is 143). An error is a crash, or a node that does not end.
+    /// Sends SIGTERM and waits until the node exits. Fails if the node crashes or does not exit. An exit status other
+    /// than 0 is only described in the result, because programs choose it freely (Java uses 143).
     pub(crate) async fn terminate(&mut self, number: usize) -> Result<Option<String>, String> {
         self.network.set_node_process(number, None);
         let process = &mut self.nodes[number].process;
@@ -200,7 +200,7 @@ impl Cluster {
         resumed
     }
 
-    /// Notices nodes that have exited, and returns those that should not have, each once.
+    /// Describes the nodes that have exited although no fault allowed it. Each exit is reported only once.
     pub(crate) fn describe_unexpected_exits(&mut self) -> Vec<String> {
         let exits = self.take_unexpected_exits().into_iter();
         let words = |(number, problem): (usize, String)| {
@@ -215,7 +215,7 @@ impl Cluster {
         exits.map(words).collect()
     }
 
-    /// Where a node listens that does not listen for clients.
+    /// If a node listens at other ports instead of its port for clients, describes those ports.
     fn describe_other_ports(&self, number: usize) -> Option<String> {
         let node = &self.nodes[number];
         let ports = node.process.listening_ports();
@@ -228,7 +228,7 @@ impl Cluster {
         })
     }
 
-    /// As [`Self::describe_unexpected_exits`], with the number of each node.
+    /// Returns the number of each node that exited unexpectedly, and a description with the exit status.
     fn take_unexpected_exits(&mut self) -> Vec<(usize, String)> {
         let mut unexpected = Vec::new();
         for number in 0..self.nodes.len() {
@@ -273,12 +273,12 @@ impl Cluster {
         let mut busy = (Duration::ZERO, began);
         while !self.is_serving(number).await {
             let was_busy = self.nodes[number].process.was_busy();
-            // A tenth of a processor.
+            // The node counts as busy if it has used, or waited for, more than a tenth of a processor.
             if was_busy > busy.0 + busy.1.elapsed() / 10 + Duration::from_millis(20) {
                 busy = (was_busy, Instant::now());
             }
             if limit == START_LIMIT
-                && busy.1.elapsed() > ELSEWHERE_LIMIT
+                && busy.1.elapsed() > WRONG_PORT_LIMIT
                 && let Some(problem) = self.describe_other_ports(number)
             {
                 return Err(problem);
@@ -296,14 +296,14 @@ impl Cluster {
                     continue;
                 }
             };
-            // What the node itself says comes first: it is the best hint.
+            // The node's last log line comes first, because it is the best hint.
             let last_line = self.last_log_line(number);
             return Err(format!("{last_line} (the end of the log; {problem})"));
         }
         Ok(())
     }
 
-    /// The running members for which this machine is too busy.
+    /// Returns the running members that get too little processor time on this machine.
     pub(crate) fn find_starving(&self) -> Vec<usize> {
         let mut nodes = self.running_members();
         nodes.retain(|node| self.nodes[*node].process.starves());
@@ -324,7 +324,7 @@ impl Cluster {
         self.nodes.iter().flat_map(panics).collect()
     }
 
-    /// The running member that says that it leads, in the newest term.
+    /// Returns the running member that claims to be the leader. If several do, the newest term wins.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let running = self.running_members();
         let ask = |node: &usize| self.system.status(&self.nodes[*node].spec);
@@ -354,7 +354,7 @@ impl Cluster {
             loop {
                 for node in &nodes {
                     let request = AdminRequest::TakeSnapshot;
-                    // Nodes that are down take none.
+                    // Ignore errors: the node may be down.
                     let _ = system.send_admin_request(node, &request).await;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -389,7 +389,7 @@ impl Cluster {
     pub(crate) fn kill_all(&mut self) {
         for number in 0..self.nodes.len() {
             if self.state(number) != ProcessState::Down {
-                // It fails only if the process has just ended.
+                // This fails only if the process has just ended.
                 let _ = self.kill(number);
             }
         }

@@ -27,12 +27,11 @@ pub(crate) fn block_on(work: impl Future<Output = Result<u8, String>>) -> Result
     runtime.map_err(|error| error.to_string())?.block_on(work)
 }
 
-/// The seed of a run for which none was chosen.
 pub(crate) fn random_seed() -> u64 {
     rand::random_range(0..1 << 32)
 }
 
-/// The exit status for two results. A violation is certain, whatever else went wrong.
+/// Combines two exit statuses. `INVALID` wins, because a violation is certain whatever else went wrong.
 pub(crate) fn worst(one: u8, other: u8) -> u8 {
     [INVALID, FAILED, UNKNOWN]
         .into_iter()

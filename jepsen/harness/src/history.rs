@@ -1,5 +1,5 @@
-//! Records the history of a run: one observer with one clock, which writes down invocations and completions in
-//! the order in which it sees them. Every event reaches the file at once, so a run that is killed leaves what it had.
+//! Records the history of a run. One recorder with one clock writes all invocations and completions, in the order in
+//! which it sees them. Every event is written to the file at once, so that it survives if the run is killed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -36,7 +36,7 @@ struct Inner {
 pub(crate) struct Invocation {
     /// `acquire`, `release`, …
     pub(crate) function: &'static str,
-    /// The lock or the resource, if it is only one.
+    /// The name of the lock or resource. `None` unless the request uses exactly one.
     pub(crate) key: Option<String>,
     pub(crate) value: Value,
     pub(crate) request_id: Option<String>,
@@ -134,15 +134,14 @@ impl Recorder {
         inner.events.push(event);
     }
 
-    /// A process number that no client has had. A client needs a new one after an unknown outcome.
+    /// Returns an unused process number. A client needs a new process number after an unknown outcome.
     pub(crate) fn new_process(&self) -> u64 {
         let mut inner = self.inner.lock();
         inner.next_process += 1;
         inner.next_process - 1
     }
 
-    /// Records that a client begins an operation.
-    /// `node` is the one that it asks, if it asks one.
+    /// Records that a client begins an operation. `node` is the node that gets the request, if any.
     pub(crate) fn invoke(&self, process: u64, node: Option<&str>, invocation: &Invocation) {
         let process = Process::Client(process);
         let value = invocation.value.clone();
@@ -179,7 +178,7 @@ impl Recorder {
         self.inner.lock().counts
     }
 
-    /// The history so far. An error if the file does not contain all of it.
+    /// Returns the history so far. Fails if an event could not be written to the file.
     pub(crate) fn history(&self) -> Result<History, String> {
         let inner = self.inner.lock();
         if let Some(error) = &inner.file_error {
@@ -198,7 +197,7 @@ pub(crate) fn locks_of<'v>(key: Option<&'v Value>, input: &'v Value) -> Vec<&'v 
     key.into_iter().chain(names).collect()
 }
 
-/// The workload of an operation: the first part of the name of what it uses.
+/// Returns the workload of an operation, which is the prefix of its key: `lock` for `lock/7`.
 pub(crate) fn workload_of(operation: &Operation) -> Option<&str> {
     let locks = locks_of(operation.key.as_ref(), &operation.input);
     let (workload, _) = locks.first()?.as_str()?.split_once('/')?;

@@ -12,7 +12,7 @@ pub(crate) async fn list() -> Result<u8, String> {
     let palisade = palisade.map(|palisade| palisade.version.clone());
     let palisade = palisade.unwrap_or_else(|why| format!("not available: {why}"));
     match print(&palisade, &mut io::stdout().lock()) {
-        // The reader has seen enough: `| head`.
+        // A broken pipe is no error: the reader has closed it, as `head` does.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(format!("cannot print the list: {error}"))
         }

@@ -1,15 +1,15 @@
-//! `palisade-jepsen` runs real clusters, injects faults, records what clients see, and judges it.
+//! `palisade-jepsen` runs real clusters, injects faults, records what clients see, and judges that history.
 //!
-//! The layers, from the top; each uses those below:
+//! The layers, from the top. Each layer uses the layers below it:
 //!
 //! ```text
 //! run, self_test, check, report, list, new_adapter    the subcommands
-//! clients                                judges client libraries, whose programs tell what they believe
-//! judge                                  from a recorded run to a verdict
+//! clients                                tests client libraries through programs that use them
+//! judge                                  turns a recorded run into a verdict
 //! nemesis                                injects faults
 //! workload                               what clients do
 //! cluster                                processes of nodes, and the network between them
-//! system                                 Palisade, adapters for any other, and the processes of clients
+//! system                                 Palisade, adapters for other systems, and client processes
 //! history, run_directory, children       what a run records and leaves; child processes
 //! ```
 //!

@@ -20,7 +20,7 @@ pub(crate) fn run(arguments: &NewArguments) -> Result<u8, String> {
     let text = include_str!("../templates/python/adapter.py");
     create_file(adapter, 0o755, text)?;
     let (adapter, server) = (adapter.display(), server.display());
-    // A path without a folder would be looked for among the systems.
+    // Show a bare file name as `./NAME`, so that it is not mistaken for the name of a system.
     let is_name = arguments.path.components().count() == 1;
     let folder = if is_name { "./" } else { "" };
     let text = format!(

@@ -1,4 +1,4 @@
-//! The folder that a run leaves: its files, and the types of their contents. The report is made from nothing else.
+//! Reads and writes the folder of a run, and defines the types of its files. The report uses only this folder.
 //!
 //! ```text
 //! DIR/
@@ -72,17 +72,17 @@ pub(crate) struct RunDescription {
     pub(crate) time_ms: u64,
     /// How long operations continued after everything was healed.
     pub(crate) recovery_ms: u64,
-    /// The environment variables that the adapter reads.
+    /// The environment variables that affect the run, as shell assignments.
     #[serde(default)]
     pub(crate) environment: Vec<String>,
     /// The shell command that repeats the run.
     pub(crate) command: String,
     pub(crate) harness_version: String,
     pub(crate) started_unix_ms: u64,
-    /// The wall-clock time at the zero of all times in `_ns`.
+    /// The wall-clock time at which the clock of the `_ns` times was zero.
     #[serde(default)]
     pub(crate) clock_began_unix_ms: Option<u64>,
-    /// Absent during the run, and after it was killed.
+    /// Absent while the run is in progress, and if the run was killed.
     #[serde(default)]
     pub(crate) ended_unix_ms: Option<u64>,
     /// Faults and workloads that this machine or this system does not support.
@@ -103,7 +103,7 @@ pub(crate) enum FaultOutcome {
 /// A line of `nemesis.jsonl`: a fault, written when it is over.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FaultRecord {
-    /// From 0, by the time at which faults began.
+    /// Faults are numbered from 0, in the order in which they began.
     pub(crate) number: u64,
     pub(crate) fault: String,
     pub(crate) group: String,
@@ -128,7 +128,7 @@ pub(crate) struct ClusterSample {
     pub(crate) nodes: Vec<NodeSample>,
 }
 
-/// The status of a node. The harness asks it directly, not through the proxies.
+/// The status of a node. The harness asks the node directly, not through the proxies.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NodeSample {
     pub(crate) node: String,
@@ -163,7 +163,7 @@ pub(crate) struct Results {
 }
 
 impl Results {
-    /// The checks, those that decide the verdict first.
+    /// Returns the checks that affect the verdict first. Within each part, the order is invalid, unknown, valid.
     pub(crate) fn by_importance(&self) -> Vec<&CheckResult> {
         let mut checks: Vec<&CheckResult> = self.checks.iter().collect();
         checks.sort_by_key(|check| {
@@ -182,25 +182,24 @@ impl Results {
 pub(crate) struct CheckResult {
     /// The name: `linearizability`, `fencing`, …
     pub(crate) check: String,
-    /// What holds if the check passes.
+    /// The property that is true if the check passes.
     pub(crate) promise: String,
     pub(crate) verdict: RunVerdict,
-    /// Whether the check affects the verdict on the run. It does not if the run's faults break its preconditions.
+    /// Whether the check affects the verdict on the run. False if, for example, a fault breaks its preconditions.
     pub(crate) counts: bool,
     pub(crate) examined: u64,
     /// The conclusion, for people. The first line is a summary.
     pub(crate) explanation: String,
-    /// Evidence; if there is much, only the first pieces.
+    /// The evidence. If there are many findings, only the first ones are kept.
     pub(crate) findings: Vec<FindingRecord>,
 }
 
 impl CheckResult {
-    /// Whether it makes the run invalid.
-    pub(crate) fn accuses(&self) -> bool {
+    pub(crate) fn invalidates_run(&self) -> bool {
         self.counts && self.verdict == RunVerdict::Invalid
     }
 
-    /// The conclusion in a line, without the verdict.
+    /// Returns the first line of the explanation, without the verdict at its start.
     pub(crate) fn summary(&self) -> &str {
         let line = self.explanation.lines().next().unwrap_or_default();
         let after_verdict = line.strip_prefix(self.verdict.into_str());
@@ -208,7 +207,7 @@ impl CheckResult {
         after_verdict.unwrap_or(line)
     }
 
-    /// The first thing that is wrong, in a line.
+    /// Returns the first line of the first finding, or the summary if there is no finding.
     pub(crate) fn first_finding(&self) -> &str {
         let first = self.findings.first();
         let words = first.and_then(|finding| finding.words.lines().next());
@@ -219,7 +218,7 @@ impl CheckResult {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FindingRecord {
     pub(crate) words: String,
-    /// The lines of `history.jsonl` that show it.
+    /// The numbers of the lines in `history.jsonl` that show the finding.
     pub(crate) lines: Vec<u64>,
 }
 
@@ -248,7 +247,7 @@ pub(crate) struct RunDirectory {
 }
 
 impl RunDirectory {
-    /// Creates the folder. An error if it contains anything: a run never overwrites another.
+    /// Creates the folder. Fails if it is not empty, so that a run never overwrites another run.
     pub(crate) fn create(root: &Path) -> Result<Self, String> {
         let create = || {
             std::fs::create_dir_all(root)?;
@@ -311,7 +310,7 @@ impl RunDirectory {
     }
 }
 
-/// Writes a file of JSON lines. Each line reaches the file at once, so a run that is killed leaves what it had.
+/// Writes a file of JSON lines. Each line is flushed at once, so that it survives if the run is killed.
 #[derive(Debug)]
 pub(crate) struct LinesWriter {
     out: BufWriter<File>,

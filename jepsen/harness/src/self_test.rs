@@ -1,5 +1,5 @@
 //! `palisade-jepsen self-test`: shows that the harness finds bugs. It runs all workloads under all faults against a build
-//! with planted bugs: with each bug until a run finds it, and without a bug, where nothing may be found.
+//! with planted bugs. For each bug, it repeats the run until the bug is found. Runs without a bug must find nothing.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -17,9 +17,9 @@ use crate::command::{self, message, random_seed};
 use crate::run::PLANTED_BUG;
 use crate::run_directory::{RESULTS, Results, RunDirectory, RunVerdict};
 
-/// The version of a build with planted bugs contains this.
-const ANNOUNCED: &str = "PLANTED BUGS";
-/// How long a run may take in addition to its time, for recovery, judging and the report.
+/// The output of `--version` contains this text if the build has planted bugs.
+const VERSION_MARKER: &str = "PLANTED BUGS";
+/// How long a run may take in addition to its `--time`, for recovery, judging and the report.
 const RUN_GRACE: Duration = Duration::from_secs(300);
 const SOUND_RUNS: usize = 3;
 
@@ -31,7 +31,7 @@ struct BugResult {
     runs: Vec<RunVerdict>,
     /// The checks that failed in the last run.
     found_by: Vec<String>,
-    /// The summary of the first of them.
+    /// The summary of the first failed check.
     evidence: Option<String>,
     seconds: u64,
 }
@@ -99,7 +99,7 @@ pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8, String> {
     Ok(status(&outcomes))
 }
 
-/// A missed bug is a failure, and so is a finding without a bug. Without any valid run nothing is shown.
+/// A missed bug is a failure, and so is a finding without a bug. If no run without a bug is valid, the result is unknown.
 fn status(outcomes: &[BugResult]) -> u8 {
     let wrong = |outcome: &BugResult| outcome.found_something() != outcome.bug.is_some();
     let shows_nothing =
@@ -148,14 +148,14 @@ fn list_planted_bugs(binary: &Path) -> Result<Vec<String>, String> {
     };
     let version = ask("", "--version")?.stdout;
     let version = String::from_utf8_lossy(&version);
-    if !version.contains(ANNOUNCED) {
+    if !version.contains(VERSION_MARKER) {
         return Err(format!(
             "no bug can be planted in {}, whose version is {:?}",
             binary.display(),
             version.trim()
         ));
     }
-    // An unknown bug makes it list those that exist.
+    // When the program is given an unknown bug, its error lists the bugs that exist.
     let refusal = ask("?", "inspect")?.stderr;
     bug_names(&String::from_utf8_lossy(&refusal))
         .ok_or_else(|| format!("{} does not list its bugs", binary.display()))
@@ -178,7 +178,7 @@ struct Tester<'a> {
 }
 
 impl Tester<'_> {
-    /// Runs until a run finds something, at most `runs` times.
+    /// Repeats the run until it finds a violation, at most `runs` times.
     async fn test(&mut self, bug: Option<String>, runs: usize) -> Result<BugResult, String> {
         let mut outcome = BugResult {
             bug,
@@ -191,7 +191,7 @@ impl Tester<'_> {
             outcome.runs.push(results.verdict);
             outcome.seconds = began.elapsed().as_secs();
             if results.verdict == RunVerdict::Invalid {
-                for check in results.checks.iter().filter(|check| check.accuses()) {
+                for check in results.checks.iter().filter(|it| it.invalidates_run()) {
                     let summary = check.summary();
                     outcome.evidence.get_or_insert_with(|| summary.to_owned());
                     outcome.found_by.push(check.check.clone());

@@ -1,5 +1,5 @@
-//! The adapters in `jepsen/adapters` still find what the handbook says about these systems (docs/testing/findings.md).
-//! A system that is not installed is `SKIPPED`; `scripts/set-up systems` installs them.
+//! Tests that the adapters in `jepsen/adapters` still find what docs/testing/findings.md says about their systems. A
+//! system that is not installed is `SKIPPED`. `scripts/set-up systems` installs the systems.
 #![cfg(test)]
 
 use std::path::Path;
@@ -7,8 +7,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Runs an adapter until enough has happened. Returns the check of this name, and everything that was printed; `None` if
-/// the system is not installed.
+/// Runs an adapter, and runs it again for longer if the verdict is unknown. Returns the result of the named check and
+/// all output, or `None` if the system is not installed.
 fn run(adapter: &str, check: &str, arguments: &str) -> Option<(Value, String)> {
     let adapter = Path::new("../adapters").join(adapter);
     let info = Command::new(&adapter).arg("info").output().unwrap();
@@ -19,7 +19,7 @@ fn run(adapter: &str, check: &str, arguments: &str) -> Option<(Value, String)> {
     }
     for time in ["15s", "60s"] {
         let folder = tempfile::tempdir().unwrap();
-        // PostgreSQL changes its user, which must reach the folder.
+        // PostgreSQL runs as another user, who needs access to the folder.
         let readable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         std::fs::set_permissions(folder.path(), readable).unwrap();
         let output = Command::new(env!("CARGO_BIN_EXE_palisade-jepsen"))
@@ -48,7 +48,7 @@ fn run(adapter: &str, check: &str, arguments: &str) -> Option<(Value, String)> {
     panic!("no run showed enough");
 }
 
-/// A test for each adapter: the verdict of a check of the runs with these arguments.
+/// Defines a test for each system. A row has the adapter, the arguments of the run, a check, and its expected verdict.
 macro_rules! adapters {
     ($($name:ident: $([$adapter:literal $arguments:literal] $check:literal is $verdict:literal),*;)*) => {
         $(#[test] fn $name() {

@@ -42,7 +42,7 @@ const VALID: &str = r#"{"process":0,"type":"invoke","f":"write","value":1}
 {"process":1,"type":"ok","f":"read","value":1}
 "#;
 
-/// Two transactions miss each other's appends.
+/// Two transactions, neither of which sees the append of the other.
 const WRITE_SKEW: &str = "{:process 0 :type :invoke :f :txn :value [[:r 7 nil] [:append 9 1]]}
 {:process 1 :type :invoke :f :txn :value [[:r 9 nil] [:append 7 2]]}
 {:process 0 :type :ok :f :txn :value [[:r 7 []] [:append 9 1]]}
@@ -78,7 +78,7 @@ fn check(folder: &tempfile::TempDir, arguments: &str) -> Output {
     command.output().unwrap()
 }
 
-/// The exit status is this, and all these words were said, on standard output or standard error.
+/// Asserts the exit status, and that standard output or standard error contains each of `words`.
 #[track_caller]
 fn assert_said(output: &Output, status: i32, words: &[&str]) {
     let said = [&*output.stdout, &output.stderr].concat();
@@ -94,18 +94,17 @@ fn check_text(history: &str, options: &str) -> Output {
     check(&folder(&[("h", history)]), &format!("h {options}"))
 }
 
-/// An event as a line of EDN.
 fn edn(process: u32, kind: &str, f: &str, value: impl Display) -> String {
     format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n")
 }
 
-/// The cells of a table.
+/// Splits a table into rows of cells.
 fn rows(table: &str) -> impl Iterator<Item = Vec<&str>> {
     let rows = table.lines().filter(|row| !row.is_empty());
     rows.map(|row| row.split(" | ").map(str::trim).collect())
 }
 
-/// Arguments, the exit status, and what is said.
+/// Columns: the arguments, the exit status, and a part of the output.
 const SAID: &str = "
     valid                                     | 0 | valid: valid, 2 operations, format jsonl (guessed), model register
     invalid --model cas-register --format edn | 1 | format edn, model cas-register
@@ -196,7 +195,7 @@ fn check_html_writes_a_page() {
     assert!(page.starts_with("<!DOCTYPE html>") && page.trim_end().ends_with("</html>"));
 }
 
-/// Histories as other programs write them, a change of each, the exit status, and what is said.
+/// Columns: a history as another tool writes it, a replacement in its text, the exit status, and a part of the output.
 const OF_OTHER_TOOLS: &str = r#"
     array       | null => null               | 0 | format jsonl (guessed)
     array       | }, => }                    | 3 | line 2: an event is followed by neither
@@ -256,8 +255,8 @@ fn check_reads_what_other_tools_write() {
     assert_said(&check(&folder, "zero --model register:nil"), 1, &[]);
 }
 
-/// Histories of locks as tools write them, with the model, the exit status and what is said. An event is `PROCESS TYPE F`, and
-/// the rest of its fields.
+/// Columns: the model, a history of locks as other tools write it, the exit status, and a part of the output. An event
+/// is `PROCESS TYPE F`, followed by its other fields.
 const OF_LOCKS: &str = r#"
     fenced-mutex | 0 ok acquire "value":"7" / 0 ok release / 1 ok acquire "value":"5"          | 1 | token 5 is not above 7
     fenced-mutex | 0 ok acquire "value":7.0 / 0 ok release / 1 ok acquire "value":8.0          | 0 | valid
@@ -335,7 +334,8 @@ fn check_reads_locks_of_other_tools() {
     }
 }
 
-/// Two clients are granted a lock at these times. Its lease of 2 s has expired in between, if these are the right units.
+/// Two clients get the same lock with a TTL of 2 s, so the time unit decides whether the first lease has expired.
+/// Columns: the times of the four events, the options, the exit status, and a part of the output.
 const TIMES: &str = "
     1766500000000 1766500000010 1766500005000 1766500005010 |                | 0 | times in ms
     1766500000 1766500000.01 1766500005 1766500005.01       |                | 0 | times in s
@@ -378,13 +378,13 @@ fn check_of_leases_takes_linear_time() {
             }
         }
     }
-    // Not enough for states that remember every lease.
+    // This memory limit is too low for a search whose states remember every lease.
     let output = check_text(&text, "--model lease-lock --memory-mib 100");
     assert_said(&output, 0, &["valid"]);
 }
 
-/// Events on a queue or register, the exit status, and what is said. An event is `PROCESS TYPE F VALUE`, and the rest of its
-/// fields.
+/// Columns: the model, a history, the exit status, and a part of the output. An event is `PROCESS TYPE F VALUE`,
+/// followed by its other fields.
 const OF_DATA: &str = r#"
     register | 0 invoke write 1 / 0 info write 1 / 0 invoke read null / 0 ok read 1        | 0 | valid
     register | 0 invoke write 1 / 0 fail write 1,"error":"timeout" / 1 invoke read null / 1 ok read 1 | 3 | line 2: the operation is `fail`, but
@@ -484,7 +484,7 @@ fn check_escapes_control_characters() {
 
 #[test]
 fn check_of_a_register_takes_linear_time() {
-    // Three clients write and read at the same time, so there is always a choice, and many a wrong one.
+    // Three clients write and read at the same time, so the search always has a choice, and often chooses wrongly.
     let mut text = String::new();
     for round in 1..=100_000 {
         let (one, other) = (2 * round, 2 * round + 1);
@@ -494,6 +494,6 @@ fn check_of_a_register_takes_linear_time() {
             text += &edn(2, kind, "read", answer);
         }
     }
-    // The search used to copy its order at every dead end: 20 GB here.
+    // A search that copies its order at every dead end would copy 20 GB here.
     assert_said(&check_text(&text, "--timeout 60s"), 0, &[]);
 }

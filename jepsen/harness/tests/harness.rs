@@ -1,5 +1,5 @@
-//! `palisade-jepsen run` as its users know it: a command that breaks a real cluster of `palisaded`
-//! processes and ends with a verdict and a folder. Build the binaries first (`make test` does).
+//! Tests `palisade-jepsen run` as its users see it: a command that breaks a real cluster of `palisaded` processes, and
+//! ends with a verdict and a folder. Build the binaries first (`make test` does that).
 //!
 //! Seeds are fixed; a failure prints the verdict and the command that repeats the run.
 #![cfg(test)]
@@ -29,12 +29,12 @@ fn temporary_folder() -> tempfile::TempDir {
     tempfile::TempDir::with_prefix("palisade-jepsen-test-").unwrap()
 }
 
-/// Arguments that choose [`palisaded`], after others.
+/// Appends `--binary` with the path of [`palisaded`].
 fn of_palisade(arguments: &str) -> String {
     format!("{arguments} --binary {}", palisaded().display())
 }
 
-/// `palisade-jepsen run` into this folder.
+/// Builds the command `palisade-jepsen run`, with `folder` as `--out`.
 fn run_command(arguments: &str, folder: &Path) -> Command {
     let mut command = jepsen();
     command.arg("run").args(arguments.split_whitespace());
@@ -52,7 +52,7 @@ impl Run {
         Self::within(Path::new("."), &of_palisade(arguments))
     }
 
-    /// Runs it with this as the current folder.
+    /// Runs the harness with `current` as its working directory.
     fn within(current: &Path, arguments: &str) -> Self {
         let folder = temporary_folder();
         let mut command = run_command(arguments, folder.path());
@@ -69,7 +69,7 @@ impl Run {
         self.output.status.code().expect("an exit status")
     }
 
-    /// The exit status is this, and these words were said.
+    /// Asserts the exit status, and that the output contains `words`.
     #[track_caller]
     fn must_end(&self, status: i32, words: &str) {
         assert_eq!(self.status(), status, "{}", self.words());
@@ -109,8 +109,8 @@ fn run_finds_palisade_valid() {
     assert!(description["command"].to_string().contains("--seed 17"));
 }
 
-/// Runs a workload under two groups of faults that take turns. A busy machine may get less done in a short run
-/// than it must show; then the run is repeated with twice the time, and the output says so.
+/// Asserts that a workload is valid under two groups of faults. On a busy machine, a short run may do too little for a
+/// verdict. Then the run is repeated with twice the time, and the output says so.
 fn is_valid(workload: &str, nemesis: &str, seed: u64) {
     let mut too_short = Vec::new();
     for time in ["18s", "36s", "72s"] {
@@ -133,7 +133,7 @@ fn is_valid(workload: &str, nemesis: &str, seed: u64) {
     panic!("{workload} under {nemesis}: no run showed enough");
 }
 
-/// A test for each workload. Together they have every group of faults.
+/// Defines a test for each workload. Together, the tests cover every group of faults.
 macro_rules! workloads {
     ($($name:ident: $workload:literal under $nemesis:literal, seed $seed:literal;)*) => {
         $(#[test] fn $name() { is_valid($workload, $nemesis, $seed); })*
@@ -214,14 +214,13 @@ fn list_names_workloads_faults_and_systems() {
     }
 }
 
-/// Writes the adapter and the server that `new` brings.
+/// Runs `palisade-jepsen new`, which writes the example adapter and the example server.
 fn new_adapter(folder: &Path) -> Output {
     let mut command = jepsen();
     command.args(["new", "my-adapter", "--language", "python"]);
     command.current_dir(folder).output().unwrap()
 }
 
-/// Replaces pieces of a file.
 fn edit(file: &Path, pieces: &[(&str, &str)]) {
     let mut text = std::fs::read_to_string(file).unwrap();
     for (from, to) in pieces {
@@ -231,7 +230,7 @@ fn edit(file: &Path, pieces: &[(&str, &str)]) {
     std::fs::write(file, text).unwrap();
 }
 
-/// The adapter and the server that `new` brings, without the server's bug.
+/// Writes the example adapter and the example server into a new folder, and fixes the server's bug.
 fn fixed_adapter() -> tempfile::TempDir {
     let folder = temporary_folder();
     new_adapter(folder.path());
@@ -241,7 +240,6 @@ fn fixed_adapter() -> tempfile::TempDir {
     folder
 }
 
-/// Runs the adapter in this folder.
 fn run_adapter(folder: &Path, arguments: &str) -> Run {
     Run::within(folder, &format!("--system ./my-adapter {arguments}"))
 }
@@ -295,7 +293,7 @@ fn run_accepts_any_exit_status_after_a_stop() {
 #[test]
 fn run_is_unknown_if_the_system_was_always_down() {
     let folder = fixed_adapter();
-    // Its clients have nothing to say for longer than the faults last.
+    // The adapter's clients stay silent for longer than the faults last.
     let late = "import time; time.sleep(4)\n        for line in sys.stdin:";
     let adapter = folder.path().join("my-adapter");
     edit(&adapter, &[("for line in sys.stdin:", late)]);
@@ -337,7 +335,7 @@ fn run_refuses_what_an_adapter_cannot_do() {
 fn run_calls_setup_once() {
     let folder = fixed_adapter();
     let adapter = folder.path().join("my-adapter");
-    // The first attempt fails. Clients that come before the second one would find nothing.
+    // The first attempt at `setup` fails. A client that starts before the second attempt fails the `assert`.
     let extended = [
         (r#""cas-register"]"#, r#""setup", "leader"]"#),
         (
@@ -383,7 +381,7 @@ fn run_quotes_the_mistake_of_an_adapter() {
     run.must_end(2, "`type` must be");
 }
 
-/// All processes, each with its parent, its state as `ps` names it, and its command line.
+/// Lists all processes: the id, the parent's id, the state as `ps` shows it, and the command line.
 fn processes() -> Vec<(u32, u32, char, String)> {
     let inspect = |folder: PathBuf| {
         let stat = std::fs::read_to_string(folder.join("stat")).ok()?;
@@ -393,7 +391,7 @@ fn processes() -> Vec<(u32, u32, char, String)> {
         let pid = stat.split_once(' ')?.0.parse().ok()?;
         Some((pid, parent, state, String::from_utf8_lossy(&command).into()))
     };
-    // Processes end while they are looked at.
+    // A process can end while its files are being read.
     let entries = std::fs::read_dir("/proc").unwrap().flatten();
     entries.filter_map(|entry| inspect(entry.path())).collect()
 }
@@ -428,7 +426,7 @@ fn clients_of(harness: u32) -> Vec<(u32, char)> {
     found.into_iter().map(|found| (found.0, found.2)).collect()
 }
 
-/// Waits a minute for something to be there; until then `inspect` says what is there instead.
+/// Calls `inspect` until it returns `Ok`. After a minute, panics with the last error.
 fn eventually<T>(mut inspect: impl FnMut() -> Result<T, String>) -> T {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     loop {
@@ -440,7 +438,7 @@ fn eventually<T>(mut inspect: impl FnMut() -> Result<T, String>) -> T {
     }
 }
 
-/// A run whose clients are looked at from outside.
+/// A run in progress, whose client processes a test can inspect and signal.
 struct Watched {
     harness: std::process::Child,
     folder: tempfile::TempDir,
@@ -451,13 +449,13 @@ impl Watched {
         let folder = temporary_folder();
         let arguments = of_palisade(&format!("{arguments} --nodes 3 --clients 4 --seed 3"));
         let mut command = run_command(&arguments, folder.path());
-        // As a shell starts what can be interrupted from its terminal.
+        // Give the harness its own process group, as a shell does for a command that Ctrl-C can interrupt.
         let command = command.process_group(0).stdout(Stdio::piped());
         let harness = command.stderr(Stdio::piped()).spawn().unwrap();
         Watched { harness, folder }
     }
 
-    /// Until there are four clients, of whom so many are stopped.
+    /// Waits until there are four clients, of which `count` are stopped.
     fn until_stopped(&self, count: usize) -> Vec<(u32, char)> {
         eventually(|| {
             let clients = clients_of(self.harness.id());
@@ -468,11 +466,11 @@ impl Watched {
         })
     }
 
-    /// Until it has looked at its cluster at this time of its history.
+    /// Waits until `cluster.jsonl` has a sample from `time_ns` or later.
     fn until_recorded_ns(&self, time_ns: u64) {
         let last = || -> Option<u64> {
             let samples = std::fs::read_to_string(self.folder.path().join("cluster.jsonl")).ok()?;
-            // The last line may be on its way.
+            // The last line may be incomplete.
             let mut lines = samples.lines().rev();
             lines.find_map(|line| serde_json::from_str::<Value>(line).ok()?["time_ns"].as_u64())
         };
@@ -482,7 +480,7 @@ impl Watched {
         });
     }
 
-    /// Sends a signal to a client, or as Ctrl-C does to the whole process group of the harness.
+    /// Sends a signal to a process id. A negative id means a whole process group, as with Ctrl-C.
     fn signal(&self, signal: &str, to: &str) {
         let sent = Command::new("kill").args([signal, "--", to]).status();
         assert!(sent.unwrap().success());

@@ -1,4 +1,4 @@
-//! Guesses the format and the model of a history where only one is possible.
+//! Guesses the format and the model of a history, if only one choice is possible.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::arguments::Model;
 /// Guesses the format by the first characters that are not spaces.
 pub(crate) fn format(input: &[u8]) -> Result<Format, String> {
     let mut letters = input.iter().filter(|letter| !letter.is_ascii_whitespace());
-    // A JSON text sequence begins each value with this.
+    // A JSON text sequence begins each value with the byte 0x1e.
     let mut letters = letters.by_ref().filter(|letter| **letter != 0x1e);
     match [letters.next(), letters.next(), letters.next()] {
         [None, ..] => Err("the history is empty".to_owned()),
@@ -58,7 +58,7 @@ pub(crate) fn model(history: &History) -> Result<Model, String> {
     ))
 }
 
-/// Models that their functions tell.
+/// The models that can be recognised by the functions in a history. The first model that has all functions is chosen.
 const MODELS: [(&str, &[&str]); 6] = [
     ("transactions", &["txn"]),
     ("register", &["read", "write"]),

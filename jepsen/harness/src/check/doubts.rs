@@ -1,4 +1,4 @@
-//! Refuses histories whose verdict depends on something that they do not say, and tells what to write instead.
+//! Refuses ambiguous histories, whose verdict depends on how they are read. Each error says what to write instead.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,7 +8,7 @@ use jepsen_checker::lock_operation::{Holder, LockAnswer, LockFunction, LockReade
 use jepsen_checker::models::{AnyModel, Locks};
 use jepsen_checker::{Event, EventIndex, EventKind, History, OperationOutcome, Value, Violation};
 
-/// Refuses fields that may change the verdict, and that the caller did not name as irrelevant.
+/// Refuses unknown fields that may change the verdict, unless `--ignore` lists them.
 pub(super) fn refuse_unclear_fields(
     fields: &[UnclearField],
     model: &AnyModel,
@@ -58,7 +58,7 @@ pub(super) fn refuse_unclear_fields(
     ))
 }
 
-/// Refuses an argument of a read, and an answer of a change, that may matter: the models look at neither.
+/// Refuses values that may matter but that the models ignore: the argument of a read, and the answer to a change.
 pub(super) fn refuse_ignored_values(history: &History, model: &str) -> Result<(), String> {
     for operation in history.operations() {
         let (function, input) = (&*operation.function, &operation.input);
@@ -80,7 +80,7 @@ pub(super) fn refuse_ignored_values(history: &History, model: &str) -> Result<()
         };
         let line = event.line;
         let says_no = match answer {
-            // Sets answer so if they had the element already.
+            // A set answers `false` if it already had the element.
             Value::Bool(false) => model != "set",
             Value::Text(words) | Value::Keyword(words) => !words.is_empty() && is_nothing(answer),
             _ => function == "cas" && answer.as_list().is_some(),
@@ -99,7 +99,7 @@ pub(super) fn refuse_ignored_values(history: &History, model: &str) -> Result<()
     Ok(())
 }
 
-/// Refuses locks that do not say what the model checks: that they are valid would mean nothing.
+/// Refuses lock operations that lack a field that the model checks. Without the field, `valid` would mean nothing.
 pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result<(), String> {
     let mut reader = LockReader::new(history);
     // How many acquires of a holder have not been released.
@@ -165,14 +165,14 @@ pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result
     }
 }
 
-/// Another way to read a history, and what to tell if it is valid that way.
+/// Another way to interpret a history. `problem` is the error to show if this interpretation changes the verdict.
 pub(super) struct OtherReading {
     pub(super) model: AnyModel,
     pub(super) history: History,
     pub(super) problem: String,
 }
 
-/// The history if the answers that may say no do so: then an `acquire` failed, and a released lock was not held.
+/// Reads each `ok` answer that may be a refusal as a refusal: the `acquire` failed, or the released lock was not held.
 pub(super) fn with_refusals(
     model: &AnyModel,
     history: &History,
@@ -219,7 +219,7 @@ pub(super) fn with_refusals(
     read_again(model, history, as_refused, &problem)
 }
 
-/// The history with some events changed; `None` if that changes none.
+/// Returns a copy of the history with `change` applied to its events, or `None` if no event changes.
 fn read_again(
     model: &AnyModel,
     history: &History,
@@ -237,8 +237,8 @@ fn read_again(
     })
 }
 
-/// Words in errors after which an operation may still have had its effect.
-const OPEN_ERRORS: [&str; 9] = [
+/// If an error contains one of these words, the operation may still have had its effect.
+const UNCERTAIN_ERRORS: [&str; 9] = [
     "timeout",
     "timed out",
     "timed-out",
@@ -250,7 +250,7 @@ const OPEN_ERRORS: [&str; 9] = [
     "interrupt",
 ];
 
-/// The ways in which programs that record histories often differ from what `check` expects.
+/// Returns other interpretations of an invalid history. Each corrects a common mistake of programs that record histories.
 pub(super) fn find_other_readings(
     model: &AnyModel,
     history: &History,
@@ -278,7 +278,7 @@ pub(super) fn find_other_readings(
     }
     let without_outcome = |event: &Event| {
         let error = event.error.as_ref()?.to_string().to_lowercase();
-        let is_open = OPEN_ERRORS.iter().any(|words| error.contains(words));
+        let is_open = UNCERTAIN_ERRORS.iter().any(|words| error.contains(words));
         (event.kind == EventKind::Fail && is_open).then(|| Event {
             kind: EventKind::Info,
             ..event.clone()
@@ -317,7 +317,7 @@ pub(super) fn find_other_readings(
     readings
 }
 
-/// A history of a reentrant lock, which a process may acquire several times, without the inner acquires and releases.
+/// Reads the history as if the lock were reentrant: removes the inner acquires and releases of each process.
 fn without_nested_acquires(model: &AnyModel, history: &History) -> Option<OtherReading> {
     let mut reader = LockReader::new(history);
     let mut depths: HashMap<(u64, Value), u32> = HashMap::new();

@@ -1,4 +1,4 @@
-//! Reads files as people keep them: compressed, or with a byte-order mark.
+//! Reads input files, which may be compressed with gzip, be in UTF-16, or begin with a byte-order mark.
 
 use std::io::Read;
 use std::path::Path;
@@ -40,7 +40,7 @@ fn decode(input: Vec<u8>) -> Result<Vec<u8>, String> {
         [0xef, 0xbb, 0xbf, text @ ..] => Ok(text.to_vec()),
         [0xff, 0xfe, pairs @ ..] => wide(pairs, u16::from_le_bytes),
         [0xfe, 0xff, pairs @ ..] => wide(pairs, u16::from_be_bytes),
-        // Without a mark, the first letter shows it.
+        // Without a byte-order mark, a zero byte in the first character shows UTF-16 and its byte order.
         [0, 0, ..] => Err("it is no text".to_owned()),
         [_, 0, ..] => wide(&input, u16::from_le_bytes),
         [0, _, ..] => wide(&input, u16::from_be_bytes),

@@ -40,7 +40,7 @@ pub(crate) fn run(arguments: &CheckArguments) -> u8 {
         }
         match print(arguments, &name, &result) {
             Ok(()) => {}
-            // The reader has seen enough: `| head`.
+            // The program that reads the output has closed the pipe, as `head` does.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return worst,
             Err(error) => {
                 message(&format!("cannot print the result: {error}"));
@@ -143,7 +143,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
             {
                 let again = check_objects(arguments, model, &other.history, started)?.verdict();
                 let differs = again != decision.verdict() && again != RunVerdict::Unknown;
-                // 0 and 1 may be no fencing tokens.
+                // An answer of 0 or 1 may mean no or yes, instead of being a fencing token.
                 let is_fenced = matches!(model, AnyModel::Locks(Locks::FencedMutex));
                 if differs || is_fenced && again == RunVerdict::Invalid {
                     return Err(other.problem);
@@ -151,7 +151,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
             }
             if let (AnyModel::Locks(Locks::LeaseLock), [_, others @ ..]) = (model, &time_units[..])
             {
-                // Leases expire by time, so another unit may make another verdict.
+                // Leases expire by time, so another time unit may lead to another verdict.
                 for unit in others {
                     let again = read(Some(*unit))?.history;
                     let again = check_objects(arguments, model, &again, started)?;
@@ -204,7 +204,7 @@ fn describe_unclear_unit(history: &History, units: &[TimeUnit]) -> String {
     )
 }
 
-/// Looks for an order that the model allows, or verifies the one that a log claims.
+/// Searches for an order that the model allows. With `--log`, verifies the order in that log instead.
 fn check_objects(
     arguments: &CheckArguments,
     model: &AnyModel,
@@ -234,7 +234,7 @@ fn read_log(file: &Path) -> Result<LogDump, String> {
     log.map_err(|error| format!("the log {}: {error}", file.display()))
 }
 
-/// Prints the result for a file: a line, with an explanation if it is the only one.
+/// Prints one line with the result for a file. If only one file is checked, also prints the explanation.
 fn print(
     arguments: &CheckArguments,
     name: &str,
@@ -268,7 +268,7 @@ fn print(
     out.flush()
 }
 
-/// Shortens a long line to its beginning and end: it may quote a whole file.
+/// Cuts the middle out of a long line, because a line may quote a whole file.
 fn abbreviate(line: &str) -> String {
     const KEPT: usize = 400;
     let length = line.chars().count();

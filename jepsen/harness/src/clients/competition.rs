@@ -17,10 +17,10 @@ use crate::workload::Resources;
 
 /// Short, so that leases expire in a short run.
 pub(super) const TTL: Duration = Duration::from_secs(2);
-/// The TTL of leases at the end of a run. Programs must end these leases, so they must not expire before this is
-/// checked.
+/// The TTL of the leases at the end of a run. It is long, so that a lease that a program fails to end is still there
+/// when the harness looks for such leases.
 const LONG_TTL: Duration = Duration::from_secs(60);
-/// How long a program may take to report a loss that it knows of.
+/// How long a program may take to send the event `lost` once it knows that its lock is lost.
 const REPORT_LIMIT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -35,7 +35,7 @@ struct Held<'u> {
     program: &'u ClientProgram,
     lock: String,
     token: u64,
-    /// The number of this hold in the history.
+    /// The process number under which the history records this hold.
     process: u64,
 }
 
@@ -75,7 +75,7 @@ impl Competition {
         Ok(())
     }
 
-    /// Records an operation of a program. Returns the result, and the kind of an error.
+    /// Records an operation of a program. The inner result is the fencing token, if any, or the kind of the error.
     async fn call(
         &self,
         process: u64,
@@ -136,7 +136,7 @@ impl Competition {
         }
     }
 
-    /// Keeps a lock for a while, often for longer than its TTL, and changes what it protects.
+    /// Holds a lock for a while, often for longer than the TTL, and writes to the resource that the lock protects.
     async fn use_lock(&self, held: &Held<'_>, rng: &mut StdRng) -> Result {
         let (least, most) = if rng.random_bool(0.25) {
             (2_500, 4_000)
@@ -174,11 +174,11 @@ impl Competition {
         ];
         let release = Invocation::new("release", Some(&held.lock), map(fields));
         let unlock = held.program.call("unlock", json!({}));
-        // Whatever became of it, the program no longer uses the lock.
+        // Whatever the outcome of the release is, the program no longer uses the lock.
         self.call(held.process, release, unlock).await.map(drop)
     }
 
-    /// Asks a program whether it still holds its lock. If not, it must have reported the loss by itself, once.
+    /// Asks a program whether it still holds its lock. If not, the program must send the event `lost` exactly once.
     async fn check(&self, held: &Held<'_>) -> Result<bool> {
         let (program, token) = (held.program, held.token);
         let value = map([("token", number(token))]);
@@ -189,7 +189,7 @@ impl Competition {
                 if program.count_loss_reports(token) == 0 {
                     return Ok(true);
                 }
-                // It was lost right after the answer.
+                // The lock was lost right after the answer.
             }
             Ok(other) => {
                 let name = &program.name;
@@ -212,8 +212,8 @@ impl Competition {
         }
     }
 
-    /// Interrupts requests for locks with long leases: some wait for a lock that another program holds, and the answers
-    /// to the others are held back with `hold_back`. Then ends all programs, one of them with a lock.
+    /// Tests that programs clean up their leases. First, requests for a held lock time out or are cancelled. Next, requests
+    /// for free locks are cancelled while `hold_back` delays the answers. Then all programs end, one of them with a lock.
     pub(super) async fn end_programs(self, hold_back: impl Fn(bool)) -> Result {
         let Some((first, others)) = self.programs.split_first() else {
             return Ok(());
@@ -238,7 +238,7 @@ impl Competition {
             let lock = format!("end-{}", program.name);
             self.acquire(program, lock, LONG_TTL, None, soon)
         });
-        // Clients clean up for a limited time, which must be enough.
+        // A client tries to clean up only for a limited time. This delay must fit into that time.
         let deliver = async {
             sleep(Duration::from_millis(800)).await;
             hold_back(false);

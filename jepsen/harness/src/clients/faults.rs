@@ -42,7 +42,7 @@ pub(super) struct Injector<'r> {
     pub(super) rng: StdRng,
 }
 
-/// Rules for the links between these clients and all nodes.
+/// Builds the rules for the links between these clients and all nodes.
 pub(super) fn rules_between(
     clients: &[usize],
     nodes: usize,
@@ -59,7 +59,7 @@ pub(super) fn rules_between(
 }
 
 impl Injector<'_> {
-    /// Injects all faults in random order, and again until the time is over. Counts them.
+    /// Injects all faults in random order, in rounds, until the time is over. Returns how often each fault happened.
     pub(super) async fn run(&mut self, time: Duration) -> Result<BTreeMap<Fault, usize>> {
         let end = Instant::now() + time;
         let mut counts = BTreeMap::new();
@@ -124,7 +124,7 @@ impl Injector<'_> {
                 let injected = match fault {
                     Fault::HolderPaused => self.pause_holder(client, holder).await,
                     _ => {
-                        // A renewal is answered before the deadline that the one before it gave.
+                        // Delay the answer to a renewal, but not beyond the local deadline. Then cut all links.
                         self.set_rules(client, Rule::Blackhole, Rule::Pass);
                         sleep(TTL * 45 / 100).await;
                         self.cluster.network.set(&Rules::new());
@@ -153,7 +153,7 @@ impl Injector<'_> {
         Ok(true)
     }
 
-    /// A program that holds a lock. `None` if there is none for a while.
+    /// Returns the number of a program that holds a lock, or `None` if no program holds one within 5 s.
     async fn find_holder(&mut self) -> Option<usize> {
         let deadline = Instant::now() + Duration::from_secs(5);
         while Instant::now() < deadline {

@@ -1,5 +1,5 @@
-//! `palisade-jepsen clients`: tests client libraries of any language. Programs that use them compete for the locks of a real
-//! cluster under faults, and tell which locks they believe to hold.
+//! `palisade-jepsen clients`: tests client libraries of any language. Programs that use the libraries compete for the
+//! locks of a real cluster under faults. Each program reports which lock it believes it holds.
 //!
 //! `program` starts one such program and talks to it. `competition` tells all programs what to do, and records what they
 //! answer. Meanwhile, `faults` breaks the cluster and its links, and `tokens` replaces access tokens. This module starts
@@ -83,7 +83,7 @@ pub(crate) async fn run(arguments: &ClientsArguments) -> std::result::Result<u8,
     }
 }
 
-/// Returns what happened, and what did not, so that the run proves little.
+/// Runs the test. Returns a summary of what happened, and a list of the planned things that did not happen.
 async fn judge(
     arguments: &ClientsArguments,
     seed: u64,
@@ -195,7 +195,7 @@ fn judge_history(recorder: &Recorder) -> Result {
     Ok(())
 }
 
-/// What both sides answered, and when: in the operations that show it, and in their last checks.
+/// Lists the operations of a finding with their times. Adds the last successful `check` of each operation's process.
 fn evidence(history: &History, finding: &Finding) -> String {
     let seconds = |event| history.time_ns(event).unwrap_or(0) as f64 / 1e9;
     let line = |operation: &Operation| {

@@ -20,9 +20,9 @@ use super::{Ended, Result};
 use crate::children::{LineProcess, spawn_line_process};
 use crate::run_directory::RunDirectory;
 
-/// How long an answer may take in addition to the time for which a lock was waited for. No fault lasts as long.
+/// How long an answer may take in addition to the `timeout_ms` of the request. Every fault is shorter than this.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
-/// How long a program may take to end after its input.
+/// How long a program may take to exit after its standard input is closed.
 const END_LIMIT: Duration = Duration::from_secs(20);
 
 /// A result, or the kind of an error and its message.
@@ -36,7 +36,7 @@ pub(super) struct ClientProgram {
     requests: tokio::sync::Mutex<ChildStdin>,
     shared: Arc<Mutex<Shared>>,
     pub(super) holds: Cell<bool>,
-    /// A fault needs it to keep the lock.
+    /// While this is set, the program does not release its lock, because a fault needs a holder.
     pub(super) must_keep: Cell<bool>,
 }
 
@@ -49,7 +49,7 @@ struct Shared {
 }
 
 impl ClientProgram {
-    /// Starts a program by a command for the shell. Its errors go to a file in the run's directory.
+    /// Starts a program with a shell command. Its standard error goes to a file in the run's directory.
     pub(super) fn start(
         name: String,
         command: &str,
@@ -74,7 +74,7 @@ impl ClientProgram {
                 while let Ok(Some(line)) = lines.next_line().await {
                     shared.lock().handle_line(&line);
                 }
-                // Whoever waits for an answer learns that none will come.
+                // Dropping the senders tells all waiting callers that no answer will come.
                 shared.lock().pending.clear();
             }
         });
@@ -135,7 +135,7 @@ impl ClientProgram {
         killpg(self.process, signal).map_err(|error| format!("{}: {error}", self.name))
     }
 
-    /// Closes the input, at which the program has to end and to leave nothing behind.
+    /// Closes the program's standard input. The program must then exit with status 0.
     pub(super) async fn end(self) -> Result {
         let (name, mut child) = (self.name, self.child);
         drop(self.requests);

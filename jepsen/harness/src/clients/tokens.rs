@@ -18,17 +18,17 @@ use crate::system::{Kind, System};
 const READ_LIMIT: Duration = Duration::from_secs(10);
 
 pub(super) struct Tokens {
-    /// Asks the nodes as an administrator.
+    /// Sends requests to the nodes with an administrator's access token.
     pub(super) palisade: Palisade,
     binary: PathBuf,
-    /// The access token that the programs read.
+    /// The file from which the programs read their access token.
     pub(super) file: PathBuf,
     nodes: PathBuf,
-    /// The entries of the harness and of the programs in it.
+    /// The two entries in the nodes' `--auth-file`: first for the harness, then for the programs.
     entries: [String; 2],
 }
 
-/// Makes an access token in a file, and returns the entry for the nodes.
+/// Writes a new access token to `file`, and returns its entry for the nodes' `--auth-file`.
 fn create_token(binary: &Path, name: &str, role: &str, file: &Path) -> Result<String, String> {
     let mut command = Command::new(binary);
     command.args(["token", "--name", name, "--role", role, "--token-file"]);
@@ -74,7 +74,7 @@ impl Tokens {
         fs::write(&self.nodes, entries).map_err(|error| error.to_string())
     }
 
-    /// Replaces the programs' access token, in the order that the handbook says.
+    /// Replaces the programs' access token, with the steps that the handbook describes.
     pub(super) async fn replace(&mut self, cluster: &mut Cluster) -> Result<(), String> {
         let old = read_token(&self.file)?;
         let new_file = self.file.with_extension("new");
@@ -89,7 +89,7 @@ impl Tokens {
             .await
     }
 
-    /// Has all nodes read their access tokens again, until they answer an access token in this way.
+    /// Tells all nodes to reload their access tokens. Waits until each node answers `token` with the status `wanted`.
     async fn reload_tokens(
         &self,
         cluster: &mut Cluster,

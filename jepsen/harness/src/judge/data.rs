@@ -12,7 +12,7 @@ use crate::nemesis::HEALED;
 use crate::run_directory::{CheckResult, RunVerdict};
 use crate::workload::{DataCheck, Workload};
 
-/// Adds the check of a workload on data. Returns the page of a violation.
+/// Adds the checks of a workload on data. If the history is not linearizable, returns an HTML page that shows why.
 pub(super) fn judge_data(
     run: &RunRecord<'_>,
     workload: Workload,
@@ -38,7 +38,7 @@ pub(super) fn judge_data(
         DataCheck::Transactions => checks.push(transactions(&history, run.isolation)?),
         DataCheck::Bank => {
             let mut judged = record_report(&history, &bank(&history)?);
-            // An application that reads a balance and then writes it loses updates.
+            // Below snapshot isolation, an application that reads a balance and then writes it may lose updates.
             judged.counts = run.isolation >= Isolation::SnapshotIsolation;
             let sees_newest = run.isolation == Isolation::StrictSerializable;
             let lost = lost_transfers(&history, HEALED, sees_newest);
@@ -50,7 +50,7 @@ pub(super) fn judge_data(
     Ok(None)
 }
 
-/// Looks for anomalies that the isolation forbids. The explanation also has those that it allows.
+/// Looks for anomalies that the isolation level forbids. The explanation also lists the allowed anomalies.
 fn transactions(history: &History, isolation: Isolation) -> Result<CheckResult, Malformed> {
     let report = check_transactions(history)?;
     let forbidden = report.forbidden_by(isolation);

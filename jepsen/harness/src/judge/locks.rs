@@ -7,7 +7,7 @@ use jepsen_checker::{
 use crate::history::map;
 
 /// Leaves out operations that the lock models do not know, and replaces reads by failed acquires. If the result is not
-/// linearizable, neither is the recorded history.
+/// linearizable, the recorded history is not linearizable either.
 pub(super) fn lock_history(history: &History) -> Result<History, Malformed> {
     let all = (0..).map(EventIndex).zip(history.events());
     let nemesis_events = all.filter(|(_, event)| event.client().is_none());
@@ -19,11 +19,11 @@ pub(super) fn lock_history(history: &History) -> Result<History, Malformed> {
         let own = operation.events();
         let recorded = own.map(|at| (at, history.event(at).clone()));
         match (&*operation.function, &operation.outcome) {
-            // If it is unknown whether a lease was renewed, it may expire as if it was not.
+            // Drop a renewal with an unknown outcome: the lease may expire as if it had not been renewed.
             ("renew", OperationOutcome::Info) => {}
             ("acquire" | "release" | "renew", _) => events.extend(recorded),
-            // Each holder that a read returns held the lock at some moment of the read. The models know this as an
-            // acquire that fails because the lease already has the lock.
+            // Each holder that a read returns held the lock at some moment of the read. For the models, express this as
+            // an acquire that fails because the lease already has the lock.
             ("read", OperationOutcome::Ok(holders)) => {
                 let holders = holders.as_list().unwrap_or_default().iter();
                 for lease in holders.filter_map(|holder| holder.field("lease")) {

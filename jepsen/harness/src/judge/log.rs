@@ -82,14 +82,14 @@ pub(super) fn judge_log(
     ])
 }
 
-/// The conclusion on a log that this build cannot judge.
+/// Returns the conclusion `Unknown` if the log contains something that this build does not know.
 fn explain_unreadable_log(applied: &AppliedLog) -> Option<Conclusion> {
     let unknown = applied.unknown.as_ref()?;
     let why = format!("not judged: a node recorded what this build does not know, {unknown}");
     Some(Conclusion::Unknown(why))
 }
 
-/// An operation that was answered at a position in the log. If it is on locks and leases, also what it says of them.
+/// An operation whose answer has a position in the log. An operation on locks or leases also has its parsed form.
 type Answer<'h> = (&'h Operation, Option<LockOperation>);
 
 fn answers_by_position(
@@ -121,13 +121,13 @@ fn is_explained(
             let lock = lock.and_then(|lock| LockName::new(lock).ok());
             lock.is_some_and(|lock| holders == Some(&holders_as_value(after, &lock)))
         }
-        // The others update values.
+        // The remaining operations are updates of a lock's value.
         (None, Some(_)) => matches!(outcome.response, Response::Updated { .. }),
         (None, None) => matches!(outcome.response, Response::Refused(_)),
     }
 }
 
-/// The holders of a lock, as a read returns them.
+/// Returns the holders of a lock in the form in which a read returns them.
 fn holders_as_value(state: &Specification, lock: &LockName) -> Value {
     let holders = state.live_holders(lock).into_iter().map(|hold| {
         let value = hold.acquire.value.as_ref();
@@ -219,7 +219,6 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
     }
 }
 
-/// The position of a known answer.
 fn position_of_known_answer(history: &History, operation: &Operation) -> Option<Position> {
     match operation.outcome {
         OperationOutcome::Info => None,
@@ -227,7 +226,7 @@ fn position_of_known_answer(history: &History, operation: &Operation) -> Option<
     }
 }
 
-/// An answer must not be older than one that came before its request was sent.
+/// Checks real time: if request B was sent after A was answered, B's position must not be before A's position.
 fn check_order(history: &History, report: &mut CheckReport) {
     let answered = history.operations().iter().filter_map(|operation| {
         let position = position_of_known_answer(history, operation)?;
@@ -235,7 +234,7 @@ fn check_order(history: &History, report: &mut CheckReport) {
     });
     let mut answered: Vec<(EventIndex, Position, OperationId)> = answered.collect();
     answered.sort_unstable();
-    // Lets each element have the newest position that was answered until then.
+    // Replace each position with the highest position that had been answered up to that moment.
     for at in 1..answered.len() {
         let (_, position, id) = answered[at - 1];
         if position > answered[at].1 {
@@ -256,7 +255,7 @@ fn check_order(history: &History, report: &mut CheckReport) {
     }
 }
 
-/// Checks that each subscription received all events of the log, beginning with its first one.
+/// Checks that each subscription received every event of the log, from the first event that it received to the last.
 pub(super) fn check_events(applied: &AppliedLog, streams: &[Vec<LockEvent>]) -> CheckReport {
     let promise =
         "every node sends the same events, in order, without gaps, and as clients were answered";
@@ -285,7 +284,7 @@ pub(super) fn check_events(applied: &AppliedLog, streams: &[Vec<LockEvent>]) -> 
     report.conclude("there are no event streams")
 }
 
-/// Terms never decrease along the log, and no two nodes lead in the same term.
+/// Checks that terms never decrease along the log, and that no term has two leaders.
 pub(super) fn check_terms(applied: &AppliedLog, samples: &[ClusterSample]) -> CheckReport {
     let promise = "terms never decrease along the log, and each has one leader";
     let mut report = CheckReport::new("terms", promise);
@@ -323,7 +322,7 @@ mod tests {
 
     const LEASE: &str = "01010101010101010101010101010101";
 
-    /// The record of a node: a bootstrap, and exclusive locks for a lease, each by a request of its own.
+    /// Builds a node's applied log: a bootstrap, and then one exclusive acquire for each lock, all with the same lease.
     fn record(locks: &[&str]) -> String {
         let settings = lock_specification::Specification::default().settings;
         let bootstrap = json!({"Bootstrap": {"cluster_id": LEASE, "token_floor": 4, "settings": settings, "model_version": 5}});

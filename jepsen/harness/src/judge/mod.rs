@@ -1,6 +1,5 @@
-//! Judges a run. The checks themselves are in the checker's crate and, for Palisade's log, in [`log`]; this module
-//! decides which of them apply to a run, and combines their conclusions. A run is valid only if it also did
-//! what was planned.
+//! Judges a run: decides which checks apply, and combines their conclusions. The checks themselves are in the crate
+//! `jepsen-checker` and, for Palisade's log, in [`log`]. A run is valid only if it also did what was planned.
 
 mod data;
 mod locks;
@@ -35,11 +34,11 @@ use search::search;
 
 /// How long operations may fail after everything is healed.
 pub(crate) const RECOVERY_WITHIN: Duration = Duration::from_secs(5);
-/// How many locks each workload must have been granted.
-const LEAST_GRANTS: u64 = 5;
-/// How many operations of each workload on data must succeed before everything is healed. Otherwise the faults only
-/// kept the system down.
-const LEAST_UNDER_FAULTS: usize = 5;
+/// How many grants each workload on locks needs.
+const MIN_GRANTS: u64 = 5;
+/// How many operations of each workload on data must succeed before everything is healed. With fewer, the system was
+/// simply down during the faults, and the run proves nothing.
+const MIN_SUCCESSES_UNDER_FAULTS: usize = 5;
 
 pub(crate) struct Recorded {
     pub(crate) recorder: Recorder,
@@ -47,15 +46,15 @@ pub(crate) struct Recorded {
     pub(crate) streams: Vec<Vec<LockEvent>>,
     /// Promises that nodes broke: they exited, panicked, or did not recover.
     pub(crate) failures: Vec<String>,
-    /// With which statuses other than 0 nodes ended after a requested stop.
+    /// Describes the nodes that exited with a status other than 0 after a requested stop.
     pub(crate) exit_statuses: Vec<String>,
-    /// Why the run shows less than planned.
+    /// The reasons why the run did less than planned, such as Ctrl-C or a dead client.
     pub(crate) cut_short: Vec<String>,
-    /// Why the run does not show how fast the system recovers.
+    /// Set if this machine was too busy to measure how fast the system recovers.
     pub(crate) was_too_busy: Option<String>,
     /// An answer of the adapter that breaks the protocol. Then the run says nothing about the system.
     pub(crate) mistake: Option<String>,
-    /// An answer of the adapter that explains a broken promise, if there is one.
+    /// A suspicious answer of the adapter. If a check fails, this answer is treated like a `mistake`.
     pub(crate) doubt: Option<String>,
 }
 
@@ -71,13 +70,13 @@ pub(crate) struct RunRecord<'a> {
     pub(crate) features: &'a [Feature],
     pub(crate) isolation: Isolation,
     pub(crate) time: Duration,
-    /// When the search for a linearization must end, if the whole run has a limit.
+    /// The deadline of the search for a linearization. Set only with `--within`.
     pub(crate) search_until: Option<Instant>,
 }
 
 pub(crate) struct Judged {
     pub(crate) results: Results,
-    /// The history that the lock models judged, if they did.
+    /// The history that the lock models judged. `None` if they were not used.
     pub(crate) locks: Option<History>,
     /// A page that shows the first illegal step, if the history is not linearizable.
     pub(crate) violation: Option<String>,
@@ -107,7 +106,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         locks = judged;
         violation = violation.or(page);
     }
-    // What clients saw comes first: it is the reason why people read on.
+    // The checks of what clients saw stay before this check, because they interest readers most.
     checks.push(check_nodes(run));
     // A run that was cut short does not show whether the system recovers.
     let is_patient = |workload: &Workload| *workload != Workload::BlindRetries;
@@ -123,7 +122,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         };
         let recovery = record_report(&patient, &recovery(&patient, rules));
         match &recorded.was_too_busy {
-            // On a busy machine, a correct system can recover too late. It has no reason to refuse requests for ever.
+            // On a busy machine, a correct system can recover too late. But load does not excuse a permanent refusal.
             Some(why)
                 if recovery.verdict == RunVerdict::Invalid
                     && find_final_refusal(history).is_none() =>
@@ -134,16 +133,16 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         }
     }
     checks.push(check_coverage(run, cut_short));
-    // Some results say nothing: what depends on time after clocks ran wrong, and everything if the adapter made a mistake.
+    // Ignore checks that prove nothing: those based on time after a clock drift, and all after an adapter's mistake.
     if faults.iter().any(|fault| {
         fault.fault == Fault::ClockDrift.into_str() && fault.outcome != FaultOutcome::Skipped
     }) {
         ignore_checks_by_time(&mut checks);
     }
     let doubt = recorded.doubt.as_ref();
-    let doubt = doubt.filter(|_| checks.iter().any(CheckResult::accuses));
+    let doubt = doubt.filter(|_| checks.iter().any(CheckResult::invalidates_run));
     if let Some(mistake) = recorded.mistake.as_ref().or(doubt) {
-        // What the clients wrote down is not what the system said.
+        // The history does not show what the system really answered.
         checks.iter_mut().for_each(|check| check.counts = false);
         let promise = "the adapter answers each request once, as the protocol says";
         let why = format!("this is the adapter's mistake: {mistake}");
@@ -165,8 +164,8 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     })
 }
 
-/// Adds the checks on locks. Without a log, the lock models look for an order that explains all answers. Then this returns
-/// the history that they judged, and the page of a violation.
+/// Adds the checks on locks. For a system without an applied log, the lock models search for an order that explains all
+/// answers. In that case, returns the history that the models judged, and an HTML page if they found a violation.
 fn judge_locks(
     run: &RunRecord<'_>,
     history: &History,
@@ -222,7 +221,7 @@ fn ignore_checks_by_time(checks: &mut [CheckResult]) {
     }
 }
 
-/// The verdict on the run, and the reason: the worst of the checks that affect it.
+/// Returns the worst verdict of the checks that count, and the reason. `survived` is appended to a valid run's reason.
 fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, String) {
     let with_verdict = |verdict| {
         let checks = checks.iter();
@@ -246,7 +245,7 @@ fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, Stri
     (RunVerdict::Valid, why)
 }
 
-/// What power cuts took, which a valid run has survived.
+/// Describes how much data the power cuts discarded, for the summary of a valid run.
 fn describe_power_cut_losses(faults: &[FaultRecord]) -> String {
     let lost = faults.iter().filter_map(|fault| fault.lost_bytes);
     let lost: Vec<u64> = lost.collect();
@@ -258,8 +257,8 @@ fn describe_power_cut_losses(faults: &[FaultRecord]) -> String {
     }
 }
 
-/// How the system refuses every request from some moment on, although all faults are healed; `None` if it does not, or if
-/// this may pass.
+/// Returns the most frequent error if no request succeeded after all faults were healed. Returns `None` if a request
+/// succeeded, or if the error looks temporary.
 fn find_final_refusal(history: &History) -> Option<String> {
     let healed = history.last_remark(HEALED)?;
     let mut reasons: BTreeMap<String, u64> = BTreeMap::new();
@@ -276,8 +275,8 @@ fn find_final_refusal(history: &History) -> Option<String> {
         }
     }
     let (reason, _) = reasons.into_iter().max_by_key(|(_, count)| *count)?;
-    // What a system says that is slow, or has no leader yet.
-    let passing = [
+    // Words in the errors of a system that is only slow, or has no leader yet.
+    let temporary = [
         "leader",
         "refused",
         "not sent",
@@ -292,7 +291,7 @@ fn find_final_refusal(history: &History) -> Option<String> {
         "not ready",
     ];
     let lower = reason.to_lowercase();
-    (!passing.iter().any(|word| lower.contains(word))).then_some(reason)
+    (!temporary.iter().any(|word| lower.contains(word))).then_some(reason)
 }
 
 fn new_result(name: &str, promise: &str, verdict: RunVerdict, explanation: String) -> CheckResult {
@@ -313,12 +312,11 @@ fn check_nodes(run: &RunRecord<'_>) -> CheckResult {
     if words.is_empty() {
         (words, verdict) = (vec!["no problems".to_owned()], RunVerdict::Valid);
     }
-    // The promise says nothing of these.
+    // The exit statuses are only listed. They do not change the verdict.
     words.extend_from_slice(&run.recorded.exit_statuses);
     new_result("nodes", promise, verdict, words.join("; "))
 }
 
-/// A finding with the lines of the operations that show it.
 fn new_finding(history: &History, words: String, operations: &[OperationId]) -> FindingRecord {
     let operations = operations.iter();
     let events = operations.flat_map(|id| history.operation(*id).events());
@@ -354,7 +352,7 @@ fn record_report(history: &History, report: &CheckReport) -> CheckResult {
     result
 }
 
-/// The history with these workloads only, and with what belongs to none.
+/// Returns a copy of the history with only the kept workloads, and with the events that belong to no workload.
 fn keep_workloads(
     history: &History,
     is_kept: impl Fn(&str) -> bool,
@@ -368,7 +366,7 @@ fn keep_workloads(
     History::new(events.map(|(_, event)| event.clone()), fail_meaning)
 }
 
-/// Whether all planned faults occurred, and enough operations succeeded.
+/// Checks that all planned faults occurred, and that enough operations succeeded.
 fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
     let mut missing = Vec::new();
     for name in run.expected_faults {
@@ -403,9 +401,9 @@ fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
             let mut of_workload = counts.iter().filter(|count| count.workload == name);
             let acquires = of_workload.find(|count| count.function == "acquire");
             let grants = acquires.map_or(0, |count| count.ok);
-            if grants < LEAST_GRANTS {
+            if grants < MIN_GRANTS {
                 missing.push(format!(
-                    "`{name}` was granted {grants} locks, fewer than {LEAST_GRANTS}"
+                    "`{name}` was granted {grants} locks, fewer than {MIN_GRANTS}"
                 ));
             }
             continue;
@@ -417,10 +415,10 @@ fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
                 && operation.completion.is_some_and(before)
         });
         let count = under_faults.count();
-        if count < LEAST_UNDER_FAULTS {
+        if count < MIN_SUCCESSES_UNDER_FAULTS {
             missing.push(format!(
                 "{count} operations of `{name}` succeeded before everything was healed, fewer than \
-                 {LEAST_UNDER_FAULTS}: give it more --time"
+                 {MIN_SUCCESSES_UNDER_FAULTS}: give it more --time"
             ));
         }
     }

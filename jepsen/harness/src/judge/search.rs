@@ -1,4 +1,4 @@
-//! Searches for an order that explains all answers, and describes an answer that none explains.
+//! Searches for an order of the operations that explains all answers. If there is none, describes the wrong answer.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use crate::run_directory::{CheckResult, RunVerdict};
 const SEARCH_LIMIT: Duration = Duration::from_secs(120);
 const SEARCH_MEMORY_BYTES: u64 = 3 << 30;
 
-/// The result, and a page that shows the first illegal step if there is one, with these facts on top.
+/// Returns the result. For an invalid history, also returns an HTML page with `facts` and the first illegal step.
 pub(super) fn search(
     model: &AnyModel,
     name: &str,

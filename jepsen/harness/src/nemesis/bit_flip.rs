@@ -9,7 +9,8 @@ use derive_more::Display;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// More than the newest record and the block in which it begins. A node that catches up writes large records.
+/// The size of the spared end of the log: more than the newest record plus the block in which that record begins. A
+/// node that catches up writes large records.
 const END_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, Display)]
@@ -22,7 +23,7 @@ pub(super) struct BitFlip {
 }
 
 impl BitFlip {
-    /// Flips a random bit of the files below a folder, except at the end of the last log.
+    /// Flips a random bit in a file under `folder`. The end of the last log is spared.
     pub(super) fn random(folder: &Path, rng: &mut StdRng) -> io::Result<Self> {
         let mut files = Vec::new();
         collect(folder, &mut files)?;

@@ -7,7 +7,7 @@ use rand::RngExt;
 use super::Fault;
 use super::injector::{Heal, Injected, Injector, Result};
 
-/// How long to wait for a restarted node before the next one is restarted. It may be partitioned from the others.
+/// How long to wait for a restarted node before restarting the next node. A partition may keep a node from serving.
 const READY_LIMIT: Duration = Duration::from_secs(5);
 
 impl Injector<'_> {
@@ -74,7 +74,7 @@ impl Injector<'_> {
         };
         self.cluster.nodes[node].preload.clock_rate = rate;
         self.cluster.start(node)?;
-        // A partition may keep the node from serving. The next one is restarted anyway.
+        // A partition may keep the node from serving. The next node is restarted anyway.
         let _ = self.cluster.wait_until_ready(node, READY_LIMIT).await;
         stopped
     }

@@ -17,10 +17,9 @@ const BIT_FLIP_LIMIT: Duration = Duration::from_secs(4);
 /// How long a power cut waits for nodes to serve, and then for clients to write something.
 const SERVE_LIMIT: Duration = Duration::from_secs(4);
 const WRITE_LIMIT: Duration = Duration::from_secs(2);
-/// How many operations must succeed before a cut that is to show something.
-const LEAST_AT_RISK: u64 = 10;
-/// How many of the files that a cut changed are named.
-const MOST_NAMED: usize = 4;
+/// How many operations must succeed before a power cut, so that there is data to lose.
+const MIN_OPERATIONS_AT_RISK: u64 = 10;
+const MAX_LISTED_FILES: usize = 4;
 
 /// How long the children of a killed node may take to end.
 const CHILDREN_LIMIT: Duration = Duration::from_secs(2);
@@ -43,11 +42,11 @@ async fn lose_unsynced(disk: &Cut, mut kept: impl FnMut(u64) -> u64) -> Result<R
     }
 }
 
-fn loss(report: &Report) -> String {
-    let files = report.changes.iter().take(MOST_NAMED);
+fn describe_loss(report: &Report) -> String {
+    let files = report.changes.iter().take(MAX_LISTED_FILES);
     let mut files: Vec<String> = files.map(|path| path.display().to_string()).collect();
-    if report.changes.len() > MOST_NAMED {
-        files.push(format!("{} more", report.changes.len() - MOST_NAMED));
+    if report.changes.len() > MAX_LISTED_FILES {
+        files.push(format!("{} more", report.changes.len() - MAX_LISTED_FILES));
     }
     let files = match &files[..] {
         [] => "no file changed".to_owned(),
@@ -62,8 +61,8 @@ fn loss(report: &Report) -> String {
 impl Injector<'_> {
     pub(super) async fn power_cut(&mut self, fault: Fault) -> Result<Injected> {
         let victims = self.victims(fault).await?;
-        // The first cut takes everything that was not synced, from nodes that have acknowledged something. A run without
-        // such a cut would show nothing. Later ones also hit nodes that have just started.
+        // The first power cut of each kind discards all unsynced data, and waits until clients have had successful
+        // operations. Without such a cut, a run would prove nothing. Later cuts may also hit nodes that just started.
         let takes_all = !self.has_cut_all.contains(&fault);
         let mut doubt = None;
         if takes_all || self.rng.random_bool(0.8) {
@@ -96,7 +95,7 @@ impl Injector<'_> {
             let lost = match lose_unsynced(disk, kept).await {
                 Ok(report) => {
                     lost_bytes += report.lost_bytes;
-                    loss(&report)
+                    describe_loss(&report)
                 }
                 Err(why) => {
                     doubt = Some(why);
@@ -127,7 +126,7 @@ impl Injector<'_> {
         }
         let succeeded = || self.shared.recorder.counts().0;
         let (before, deadline) = (succeeded(), Instant::now() + WRITE_LIMIT);
-        while succeeded() < before + LEAST_AT_RISK {
+        while succeeded() < before + MIN_OPERATIONS_AT_RISK {
             if Instant::now() >= deadline {
                 return Err("nothing was acknowledged before, so nothing was at risk".to_owned());
             }
@@ -140,13 +139,13 @@ impl Injector<'_> {
         self.cluster.nodes[node].preload.disk()
     }
 
-    /// A number that these nodes' disks count.
+    /// Adds up one counter of the disks of these nodes.
     fn sum(&self, nodes: &[usize], count: impl Fn(&Cut) -> u64) -> Result<u64> {
         let counts = nodes.iter().map(|node| self.disk(*node).map(&count));
         counts.sum()
     }
 
-    /// What a fault of syncs did. An error if no node synced while it was active.
+    /// Says how many syncs were slow or failed since their count was `before`. Fails if there were none.
     pub(super) fn disturbed_since(&self, nodes: &[usize], before: u64) -> Result<String> {
         match self.sum(nodes, Cut::disturbed_syncs)? - before {
             0 => Err("no sync was slow or failed meanwhile".to_owned()),
@@ -178,14 +177,14 @@ impl Injector<'_> {
     pub(super) async fn replace_failed_disk(&mut self, node: usize) -> Result<()> {
         self.ensure_down(node)?;
         self.cluster.nodes[node].may_exit = false;
-        // After a failed sync, nobody knows what the disk contains of the page cache.
+        // After a failed sync, it is unknown which parts of the page cache have reached the disk.
         lose_unsynced(self.disk(node)?, |_| 0).await?;
         self.cluster.start(node)
     }
 
     pub(super) fn fill_disks(&mut self) -> Result<Injected> {
         let mut nodes = self.running_members()?;
-        // Mostly a minority, so that the others can go on.
+        // Usually fill only a minority of the disks, so that the other nodes can continue.
         let most = if self.rng.random_bool(0.7) {
             self.minority().min(nodes.len())
         } else {
@@ -200,7 +199,7 @@ impl Injector<'_> {
         Ok(self.injected(nodes, Heal::FullDisks(before)))
     }
 
-    /// Frees the disks and restarts the nodes. Returns what the full disks did.
+    /// Frees the disks and restarts the nodes. Returns a description of the effect that the full disks had.
     pub(super) fn free_disks(&mut self, nodes: &[usize], before: u64) -> Result<String> {
         self.cluster.describe_unexpected_exits();
         let refused = self.sum(nodes, Cut::refused_writes)? - before;
@@ -223,7 +222,7 @@ impl Injector<'_> {
         }
     }
 
-    /// Flips a bit of a node's data and starts the node. It must either work correctly or reject the data.
+    /// Flips a bit of a node's data and starts the node. The node must either work correctly or reject the data.
     pub(super) async fn flip_bit(&mut self) -> Result<Injected> {
         let node = self.victims(Fault::BitFlip).await?[0];
         self.cluster.kill(node)?;
@@ -240,7 +239,7 @@ impl Injector<'_> {
         let target = format!("{}, {flip}", self.cluster.name(node));
         self.cluster.nodes[node].may_exit = true;
         self.cluster.start(node)?;
-        // A partition may keep the node from serving. That does not mean that it rejects the data.
+        // A partition may keep the node from serving, so a timeout does not mean that the node rejects the data.
         let _ = self.cluster.wait_until_ready(node, BIT_FLIP_LIMIT).await;
         self.cluster.describe_unexpected_exits();
         let is_down = self.cluster.state(node) == ProcessState::Down;
@@ -278,6 +277,6 @@ mod tests {
         let disk = preload.disk().unwrap();
         assert!(disk.apply().is_err(), "the child still runs");
         let report = lose_unsynced(disk, |_| 0).await.unwrap();
-        assert_eq!(loss(&report), "all was synced, no file changed");
+        assert_eq!(describe_loss(&report), "all was synced, no file changed");
     }
 }

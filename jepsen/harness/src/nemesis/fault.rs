@@ -1,4 +1,4 @@
-//! The faults that exist: their names, groups, durations, and what they need.
+//! Lists all faults, with their names, groups, durations and requirements.
 
 use faults::find_faketime;
 use itertools::Itertools;
@@ -6,7 +6,7 @@ use strum::IntoStaticStr;
 
 use crate::system::Feature;
 
-/// What the nodes must be started with, so that a fault can be injected.
+/// A library that must be preloaded into the nodes before a fault can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Library {
     Faketime,
@@ -25,8 +25,8 @@ pub(super) enum Class {
 }
 
 impl Class {
-    /// Whether faults of both classes can be active at the same time. While some clients are paused, the others
-    /// must get on, or the pause shows nothing.
+    /// Whether faults of both classes can be active at the same time. While some clients are paused, the other clients
+    /// must be able to work. Otherwise the pause tests nothing.
     pub(super) fn is_compatible_with(self, other: Class) -> bool {
         match (self, other) {
             (Class::Clients, other) | (other, Class::Clients) => other == Class::Operations,
@@ -70,6 +70,7 @@ macro_rules! faults {
     };
 }
 
+// Columns: name, group, class, duration in milliseconds, needed features, description.
 faults! {
     PartitionHalves "partition" Network 1500..5000 [Peers] "splits the nodes into two halves";
     PartitionOne "partition" Network 1500..5000 [Peers] "isolates one node";
@@ -127,7 +128,7 @@ impl Fault {
     }
 }
 
-/// The faults that `--nemesis` names: single faults, groups, `all` or `none`.
+/// Returns the faults that `--nemesis` selects. Each name is a single fault, a group, `all` or `none`.
 pub(crate) fn select(names: &[String]) -> Result<Vec<Fault>, String> {
     if names.len() > 1 && names.iter().any(|name| name == "none") {
         return Err("`none` cannot be combined with other faults".to_owned());

@@ -1,4 +1,4 @@
-//! Injects a fault into the cluster, and heals it. `network`, `processes`, `clocks` and `disks` say what each fault does.
+//! Injects a fault into the cluster, and heals it. `network`, `processes`, `clocks` and `disks` implement the faults.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(super) struct Injected {
     pub(super) doubt: Option<String>,
     /// What else was observed.
     pub(super) note: Option<String>,
-    /// How many unsynced bytes a power cut took.
+    /// How many unsynced bytes a power cut discarded.
     pub(super) lost_bytes: Option<u64>,
     pub(super) heal: Heal,
 }
@@ -40,8 +40,9 @@ impl Injected {
     }
 }
 
+/// What must be done to end a fault.
 pub(super) enum Heal {
-    /// The fault is over.
+    /// The fault is already over.
     Nothing,
     Network,
     Start,
@@ -49,20 +50,20 @@ pub(super) enum Heal {
     /// The clients with these numbers.
     ResumeClients(Vec<usize>),
     ClockOffsets,
-    /// The nodes are restarted.
+    /// Restart the nodes with normal clocks.
     ClockRates,
-    /// The nodes are restarted. With the number of writes that had been refused before.
+    /// Free the disks and restart the nodes. The number is the count of refused writes before the fault.
     FullDisks(u64),
-    /// With the number of syncs that had been disturbed before.
+    /// The number is the count of slow or failed syncs before the fault.
     SlowSyncs(u64),
-    /// The node loses power and is started. With the number of syncs that had been disturbed before.
+    /// Cut the node's power and start the node again. The number is as in `SlowSyncs`.
     FailedSyncs(u64),
-    /// The node is restarted.
+    /// Restore the bit and restart the node.
     BitFlip(BitFlip),
     Snapshots(tokio::task::JoinHandle<()>),
 }
 
-/// The error says why a fault could not be injected, or not be healed.
+/// The error says why a fault could not be injected or healed.
 pub(super) type Result<T> = std::result::Result<T, String>;
 
 pub(super) struct Injector<'r> {
@@ -71,7 +72,7 @@ pub(super) struct Injector<'r> {
     pub(super) rng: StdRng,
     /// When the run ends. Faults that need more time are not injected.
     pub(super) deadline: Instant,
-    /// The kinds of power cuts that have taken everything unsynced from nodes in use.
+    /// The kinds of power cut that have already discarded all unsynced data of nodes that clients were using.
     pub(super) has_cut_all: BTreeSet<Fault>,
 }
 
@@ -108,7 +109,7 @@ impl Injector<'_> {
         }
     }
 
-    /// A fault that affects these nodes.
+    /// Describes a fault whose target is the names of these nodes.
     pub(super) fn injected(&self, nodes: Vec<usize>, heal: Heal) -> Injected {
         Injected::new(self.cluster.names(&nodes), nodes, heal)
     }
@@ -171,7 +172,7 @@ impl Injector<'_> {
         Ok(())
     }
 
-    /// The members in random order. An error if there are fewer than `least`.
+    /// Returns the members in random order. Fails if there are fewer than `least`.
     pub(super) fn members(&mut self, least: usize) -> Result<Vec<usize>> {
         let mut members = self.cluster.members.clone();
         members.shuffle(&mut self.rng);
@@ -187,12 +188,12 @@ impl Injector<'_> {
         leader.ok_or_else(|| "no node says that it leads".to_owned())
     }
 
-    /// The largest number of nodes that may fail while the others can go on; at least one.
+    /// The largest number of nodes that can fail and still leave a majority, but at least 1.
     pub(super) fn minority(&self) -> usize {
         ((self.cluster.members.len() - 1) / 2).max(1)
     }
 
-    /// The running members in random order; at least one.
+    /// Returns the running members in random order. Fails if no member runs.
     pub(super) fn running_members(&mut self) -> Result<Vec<usize>> {
         let mut running = self.cluster.running_members();
         running.shuffle(&mut self.rng);
@@ -203,7 +204,7 @@ impl Injector<'_> {
         }
     }
 
-    /// Kills a node that may have exited because of a fault.
+    /// Kills a node, unless it has already exited because of a fault.
     pub(super) fn ensure_down(&mut self, node: usize) -> Result<()> {
         match self.cluster.state(node) {
             ProcessState::Down => Ok(()),

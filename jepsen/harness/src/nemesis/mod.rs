@@ -27,9 +27,9 @@ use crate::workload::Shared;
 
 /// The event in the history that says that everything is healed.
 pub(crate) const HEALED: &str = "heal-all";
-const MOST_ACTIVE: usize = 2;
-/// How often a fault that is incompatible with the active ones lets others go first.
-const MOST_OVERTAKEN: usize = 2;
+const MAX_ACTIVE_FAULTS: usize = 2;
+/// How many later faults may overtake a queued fault that is incompatible with the active faults.
+const MAX_OVERTAKES: usize = 2;
 
 struct ActiveFault {
     fault: Fault,
@@ -44,7 +44,7 @@ pub(crate) struct Nemesis<'r> {
     out: LinesWriter,
     faults: Vec<Fault>,
     queue: VecDeque<Fault>,
-    /// How often others have overtaken the first fault of the queue.
+    /// How many faults have overtaken the first fault of the queue.
     overtaken: usize,
     rng: StdRng,
     active: Vec<ActiveFault>,
@@ -87,7 +87,7 @@ impl<'r> Nemesis<'r> {
         active.map(|active| active.fault.into_str()).join(" ")
     }
 
-    /// Takes the next fault that is compatible with the active ones from the queue.
+    /// Removes from the queue the first fault that is compatible with the active faults.
     fn next_fault(&mut self) -> Option<Fault> {
         if self.queue.is_empty() {
             self.queue = shuffle_faults(&self.faults, &mut self.rng);
@@ -99,7 +99,7 @@ impl<'r> Nemesis<'r> {
         let at = self.queue.iter().position(is_compatible)?;
         if at == 0 {
             self.overtaken = 0;
-        } else if self.overtaken < MOST_OVERTAKEN {
+        } else if self.overtaken < MAX_OVERTAKES {
             self.overtaken += 1;
         } else {
             // Otherwise a fault that is compatible with few others might never run.
@@ -108,7 +108,7 @@ impl<'r> Nemesis<'r> {
         self.queue.remove(at)
     }
 
-    /// Injects and heals faults until the given time. An error if a node exits unexpectedly.
+    /// Injects and heals faults until the given time. Fails if a node exits unexpectedly.
     pub(crate) async fn run(&mut self, until: Instant) -> Result<(), String> {
         while Instant::now() < until {
             if let [exit, ..] = &self.injector.cluster.describe_unexpected_exits()[..] {
@@ -120,7 +120,7 @@ impl<'r> Nemesis<'r> {
                 let active = self.active.remove(over);
                 self.heal(active).await;
                 self.next = self.next.max(Instant::now() + self.random_ms(200, 1_000));
-            } else if now >= self.next && self.active.len() < MOST_ACTIVE {
+            } else if now >= self.next && self.active.len() < MAX_ACTIVE_FAULTS {
                 if let Some(fault) = self.next_fault() {
                     self.inject(fault).await;
                 }
@@ -206,7 +206,7 @@ impl<'r> Nemesis<'r> {
     }
 
     fn save(&mut self, record: FaultRecord) {
-        // If the disk is full, writing the results will fail as well, and say so.
+        // If the disk is full, writing the results will fail too, and that error is reported.
         let _ = self.out.push(&record);
         self.records.push(record);
     }
@@ -224,7 +224,7 @@ impl<'r> Nemesis<'r> {
     }
 }
 
-/// Shuffles the faults so that every group comes once before any comes twice.
+/// Shuffles the faults so that every group occurs once before any group occurs twice.
 fn shuffle_faults(faults: &[Fault], rng: &mut StdRng) -> VecDeque<Fault> {
     let mut faults = faults.to_vec();
     faults.shuffle(rng);

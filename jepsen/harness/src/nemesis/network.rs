@@ -9,7 +9,7 @@ use rand::RngExt;
 use super::Fault;
 use super::injector::{Heal, Injected, Injector, Result};
 
-/// Stops everything that is sent from one of `from` to one of `to`.
+/// Blocks all traffic from the nodes in `from` to the nodes in `to`.
 fn cut_links(rules: &mut Rules, from: &[usize], to: &[usize]) {
     for (from, to) in iproduct!(from, to) {
         rules.insert((End::Node(*from), End::Node(*to)), Rule::Blackhole);

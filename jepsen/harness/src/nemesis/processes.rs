@@ -12,13 +12,13 @@ use crate::system::AdminRequest;
 
 /// How long a new member may take to serve.
 const JOIN_LIMIT: Duration = Duration::from_secs(30);
-/// How long to wait for a restarted node before the next one is restarted.
+/// How long to wait for a restarted node before restarting the next node.
 const SERVE_LIMIT: Duration = Duration::from_secs(2);
-/// How long a pause of clients waits for one that uses an unguarded resource.
+/// How long the fault `pause-clients` waits for a client that is using an unguarded resource.
 const RESOURCE_USER_LIMIT: Duration = Duration::from_secs(3);
 
 impl Injector<'_> {
-    /// The running members that a fault affects.
+    /// Chooses the running members that a fault will affect.
     pub(super) async fn victims(&mut self, fault: Fault) -> Result<Vec<usize>> {
         if matches!(fault, Fault::KillLeader | Fault::PauseLeader) {
             return Ok(vec![self.leader().await?]);
@@ -77,7 +77,7 @@ impl Injector<'_> {
         Ok(Injected::new(target, Vec::new(), heal))
     }
 
-    /// Resumes all of these clients, even if one of them fails.
+    /// Tries to resume all of these clients, even if resuming one of them fails.
     pub(super) fn resume_clients(&self, clients: &[usize]) -> Result<()> {
         let resume = |client: &usize| {
             let resumed = self.shared.processes[*client].resume();
@@ -106,7 +106,7 @@ impl Injector<'_> {
             problem = stopped.unwrap_or_else(Some).or(problem);
             self.cluster.start(node)?;
             restarted.push(node);
-            // A partition may keep the node from serving. The next one is restarted anyway.
+            // A partition may keep the node from serving. The next node is restarted anyway.
             let _ = self.cluster.wait_until_ready(node, SERVE_LIMIT).await;
         }
         Ok(Injected {
@@ -131,7 +131,7 @@ impl Injector<'_> {
         })
     }
 
-    /// Starts a spare node, which joins, and removes a member for good.
+    /// Lets a spare node join the cluster, and then removes an old member permanently.
     pub(super) async fn replace_member(&mut self) -> Result<Injected> {
         self.members(3)?;
         let spare = self.cluster.find_unused_node();

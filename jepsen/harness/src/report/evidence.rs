@@ -1,4 +1,4 @@
-//! What happened around the first finding of a check.
+//! Collects the context of a check's first finding for the report: nearby events, faults, and the leader.
 
 use std::collections::BTreeSet;
 
@@ -8,13 +8,11 @@ use super::{Sources, duration_text, seconds_text, shorten};
 use crate::history::locks_of;
 use crate::run_directory::{CheckResult, ClusterSample, FaultOutcome, FaultRecord, RunVerdict};
 
-/// How many events are shown before and after the finding.
-const MOST_BEFORE: usize = 14;
-const MOST_AFTER: usize = 6;
-/// How many events are searched in each direction.
-const MOST_SEARCHED: usize = 20_000;
-const MOST_CHARACTERS: usize = 300;
-const MOST_FAULTS: usize = 8;
+const EVENTS_BEFORE: usize = 14;
+const EVENTS_AFTER: usize = 6;
+const SEARCHED_EVENTS: usize = 20_000;
+const MAX_EVENT_CHARS: usize = 300;
+const MAX_FAULTS: usize = 8;
 
 /// The context of a finding.
 pub(super) struct Evidence<'r> {
@@ -34,7 +32,7 @@ pub(super) struct EventRow {
     pub(super) is_evidence: bool,
 }
 
-/// The contexts of the first findings of all checks that did not pass.
+/// Returns the context of the first finding of each check that did not pass.
 pub(super) fn evidence(sources: &Sources) -> Vec<Evidence<'_>> {
     let (Some(results), Some(history)) = (&sources.results, &sources.history) else {
         return Vec::new();
@@ -56,7 +54,7 @@ impl<'r> Evidence<'r> {
         let first = own.first().and_then(|first| events[*first].time_ns);
         let begin_ns = first.unwrap_or(time_ns);
 
-        // Events of the same locks, of the same processes, and of the nemesis.
+        // An event is related if it has the same lock or process as the finding, or if it comes from the nemesis.
         let own_events = || own.iter().map(|index| &events[*index]);
         let processes: BTreeSet<&Process> = own_events().map(|event| &event.process).collect();
         let locks = |event: &'_ Event| -> Vec<Value> {
@@ -70,11 +68,11 @@ impl<'r> Evidence<'r> {
                 || processes.contains(&event.process)
                 || locks(event).iter().any(|lock| own_locks.contains(lock))
         };
-        let before = (0..=last).rev().take(MOST_SEARCHED).filter(is_related);
-        let after = (last + 1..events.len()).take(MOST_SEARCHED);
+        let before = (0..=last).rev().take(SEARCHED_EVENTS).filter(is_related);
+        let after = (last + 1..events.len()).take(SEARCHED_EVENTS);
         let after = after.filter(is_related);
-        let mut shown: BTreeSet<usize> = own.iter().copied().take(MOST_BEFORE).collect();
-        shown.extend(before.take(MOST_BEFORE).chain(after.take(MOST_AFTER)));
+        let mut shown: BTreeSet<usize> = own.iter().copied().take(EVENTS_BEFORE).collect();
+        shown.extend(before.take(EVENTS_BEFORE).chain(after.take(EVENTS_AFTER)));
         let row = |index: usize| EventRow::new(&events[index], own.contains(&index));
         Some(Evidence {
             check,
@@ -101,13 +99,13 @@ impl EventRow {
                 None => event.process.to_string(),
             },
             kind: event.client().map_or("nemesis", |_| event.kind.into_str()),
-            text: shorten(&text, MOST_CHARACTERS),
+            text: shorten(&text, MAX_EVENT_CHARS),
             is_evidence,
         }
     }
 }
 
-/// The faults and the leader at a moment, and the faults since the evidence began.
+/// Describes the faults and the leader at `time_ns`, and the faults since `begin_ns`.
 fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
     let faults = sources.faults.iter();
     let faults = faults.filter(|fault| fault.outcome != FaultOutcome::Skipped);
@@ -130,7 +128,7 @@ fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
     let faults = if since.len() > active.len() {
         format!(
             "{faults} Faults since the first marked event: {}.",
-            since[since.len().saturating_sub(MOST_FAULTS)..].join(", ")
+            since[since.len().saturating_sub(MAX_FAULTS)..].join(", ")
         )
     } else {
         faults

@@ -1,5 +1,5 @@
-//! Who held which lock from when to when, as the clients saw it: from the answer to the release, or until the lease
-//! expired.
+//! Computes who held which lock at what time, as the clients saw it. A hold begins with the answer to the acquire, and
+//! ends with the release or when the lease expires.
 
 use std::collections::HashMap;
 
@@ -19,7 +19,7 @@ pub(super) struct Hold {
     pub(super) title: String,
 }
 
-/// All holds, by the time at which they began.
+/// Returns all holds, sorted by their start.
 pub(super) fn holds(record: &GrantHistory<'_>, end_ns: u64) -> Vec<Hold> {
     let mut renewals: HashMap<&Holder, Vec<u64>> = HashMap::new();
     for renewal in &record.renewals {

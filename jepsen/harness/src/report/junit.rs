@@ -1,4 +1,4 @@
-//! The results of a run as JUnit's XML, which CI systems show: a test case for each check.
+//! Writes the results of a run as JUnit XML, which CI systems can show. Each check is a test case.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ impl JUnit {
     }
 }
 
-/// Whether the results of a run can be written there: better before the run than after it.
+/// Checks the path of `--junit`, so that a wrong path is reported before the run and not after it.
 pub(crate) fn check_junit(path: &Path) -> Result<(), String> {
     let folder = path.parent().filter(|folder| *folder != Path::new(""));
     match folder {
@@ -43,7 +43,7 @@ pub(crate) fn check_junit(path: &Path) -> Result<(), String> {
     }
 }
 
-/// Writes the results of a run. `run` says what was run, and `command` repeats it. An error is a run that failed.
+/// Writes the results of a run. `run` names the run, and `command` repeats it. `results` is `Err` if the run failed.
 pub(crate) fn write_junit(
     path: &Path,
     run: &str,
@@ -88,7 +88,7 @@ fn new_case(check: &CheckResult, command: &str) -> Case {
     }
 }
 
-/// Without the control characters that XML forbids.
+/// Removes the control characters that XML forbids.
 fn remove_forbidden_characters(text: &str) -> String {
     let is_allowed = |letter: &char| !letter.is_control() || matches!(letter, '\n' | '\t');
     text.chars().filter(is_allowed).collect()

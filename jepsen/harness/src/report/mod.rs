@@ -1,4 +1,4 @@
-//! The report of a run: one page that loads nothing, made only from the run's folder.
+//! Writes the report of a run from the files in the run's folder. The report is one self-contained HTML page.
 
 mod evidence;
 mod holds;
@@ -25,10 +25,9 @@ use evidence::{Evidence, evidence};
 pub(crate) use junit::{check_junit, write_junit};
 use timeline::Timeline;
 
-/// How many reasons, findings and lines are listed at most.
+/// The maximum length of each list of errors, findings or faults.
 const MOST_LISTED: usize = 25;
-/// How many characters of a finding are the headline.
-const MOST_IN_HEADLINE: usize = 240;
+const MAX_HEADLINE_CHARS: usize = 240;
 
 pub(crate) fn run(arguments: &ReportArguments) -> Result<u8, String> {
     let page = write(&RunDirectory::open(&arguments.dir))?;
@@ -93,7 +92,7 @@ impl Sources {
         })
     }
 
-    /// The time of the last event; at least 1.
+    /// Returns the time of the last event or sample, but at least 1.
     fn end_ns(&self) -> u64 {
         let last_event = self.history.iter().flat_map(History::events).last();
         let last_sample = self.samples.last().map(|sample| sample.time_ns);
@@ -177,9 +176,9 @@ fn explain_verdict(results: Option<&Results>) -> String {
         RunVerdict::Valid => "No promise was broken, and everything that was planned happened.",
         RunVerdict::Invalid => {
             let mut checks = results.checks.iter();
-            let failed = checks.find(|check| check.accuses());
+            let failed = checks.find(|check| check.invalidates_run());
             let found = failed.map_or("", CheckResult::first_finding);
-            return shorten(found, MOST_IN_HEADLINE);
+            return shorten(found, MAX_HEADLINE_CHARS);
         }
         RunVerdict::Unknown => {
             "No broken promise was found, but too little happened to conclude that there is none."
@@ -211,7 +210,7 @@ fn facts(run: &RunDescription) -> Vec<(&'static str, String)> {
     facts
 }
 
-/// By function: how many operations succeeded, and the 50th, 90th, 99th and last percentile of their latency.
+/// Returns for each function the number of successes, and their latency: 50th, 90th and 99th percentile, and maximum.
 fn latencies(history: &History) -> Vec<(&str, usize, [String; 4])> {
     let mut functions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for operation in history.operations() {
@@ -247,7 +246,7 @@ fn errors(history: &History) -> Vec<(FailedOperations<'_>, usize)> {
             Some(error) => error.field("code").unwrap_or(error).to_plain_text(),
             None => "the run ended first".to_owned(),
         };
-        // Errors that differ only in a port count as one.
+        // Hide the digits, so that errors that differ only in a port number are counted together.
         let reason = reason.replace(|letter: char| letter.is_ascii_digit(), "#");
         let key = (&*operation.function, outcome, shorten(&reason, 160));
         *counts.entry(key).or_default() += 1;

@@ -3,11 +3,11 @@ use std::fs;
 use super::*;
 use serde_json::json;
 
-/// Everything that comes from outside contains this. If it were not escaped, the page would have another script.
+/// The tests put this into every text from outside. If it were not escaped, the page would have a second script.
 const MARKUP: &str = "<script>alert('x')</script>\"'&";
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Writes the folder of a run with so many grants, of which the last two overlap.
+/// Writes the folder of a run with `grants` grants. A finding names the last two grants.
 fn run_folder(verdict: &str, grants: u64) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let write = |name, text: String| fs::write(folder.path().join(name), text).unwrap();
@@ -93,7 +93,7 @@ fn page_begins_with_the_verdict() {
         ],
     );
     assert_eq!(page.matches("evidence\"><td").count(), 2);
-    // The holds that the check names.
+    // The timeline marks the holds that the finding names.
     assert!(page.contains(" evidence\" x="));
 }
 

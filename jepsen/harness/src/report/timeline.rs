@@ -1,4 +1,4 @@
-//! The timeline: faults, leader, nodes, latency and lock holders on one time axis, each in a lane of its own.
+//! Lays out the report's timeline: faults, leader, nodes, latency and lock holders, each in its own lane.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -15,23 +15,23 @@ const LATENCY_HEIGHT: f64 = 120.0;
 const AXIS_HEIGHT: f64 = 22.0;
 /// The space above a group of lanes.
 const GROUP_GAP: f64 = 6.0;
-/// Labels need this height.
+/// A row that is lower than this shows no labels.
 const LABEL_HEIGHT: f64 = 14.0;
-/// More holds and lanes of locks are left out, so that the page of a long run stays small.
-const MOST_HOLDS: usize = 12_000;
-const MOST_LOCK_LANES: usize = 60;
-/// More points of one colour are thinned out.
-const MOST_POINTS: usize = 6_000;
-/// How many rows a lane has at most for things that overlap.
-const MOST_ROWS: usize = 4;
+/// Holds and lock lanes beyond these limits are left out, so that the page of a long run stays small.
+const MAX_HOLDS: usize = 12_000;
+const MAX_LOCK_LANES: usize = 60;
+/// If one colour has more points than this, only some of them are drawn.
+const MAX_POINTS: usize = 6_000;
+/// The maximum number of rows into which a lane is split when its spans overlap.
+const MAX_ROWS: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Timeline {
     pub(super) height: f64,
-    /// Places on the time axis.
+    /// The x coordinates and the labels of the marks on the time axis.
     pub(super) ticks: Vec<(f64, String)>,
     pub(super) lanes: Vec<Lane>,
-    /// What is left out.
+    /// Notes that tell the reader what the timeline leaves out.
     pub(super) notes: Vec<String>,
     pub(super) has_leaders: bool,
     pub(super) has_holds: bool,
@@ -44,12 +44,12 @@ pub(super) struct Lane {
     pub(super) y: f64,
     pub(super) begins_group: bool,
     pub(super) spans: Vec<Span>,
-    /// Paths of points, with their classes.
+    /// Pairs of a CSS class and an SVG path that draws points.
     pub(super) points: Vec<(&'static str, String)>,
     pub(super) y_ticks: Vec<(f64, String)>,
 }
 
-/// Something with a duration.
+/// A bar on the timeline, such as a fault or a hold.
 pub(super) struct Span {
     pub(super) from_ns: u64,
     pub(super) until_ns: u64,
@@ -58,12 +58,12 @@ pub(super) struct Span {
     pub(super) class: String,
     /// Shown if there is room for it.
     pub(super) label: String,
-    /// Shown when pointed at.
+    /// The tooltip.
     pub(super) title: String,
 }
 
 impl Span {
-    /// A span that has no place yet.
+    /// Creates a span. [`Timeline::add_spans`] sets its `y` and `height` later.
     fn new(from_ns: u64, until_ns: u64, class: String, label: String, title: &str) -> Self {
         let title = format!(
             "{title}\n{} to {} ({})",
@@ -84,7 +84,7 @@ impl Span {
 }
 
 impl Timeline {
-    /// Draws a run. `evidence` are the lines of the history that findings name.
+    /// Lays out a run. `evidence` holds the numbers of the history lines that findings refer to.
     pub(super) fn new(sources: &Sources, holds: &[Hold], evidence: &BTreeSet<u64>) -> Self {
         let mut timeline = Timeline {
             height: AXIS_HEIGHT,
@@ -102,12 +102,12 @@ impl Timeline {
         timeline
     }
 
-    /// How wide a span is, so that it can be seen.
+    /// Returns the width of a span. Very short spans get a minimum width, so that they are visible.
     pub(super) fn width(&self, span: &Span) -> f64 {
         (self.x(span.until_ns) - self.x(span.from_ns)).max(0.05)
     }
 
-    /// The place of a moment on the time axis.
+    /// Returns the x coordinate of a moment.
     pub(super) fn x(&self, time_ns: u64) -> f64 {
         WIDTH * time_ns.min(self.end_ns) as f64 / self.end_ns as f64
     }
@@ -146,7 +146,7 @@ impl Timeline {
         let mut rows = Vec::new();
         for span in &spans {
             let free = row_ends.iter().position(|end| *end <= span.from_ns);
-            let row = free.unwrap_or(row_ends.len()).min(MOST_ROWS - 1);
+            let row = free.unwrap_or(row_ends.len()).min(MAX_ROWS - 1);
             row_ends.resize(row_ends.len().max(row + 1), 0);
             row_ends[row] = row_ends[row].max(span.until_ns);
             rows.push(row);
@@ -252,7 +252,7 @@ impl Timeline {
     /// Adds the holders of all locks. Locks of a workload share a lane if they are not held at the same time.
     fn add_locks(&mut self, history: &History, holds: &[Hold], evidence: &BTreeSet<u64>) {
         let is_evidence = |hold: &Hold| evidence.contains(&hold.line);
-        let shown = holds.len().min(MOST_HOLDS);
+        let shown = holds.len().min(MAX_HOLDS);
         if shown < holds.len() {
             self.notes.push(format!(
                 "The first {shown} of {} holds are shown, and those that checks name.",
@@ -284,13 +284,13 @@ impl Timeline {
             lanes.map(move |(number, (_, holds))| (workload, number == 0, holds))
         });
         let lanes: Vec<_> = lanes.collect();
-        if lanes.len() > MOST_LOCK_LANES {
+        if lanes.len() > MAX_LOCK_LANES {
             let count = lanes.len();
             self.notes.push(format!(
-                "{MOST_LOCK_LANES} of {count} lanes of locks are shown."
+                "{MAX_LOCK_LANES} of {count} lanes of locks are shown."
             ));
         }
-        for (workload, begins_group, holds) in lanes.into_iter().take(MOST_LOCK_LANES) {
+        for (workload, begins_group, holds) in lanes.into_iter().take(MAX_LOCK_LANES) {
             let piece = |hold: &&Hold| {
                 let client = history.operation(hold.operation).client;
                 let mut class = format!("hold h{} {}", client % 6, hold.end);
@@ -313,14 +313,14 @@ fn with_term(text: String, term: Option<u64>) -> String {
     }
 }
 
-/// The class and the description of a node's state.
+/// Returns the CSS class and the description of a node's state.
 fn node_state(node: &NodeSample) -> (&'static str, String) {
     match (&*node.process, node.reachable, node.leads) {
         ("down", ..) => ("down", "down".to_owned()),
         ("paused", ..) => ("paused", "paused".to_owned()),
         (_, false, _) => ("silent", "no answer".to_owned()),
         (_, true, true) => ("leads", with_term("leads".to_owned(), node.term)),
-        // The adapters of other systems do not know who leads.
+        // Adapters report no term, and many do not know the leader. So the label is not "follows".
         (_, true, false) if node.term.is_none() => ("follows", "serves".to_owned()),
         (_, true, false) => ("follows", with_term("follows".to_owned(), node.term)),
     }
@@ -346,14 +346,14 @@ fn find_periods<T: PartialEq>(
     periods.into_iter().filter_map(known).collect()
 }
 
-/// A path whose round line ends are the points. Of points that overlap, one is drawn.
+/// Builds an SVG path that draws each point as a line of length 0 with round ends. Overlapping points are drawn once.
 fn points_path(points: &[(f64, f64)]) -> String {
     let mut cell = 0.5;
     loop {
         let mut seen = HashSet::new();
         let is_new = |(x, y): &&(f64, f64)| seen.insert(((x / cell) as u32, (y / cell) as u32));
         let kept: Vec<&(f64, f64)> = points.iter().filter(is_new).collect();
-        if kept.len() <= MOST_POINTS {
+        if kept.len() <= MAX_POINTS {
             let mut points = kept.iter().map(|(x, y)| format!("M{x:.1} {y:.1}h0"));
             return points.join("");
         }
@@ -395,7 +395,7 @@ mod tests {
         let crowd = (0..200_000).map(|n| (f64::from(n % 997) / 2.0, f64::from(n / 997)));
         let points: Vec<(f64, f64)> = crowd.chain([(900.0, 20.0)]).collect();
         let path = points_path(&points);
-        assert!((1_000..=MOST_POINTS).contains(&path.matches('M').count()));
+        assert!((1_000..=MAX_POINTS).contains(&path.matches('M').count()));
         assert!(path.contains("M900.0 20.0h0"));
     }
 }

@@ -1,4 +1,4 @@
-//! Runs clients and the nemesis side by side, then clients alone, and records what happens.
+//! Runs the clients while the nemesis injects faults, then runs the clients without faults. Records what happens.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use crate::system::Feature;
 use crate::system::client_process::{ClientHandle, ClientProcess};
 use crate::workload::{Client, Shared, Workload};
 
-/// The longest wait for the first success before the first fault, unless the run is shorter.
+/// How long the first fault waits for a successful operation. A shorter run waits at most its own duration.
 const SERVE_LIMIT: Duration = Duration::from_secs(20);
 /// How long members may take to serve after everything is healed.
 const HEAL_LIMIT: Duration = Duration::from_secs(40);
 /// How long clients may take to finish their last requests.
 const STOP_LIMIT: Duration = Duration::from_secs(15);
-/// How long `setup` may take, and one attempt of it.
+/// The time limits for all attempts at `setup` together, and for a single attempt.
 const SETUP_LIMIT: Duration = Duration::from_secs(60);
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,7 +39,7 @@ pub(super) async fn drive(
     cluster: &mut Cluster,
 ) -> Result<Recorded, String> {
     let file_error = |error: io::Error| format!("{}: {error}", directory.root().display());
-    // Start a process for each client. The first one creates the tables or buckets, if the system needs any.
+    // Start a process for each client. The first client creates the tables or buckets, if the system needs any.
     let mut processes = Vec::new();
     for (number, nodes) in cluster.client_addresses.iter().enumerate() {
         let started = ClientProcess::start(&plan.system, nodes.clone()).await;
@@ -49,7 +49,7 @@ pub(super) async fn drive(
     if plan.system.features.contains(&Feature::Setup) {
         set_up(&mut processes[0], cluster.members.len()).await?;
     }
-    // Let all clients repeat their workloads until `stop` says so. They record what they request and what they are answered.
+    // Let all clients repeat their workloads until `stop` becomes true. They record their requests and the answers.
     let handles: Vec<ClientHandle> = processes.iter().map(ClientProcess::handle).collect();
     let (stop, stopping) = watch::channel(false);
     let features = plan.system.features.clone();
@@ -63,7 +63,7 @@ pub(super) async fn drive(
     let samples = directory.lines(CLUSTER).map_err(file_error)?;
     let sampling = tokio::spawn(sample(cluster.sampler(), recorder.clone(), samples));
     let mut clients = JoinSet::new();
-    // A step has about four requests.
+    // One step of a workload makes about four requests.
     let pause = Duration::from_secs_f64(4.0 * plan.clients as f64 / plan.rate);
     for (number, process) in processes.into_iter().enumerate() {
         let workload = plan.workloads[number % plan.workloads.len()];
@@ -126,7 +126,7 @@ pub(super) async fn drive(
         format!("this machine was too busy to show a recovery: {nodes} waited for a processor longer than they ran")
     });
 
-    // Stop the clients. Those that owe an answer make the run unknown.
+    // Stop the clients. If a client still does not answer its last request, the run cannot be valid.
     stop.send_replace(true);
     let finished = tokio::time::timeout(STOP_LIMIT, async {
         while let Some(ended) = clients.join_next().await {
@@ -154,7 +154,7 @@ pub(super) async fn drive(
     })
 }
 
-/// Lets the adapter create what its clients need. Asks one node after the other until one has done it.
+/// Lets the adapter create what its clients need. Tries the nodes in turn until the request succeeds.
 async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<(), String> {
     let request = Invocation::new("setup", None, Value::Nil);
     let deadline = Instant::now() + SETUP_LIMIT;

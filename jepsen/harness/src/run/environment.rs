@@ -1,27 +1,29 @@
-//! The environment variables that decide what a run tests. Without them, the command that repeats the run would test
-//! something else.
+//! Finds the environment variables that affect a run, so that the command that repeats the run can set them too. A
+//! variable counts if it selects a planted bug, or if its name occurs in the adapter's file.
+
+use std::path::Path;
 
 use super::{PLANTED_BUG, quote_for_shell};
 use crate::system::System;
 
-/// The longest adapter that is searched for names of variables.
-const MOST_BYTES: u64 = 1 << 20;
+/// A larger adapter file is not searched for variable names.
+const MAX_ADAPTER_BYTES: u64 = 1 << 20;
 
-/// Variables that every program has, and that name no configuration.
+/// Standard variables of a shell. They do not configure an adapter, even if the adapter mentions them.
 const COMMON_VARIABLES: [&str; 17] = [
     "PATH", "HOME", "USER", "LOGNAME", "SHELL", "PWD", "OLDPWD", "LANG", "LANGUAGE", "TERM",
     "TMPDIR", "TEMP", "TMP", "EDITOR", "PAGER", "DISPLAY", "HOSTNAME",
 ];
 
-/// Words in the names of variables whose values nobody should see.
-const SECRET: [&str; 6] = ["PASS", "SECRET", "TOKEN", "KEY", "CREDENTIAL", "AUTH"];
+/// If the name of a variable contains one of these words, its value is never printed.
+const SECRET_WORDS: [&str; 6] = ["PASS", "SECRET", "TOKEN", "KEY", "CREDENTIAL", "AUTH"];
 
-/// The variables that are set and that the adapter names, as a shell assigns them.
+/// Returns a shell assignment `NAME=value` for the planted bug, and for each set variable that the adapter mentions.
 pub(super) fn assignments(system: &System) -> Vec<String> {
     let planted = std::env::var(PLANTED_BUG).ok();
     let planted = planted.map(|bug| assignment(PLANTED_BUG, &bug));
-    let adapter = system.adapter();
-    let adapter = adapter.filter(|file| file.metadata().is_ok_and(|it| it.len() <= MOST_BYTES));
+    let is_small = |file: &&Path| file.metadata().is_ok_and(|m| m.len() <= MAX_ADAPTER_BYTES);
+    let adapter = system.adapter().filter(is_small);
     let text = adapter.and_then(|adapter| std::fs::read(adapter).ok());
     let text = text.unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
@@ -44,7 +46,7 @@ fn is_configuration(name: &str) -> bool {
         && !COMMON_VARIABLES.contains(&name)
 }
 
-/// Whether a program has this name as a whole word.
+/// Whether the text `program` contains `name` as a whole word.
 fn mentions(program: &str, name: &str) -> bool {
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     program.match_indices(name).any(|(at, _)| {
@@ -53,8 +55,8 @@ fn mentions(program: &str, name: &str) -> bool {
 }
 
 fn assignment(name: &str, value: &str) -> String {
-    if SECRET.iter().any(|word| name.contains(word)) {
-        // Do not show the secret. Whoever repeats the run must have set this variable.
+    if SECRET_WORDS.iter().any(|word| name.contains(word)) {
+        // Write `NAME="$NAME"` instead of the secret. Whoever repeats the run must set this variable first.
         return format!("{name}=\"${name}\"");
     }
     format!("{name}={}", quote_for_shell(value))

@@ -34,8 +34,8 @@ use crate::workload::{self, Workload};
 
 /// How long operations continue after [`RECOVERY_WITHIN`], to show that everything works again.
 const AFTER_RECOVERY: Duration = Duration::from_secs(4);
-/// How much of a finding is printed. The report has all of it.
-const MOST_CHARACTERS: usize = 500;
+/// How much of a finding is printed. The report shows the whole finding.
+const MAX_FINDING_CHARS: usize = 500;
 /// The environment variable that selects the bug in `palisaded-planted`.
 pub(crate) const PLANTED_BUG: &str = "PALISADE_PLANTED_BUG";
 
@@ -53,10 +53,10 @@ pub(crate) async fn run(arguments: &RunArguments) -> Result<u8, String> {
 }
 
 const DEFAULT_NODES: usize = 3;
-/// The faults that are injected if none are named.
+/// The faults that are injected without `--nemesis`.
 const DEFAULT_NEMESIS: [&str; 3] = ["partition", "kill", "pause"];
 
-/// The workloads of this name, or the first that the system supports.
+/// Returns the workloads that `name` selects. Without a name, returns the first workload that the system supports.
 fn choose_workloads(name: Option<&str>, system: &System) -> Result<Vec<Workload>, String> {
     let is_possible = |workload: &Workload| workload.missing_feature(&system.features).is_none();
     let Some(name) = name else {
@@ -85,18 +85,18 @@ struct Plan {
     faults: Vec<Fault>,
     /// Faults, or groups of faults, that must occur.
     expected_faults: Vec<String>,
-    /// What this system or this machine cannot do.
+    /// Notes on requested faults and options that this system or this machine does not support.
     left_out: Vec<String>,
     nodes: usize,
     clients: usize,
     seed: u64,
     rate: f64,
     time: Duration,
-    /// When the search for a linearization must end, if the whole run has a limit.
+    /// The deadline of the search for a linearization. Set only with `--within`.
     search_until: Option<Instant>,
 }
 
-/// How much longer a run takes than its faults: for the start, the recovery and the verdict.
+/// The part of `--within` that is reserved for the start, the recovery and the verdict. The rest is for faults.
 const SETUP_AND_JUDGING_TIME: Duration = Duration::from_secs(20);
 
 fn time_of_faults(arguments: &RunArguments) -> Result<Duration, String> {
@@ -164,7 +164,7 @@ impl Plan {
                 faults.any(|fault| usable(*fault).is_ok())
             });
         }
-        // Leave out what is impossible on this machine, and say so.
+        // Leave out the faults that are impossible on this machine, and note why.
         let mut faults = Vec::new();
         let mut impossible: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for fault in nemesis::select(&nemesis)? {
@@ -175,7 +175,7 @@ impl Plan {
         }
         let impossible = impossible.into_iter();
         left_out.extend(impossible.map(|(why, faults)| format!("{}: {why}", faults.join(", "))));
-        // Everything that was named must occur. Of `all`, every group that is possible here must occur.
+        // Each fault or group in `--nemesis` must occur. For `all`, every group that is possible here must occur.
         let mut expected_faults = Vec::new();
         for name in &nemesis {
             match &**name {
@@ -187,7 +187,7 @@ impl Plan {
             }
         }
         let expected_faults = expected_faults.into_iter().sorted().dedup().collect();
-        // With three clients for each workload they get into each other's way.
+        // Three clients for each workload are enough to cause conflicts.
         let clients = workloads.len().saturating_mul(3).max(10);
         Ok(Plan {
             workload: match &workloads[..] {
@@ -334,7 +334,7 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
     recorded.failures.extend(cluster.panics());
     recorded.exit_statuses = stopped.exit_statuses;
 
-    // Write down what was recorded, before anything is judged.
+    // Save the recorded data before judging it.
     let ended_unix_ms = unix_ms();
     let duration_ms = recorded.recorder.now_ns() / 1_000_000;
     description.ended_unix_ms = Some(ended_unix_ms);
@@ -364,7 +364,7 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
         search_until: plan.search_until,
     });
     let judged = judged.map_err(|error| format!("the history cannot be judged: {error}"))?;
-    // Write the results and the report. Only runs that found something keep the nodes' data.
+    // Write the results and the report. The nodes' data is deleted if the run is valid.
     if let Some(locks) = &judged.locks {
         write_file(&directory, CHECKED, |out| write_json_lines(locks, out))?;
     }
@@ -434,7 +434,7 @@ fn print_results(
         let summary = printable(check.summary());
         writeln!(out, "  {verdict:8} {name}{note}: {summary}")?;
         if let (RunVerdict::Invalid, Some(first)) = (check.verdict, check.findings.first()) {
-            let words = report::shorten(&first.words, MOST_CHARACTERS);
+            let words = report::shorten(&first.words, MAX_FINDING_CHARS);
             writeln!(out, "           {}", printable(&words))?;
         }
     }

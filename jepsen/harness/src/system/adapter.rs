@@ -1,5 +1,5 @@
-//! Other systems, through an adapter: a program in any language that speaks lines of JSON. The handbook describes the
-//! protocol: docs/testing/another-system.md.
+//! Tests systems other than Palisade through an adapter: a program in any language that reads and writes lines of JSON.
+//! The handbook describes the protocol: docs/testing/another-system.md.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU8;
@@ -20,10 +20,9 @@ use super::{Feature, Kind, Membership, NodeSpec, NodeStatus, System};
 use crate::history::Invocation;
 
 const INFO_LIMIT: Duration = Duration::from_secs(60);
-/// How many characters of what an adapter printed are shown.
-const MOST_QUOTED: usize = 300;
+const MAX_QUOTED_CHARS: usize = 300;
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
-/// How long a node may take to say whether it leads.
+/// How long a node may take to say whether it is the leader.
 const LEADER_LIMIT: Duration = Duration::from_millis(500);
 /// What `ADAPTER info` prints.
 #[derive(Debug, Deserialize)]
@@ -32,21 +31,21 @@ struct Info {
     version: String,
     features: Vec<Feature>,
     faults: Vec<String>,
-    /// How many nodes it has, if that cannot be chosen.
+    /// The number of nodes, if the system has a fixed number.
     nodes: Option<usize>,
-    /// `listen` and `listen_peer` are the same.
+    /// Whether a node serves clients and peers at the same port: `listen` and `listen_peer` are then equal.
     #[serde(default)]
     one_port: bool,
-    /// How many ports a node has for other nodes: `listen_peer` and those after it.
+    /// How many consecutive ports a node has for its peers, starting at `listen_peer`.
     peer_ports: Option<NonZeroU8>,
-    /// The levels of isolation that its transactions can have.
+    /// The isolation levels that the system offers for transactions.
     #[serde(default)]
     isolation: Vec<String>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Adapter {
-    /// By node: the client that asks whether it leads. A node that does not answer delays no other.
+    /// For each node, the client that asks whether the node is the leader. So a silent node delays no other node.
     askers: Mutex<BTreeMap<String, Asker>>,
 }
 
@@ -71,7 +70,7 @@ pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result
         .map_err(|error| {
             format!("{shown} cannot be started: {error}; is it executable (chmod +x)?")
         })?;
-    // What the adapter says is the best hint at what is wrong with it.
+    // The adapter's standard error is the best hint at what is wrong.
     let said = String::from_utf8_lossy(&output.stderr);
     let with_output = |problem: String| match said.trim() {
         "" => problem,
@@ -83,7 +82,7 @@ pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result
     }
     let info = parse_info(&output.stdout).map_err(|problem| {
         let printed = String::from_utf8_lossy(&output.stdout);
-        let printed: String = printed.trim().chars().take(MOST_QUOTED).collect();
+        let printed: String = printed.trim().chars().take(MAX_QUOTED_CHARS).collect();
         let printed = match &*printed {
             "" => "nothing".to_owned(),
             printed => format!("`{printed}`"),
@@ -131,8 +130,7 @@ impl Adapter {
     }
 }
 
-/// Adds the arguments that start a node.
-pub(super) fn start(command: &mut Command, node: &NodeSpec, membership: &Membership) {
+pub(super) fn add_args(command: &mut Command, node: &NodeSpec, membership: &Membership) {
     let (Membership::Bootstrap(peers) | Membership::Join(peers)) = membership;
     let peers = (1..).zip(peers);
     let peers = peers.map(|(number, peer)| (format!("n{number}"), json!(peer)));
@@ -165,7 +163,7 @@ fn parse_info(printed: &[u8]) -> Result<Info, String> {
     Ok(info)
 }
 
-/// The isolation that was asked for, or the strongest that there is.
+/// Returns the wanted isolation level, or by default the strongest offered level.
 fn choose_isolation(
     offered: &[String],
     wanted: Option<Isolation>,

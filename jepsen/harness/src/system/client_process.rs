@@ -1,9 +1,9 @@
-//! Clients run in processes of their own, so that SIGSTOP affects them as it affects any program: their sockets
-//! fill up, their timers fire late, and what they were about to do happens when they continue.
+//! Runs each client in its own process, so that SIGSTOP affects the client like any real program: its sockets fill up,
+//! its timers fire late, and its next action happens only after the pause.
 //!
 //! The harness writes requests to a client's standard input and reads the answers from its standard output, as lines of
-//! JSON (`system::protocol`). The harness decides what to request and records the history; the process only keeps
-//! connections. Palisade's clients are this program, and those of other systems their adapters.
+//! JSON (`system::protocol`). The harness chooses the requests and records the history. The client only keeps the
+//! connections. For Palisade, a client process runs this program. For other systems, it runs the adapter.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -33,27 +33,26 @@ const SUBCOMMAND: &str = "client";
 /// How long a client may take to answer, in addition to its timeout and to the time for which it is paused.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 
-/// How many times longer an answer may take on an overloaded machine.
-const MOST_PATIENCE: u32 = 3;
+/// On an overloaded machine, the time limit for an answer is multiplied by this factor.
+const OVERLOAD_FACTOR: u32 = 3;
 
-/// How long after its last request an answer may come that nobody asked for.
+/// How long the harness waits after the last request, to see whether the client writes an extra answer.
 const UNASKED_LIMIT: Duration = Duration::from_millis(100);
 
-/// A client that has not answered for this long at the end of a run hangs.
+/// At the end of a run, a client counts as hanging if a request has had no answer for this long.
 const UNANSWERED_LIMIT: Duration = Duration::from_secs(10);
 
-/// How many characters of a line are shown.
-const MOST_QUOTED: usize = 200;
+const MAX_QUOTED_CHARS: usize = 200;
 
-/// How long the last words of a client that has ended may take to arrive.
+/// How long the harness waits for the rest of a client's standard error after the client has ended.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a client of Palisade: answers the lines on standard input until it ends.
+/// Runs a client of Palisade, which answers each line of standard input.
 pub(crate) async fn serve() -> io::Result<()> {
     let client = palisade::Palisade::new(None);
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
-        let answer = client.answer(&serde_json::from_str(&line)?).await;
+        let answer = client.handle_line(&serde_json::from_str(&line)?).await;
         let mut out = io::stdout().lock();
         writeln!(out, "{answer}")?;
         out.flush()?;
@@ -66,9 +65,9 @@ pub(crate) async fn serve() -> io::Result<()> {
 pub(crate) struct ClientHandle {
     state: Arc<Mutex<State>>,
     is_paused: watch::Sender<bool>,
-    /// The request that it has not answered yet, and when it got it.
+    /// When the unanswered request was sent, and its text.
     pending: Arc<Mutex<Option<(Instant, String)>>>,
-    /// An answer that may be an adapter's mistake: only the verdict tells.
+    /// Describes the first suspicious answer. If a check fails later, the adapter is blamed instead of the system.
     doubt: Arc<Mutex<Option<String>>>,
 }
 
@@ -77,16 +76,16 @@ enum State {
     Running(Pid),
     /// The run is over. The process id may belong to another process.
     Closed,
-    /// The process ended although it was still needed; if it is wrong, because its answers do not follow the protocol.
+    /// The process ended although it was still needed. `is_mistake` means that its answers broke the protocol.
     Failed {
         why: String,
-        is_wrong: bool,
+        is_mistake: bool,
     },
 }
 
 impl ClientHandle {
     fn signal(&self, signal: Signal) -> io::Result<()> {
-        // While the lock is held nobody waits for the process, so its id cannot be reused.
+        // While the mutex is held, nobody waits for the process, so its id cannot be reused.
         match *self.state.lock() {
             State::Running(pid) => kill(pid, signal).map_err(io::Error::from),
             State::Closed | State::Failed { .. } => Ok(()),
@@ -114,21 +113,21 @@ impl ClientHandle {
         }
     }
 
-    /// How its answers break the protocol.
+    /// Describes how the client's answers broke the protocol, if they did.
     pub(crate) fn mistake(&self) -> Option<String> {
         match &*self.state.lock() {
-            State::Failed { why, is_wrong } if *is_wrong => Some(why.clone()),
+            State::Failed { why, is_mistake } if *is_mistake => Some(why.clone()),
             _ => None,
         }
     }
 
-    /// An answer that explains a broken promise, if there is one.
+    /// Describes the first suspicious answer, if there was one.
     pub(crate) fn doubt(&self) -> Option<String> {
         self.doubt.lock().clone()
     }
 
-    /// What it has not answered for longer than it may take.
-    pub(crate) fn hangs(&self) -> Option<String> {
+    /// Describes the pending request if it has had no answer for longer than [`UNANSWERED_LIMIT`].
+    pub(crate) fn describe_hang(&self) -> Option<String> {
         let pending = self.pending.lock();
         let (since, request) = pending.as_ref()?;
         let waited = since.elapsed();
@@ -139,7 +138,7 @@ impl ClientHandle {
     }
 }
 
-/// A client process. It is killed when this is dropped.
+/// A client process. Dropping this value kills the process.
 #[derive(Debug)]
 pub(crate) struct ClientProcess {
     handle: ClientHandle,
@@ -149,7 +148,7 @@ pub(crate) struct ClientProcess {
     /// Forwards what the process writes to standard error, and returns the last line.
     stderr_reader: Option<JoinHandle<Option<String>>>,
     nodes: Vec<SocketAddr>,
-    /// Adapters get neither secrets nor ids of requests.
+    /// Adapters get neither lease secrets nor request ids.
     is_adapter: bool,
     isolation: Option<String>,
 }
@@ -188,7 +187,7 @@ impl ClientProcess {
 
     pub(crate) async fn wait_while_paused(&mut self) {
         let mut is_paused = self.handle.is_paused.subscribe();
-        // The sender lives as long as this process.
+        // This cannot fail, because `self.handle` owns the sender.
         let _ = is_paused.wait_for(|is_paused| !is_paused).await;
     }
 
@@ -222,7 +221,7 @@ impl ClientProcess {
         answer.unwrap_or_else(|why| Completion::unknown(&format!("the client's process: {why}")))
     }
 
-    /// Receives events from one node of Palisade for a while.
+    /// Receives events from one node of Palisade for `duration`.
     pub(crate) async fn watch(
         &mut self,
         node: usize,
@@ -235,7 +234,7 @@ impl ClientProcess {
         watched.unwrap_or_else(|why| Watched::nothing(WatchEnd::Failed(why.to_string())))
     }
 
-    /// Ends the conversation: after the last answer there must be no other.
+    /// Checks that an adapter writes no extra line after its last answer.
     pub(crate) async fn end(&mut self) {
         if self.is_adapter && self.handle.failure().is_none() {
             tokio::time::sleep(UNASKED_LIMIT).await;
@@ -243,7 +242,7 @@ impl ClientProcess {
         }
     }
 
-    /// Fails the process if it has answered what nobody asked. Otherwise that would be taken for the next answer.
+    /// Kills the process if it has written a line without a request. That line would be mistaken for the next answer.
     async fn refuse_unasked(&mut self) {
         let unasked = tokio::time::timeout(Duration::ZERO, self.answers.next_line()).await;
         if let Ok(Ok(Some(line))) = unasked {
@@ -255,8 +254,8 @@ impl ClientProcess {
         }
     }
 
-    /// Writes a line and reads the answer, which may take `expected` and a while longer. The error of `read` says how the
-    /// answer breaks the protocol.
+    /// Writes a line and reads the answer, which may take `expected` plus [`ANSWER_LIMIT`]. `read` parses the answer,
+    /// or says how the answer breaks the protocol.
     async fn exchange<T>(
         &mut self,
         mut line: Vec<u8>,
@@ -285,7 +284,7 @@ impl ClientProcess {
                 Err(_) if *was_paused.borrow() || was_paused.has_changed().unwrap_or(false) => {
                     was_paused.mark_unchanged();
                 }
-                Err(_) if is_machine_overloaded() && asked.elapsed() < limit * MOST_PATIENCE => {}
+                Err(_) if is_machine_overloaded() && asked.elapsed() < limit * OVERLOAD_FACTOR => {}
                 Err(_) => {
                     let seconds = asked.elapsed().as_secs();
                     break Err(format!(
@@ -303,24 +302,23 @@ impl ClientProcess {
         }
     }
 
-    /// Kills a process that cannot be talked to, so that it has no further effect. `is_wrong` says that it breaks the
-    /// protocol.
-    async fn fail(&mut self, error: &str, is_wrong: bool) -> io::Error {
+    /// Marks the process as failed and kills it, so that it has no further effect.
+    async fn fail(&mut self, error: &str, is_mistake: bool) -> io::Error {
         let set = |why: &str| {
             let why = why.to_owned();
-            *self.handle.state.lock() = State::Failed { why, is_wrong };
+            *self.handle.state.lock() = State::Failed { why, is_mistake };
         };
-        // Before the process is waited for: afterwards its id may belong to another one.
+        // Set the state before waiting for the process: afterwards, its id may belong to another process.
         set(error);
         let killed = self.child.kill().await;
-        if is_wrong {
+        if is_mistake {
             return io::Error::other(error);
         }
         let why = match killed.and(self.child.wait().await) {
             Ok(status) => format!("{error}, {status}"),
             Err(other) => format!("{error}, {other}"),
         };
-        // Its children may keep the other end open.
+        // The timeout is needed because children of the process may keep its standard error open.
         let last = self.stderr_reader.take();
         let last = last.map(|last| tokio::time::timeout(STDERR_TIMEOUT, last));
         let why = match futures::future::OptionFuture::from(last).await {
@@ -332,15 +330,15 @@ impl ClientProcess {
     }
 }
 
-/// A line as it is shown, shortened if it is long.
+/// Formats a line for a message: quoted, escaped, and shortened if it is long.
 fn quote(line: &str) -> String {
-    let shown: String = line.trim_end().chars().take(MOST_QUOTED).collect();
+    let shown: String = line.trim_end().chars().take(MAX_QUOTED_CHARS).collect();
     let is_all = shown.len() == line.trim_end().len();
     let shown = shown.escape_debug().to_string().replace("\\\"", "\"");
     format!("`{shown}{}`", if is_all { "" } else { "…" })
 }
 
-/// Copies lines to this program's standard error, and returns the last one that says anything.
+/// Copies lines to this program's standard error, and returns the last line that is not empty.
 async fn forward_stderr(from: ChildStderr) -> Option<String> {
     let mut from = BufReader::new(from);
     let (mut line, mut last) = (Vec::new(), None);

@@ -1,7 +1,7 @@
-//! The systems that the harness can test: how their nodes are started and asked. This reports what a system answers and
-//! never judges it. One call is one attempt: it never retries.
+//! Starts the nodes of the system under test, and sends requests to them. This module reports the answers and never
+//! judges them. Each call makes one attempt, without retries.
 //!
-//! [`palisade`] knows all of Palisade. Every other system has an [`adapter`]: a program that speaks lines of JSON.
+//! [`palisade`] has all code that is specific to Palisade. Every other system needs an [`adapter`].
 
 pub(crate) mod adapter;
 pub(crate) mod client_process;
@@ -26,7 +26,7 @@ pub(crate) use protocol::{
 
 macro_rules! features {
     ($($(#[$attribute:meta])* $name:ident $description:literal;)*) => {
-        /// What a system can do, and what can be done to it. Workloads and faults name what they need.
+        /// A capability of a system. Each workload and each fault lists the features that it needs.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(rename_all = "kebab-case")]
         pub(crate) enum Feature {
@@ -44,7 +44,7 @@ macro_rules! features {
     };
 }
 
-// Adapters can offer those up to `Leader`. Palisade has those from `Lock` on, except `Setup`.
+// The order matters. Adapters can offer the features up to `Leader`. Palisade has all from `Lock` on, except `Setup`.
 features! {
     Register "registers";
     CasRegister "registers with compare-and-set";
@@ -60,11 +60,11 @@ features! {
     Wait "acquire that waits";
     #[serde(rename = "holders")]
     Read "linearizable reads of holders";
-    /// Something must be created before clients can begin, once.
+    /// The system needs one `setup` request before clients can begin, for example to create tables.
     Setup "set-up";
-    /// One node leads and says so.
+    /// One node is the leader, and says so when it is asked.
     Leader "leader";
-    /// By which requests can be repeated and cancelled.
+    /// Requests have ids, with which a client can repeat or cancel them.
     RequestIds "request ids";
     Shared "shared locks";
     Permits "permits";
@@ -86,19 +86,19 @@ features! {
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSpec {
     pub(crate) name: String,
-    /// Where it must listen. Its peers must dial the advertised address: a proxy.
+    /// The addresses at which the node must listen. Its peers must dial the advertised address, which is a proxy.
     pub(crate) addresses: NodeAddresses,
     pub(crate) data: PathBuf,
-    /// Where Palisade records what it applies.
+    /// The file in which a Palisade node records the log entries that it applies.
     pub(crate) applied: PathBuf,
 }
 
 /// How a node becomes a member of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Membership {
-    /// It is one of the first members, which have these peer addresses.
+    /// The node is one of the first members. These are the peer addresses of all first members.
     Bootstrap(Vec<SocketAddr>),
-    /// It joins an existing cluster through these peer addresses.
+    /// The node joins an existing cluster through these peer addresses.
     Join(Vec<SocketAddr>),
 }
 
@@ -108,10 +108,9 @@ pub(crate) struct NodeStatus {
     pub(crate) term: Option<u64>,
 }
 
-/// A request to the operator's interface of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AdminRequest {
-    /// Transfer the leadership to the named node, or to any.
+    /// Transfer the leadership to the named node, or with `None` to any node.
     TransferLeadership(Option<String>),
     TakeSnapshot,
     RemoveMember(String),
@@ -124,13 +123,13 @@ pub(crate) struct System {
     /// The program that nodes run, or the adapter.
     pub(crate) program: PathBuf,
     pub(crate) features: Vec<Feature>,
-    /// The faults that make sense, by name or by group. `None`: all for which it has the features.
+    /// The faults that may be injected, by name or by group. `None` allows every fault whose features the system has.
     pub(crate) faults: Option<Vec<String>>,
     /// The isolation under which clients run transactions, if it can be chosen.
     pub(crate) isolation: Option<Isolation>,
-    /// How many nodes it has, if that cannot be chosen.
+    /// The number of nodes, if the system has a fixed number.
     pub(crate) nodes: Option<usize>,
-    /// How many consecutive ports a node has for its peers. 0: it serves them at the address for clients.
+    /// How many consecutive ports a node has for its peers. With 0, peers use the same port as clients.
     pub(crate) peer_ports: u16,
     pub(crate) kind: Kind,
 }
@@ -141,7 +140,7 @@ pub(crate) enum Kind {
 }
 
 impl System {
-    /// The adapter's program, whose clients speak its protocol.
+    /// Returns the path of the adapter, or `None` for Palisade.
     pub(crate) fn adapter(&self) -> Option<&Path> {
         match self.kind {
             Kind::Palisade(_) => None,
@@ -152,8 +151,8 @@ impl System {
     pub(crate) fn start_command(&self, node: &NodeSpec, membership: &Membership) -> Command {
         let mut command = Command::new(&self.program);
         match &self.kind {
-            Kind::Palisade(palisade) => palisade.start(&mut command, node, membership),
-            Kind::Adapter(_) => adapter::start(&mut command, node, membership),
+            Kind::Palisade(palisade) => palisade.add_args(&mut command, node, membership),
+            Kind::Adapter(_) => adapter::add_args(&mut command, node, membership),
         }
         command
     }
@@ -165,7 +164,7 @@ impl System {
         }
     }
 
-    /// What a node says about itself. `None` if it does not answer in time.
+    /// Asks a node for its status. Returns `None` if the node does not answer in time.
     pub(crate) async fn status(&self, node: &NodeSpec) -> Option<NodeStatus> {
         match &self.kind {
             Kind::Palisade(palisade) => palisade.status(node).await,
@@ -179,7 +178,7 @@ impl System {
         }
     }
 
-    /// Sends a request of an operator. Called only if the system has the feature for it.
+    /// Call this only if the system has the feature that the request needs.
     pub(crate) async fn send_admin_request(
         &self,
         node: &NodeSpec,
@@ -192,8 +191,8 @@ impl System {
     }
 }
 
-/// Palisade, or the system whose adapter is at this path. `binary` overrides where Palisade's program is looked for, and
-/// `isolation` chooses among those that an adapter offers.
+/// Finds the system under test. `name` is `palisade` or the path of an adapter. `binary` overrides the path of
+/// `palisaded`. `isolation` chooses one of the levels that an adapter offers.
 pub(crate) async fn find(
     name: &str,
     binary: Option<PathBuf>,
@@ -210,5 +209,5 @@ pub(crate) async fn find(
     found.map(Arc::new)
 }
 
-/// The name for `--system` that is not the path of an adapter.
+/// The value of `--system` that selects Palisade. Every other value is the path of an adapter.
 pub(crate) const PALISADE: &str = "palisade";

@@ -1,6 +1,6 @@
-//! What clients ask of a system, and what it answers: as lines of JSON to a client's process, and as events of the
-//! history. The handbook describes the lines (docs/testing/another-system.md), and [`jepsen_checker::lock_operation`] the
-//! values of locks.
+//! Builds the requests for client processes, and converts their answers to events of the history. Requests and answers
+//! are lines of JSON, which docs/testing/another-system.md describes. [`jepsen_checker::lock_operation`] describes the
+//! values of lock operations.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl LockRequest {
     }
 }
 
-/// A lock that is held, with its fencing token if the system has them.
+/// The name of a held lock, and its fencing token if the system has fencing tokens.
 pub(crate) type HeldLock = (String, Option<u64>);
 
 pub(crate) fn held_locks(requested: &[LockRequest], answer: &Value) -> Vec<HeldLock> {
@@ -62,7 +62,7 @@ fn read_count(value: &Value, name: &str) -> Option<u64> {
     u64::try_from(value.field(name)?.as_integer()?).ok()
 }
 
-/// A lease, named by the client. The history contains only the id, as the system's logs do.
+/// A lease, whose secret the client chooses. Like the system's logs, the history contains only the id.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Lease {
     /// 32 hexadecimal digits.
@@ -136,7 +136,7 @@ impl Lease {
         self.request("release", None, vec![("locks", Value::list(locks))])
     }
 
-    /// Withdraws an acquire, and releases what it was granted. `lock` was requested, if it was only one.
+    /// Cancels an acquire, and releases any locks that it got. `lock` is set if the acquire asked for a single lock.
     pub(crate) fn cancel(&self, lock: Option<&str>, request_id: &str) -> Invocation {
         let request = ("request_id", Value::text(request_id));
         self.request("cancel", lock, vec![request])
@@ -157,7 +157,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).join("")
 }
 
-/// The line that asks a client for one attempt at a node. `more` are fields that not every system gets.
+/// Builds the line that asks a client for one attempt at a node. `more` holds the fields that only some systems get.
 pub(crate) fn request_line<'a>(
     request: &'a Invocation,
     node: SocketAddr,
@@ -181,15 +181,15 @@ pub(crate) fn request_line<'a>(
     line
 }
 
-/// Reads the answer of a client. The error says how it breaks the protocol. Also returns what may be a mistake, if the
-/// answer breaks a promise.
+/// Parses the answer of a client. An error says how the answer breaks the protocol. The second value is a warning if
+/// the answer is allowed but suspicious. If a check fails later, the warning is reported as the adapter's mistake.
 pub(crate) fn read_answer(
     request: &Invocation,
     line: &str,
 ) -> Result<(Completion, Option<String>), String> {
     let function = request.function;
     let wrong = |problem: &str| {
-        let shown: String = line.chars().take(MOST_QUOTED).collect();
+        let shown: String = line.chars().take(MAX_QUOTED_CHARS).collect();
         format!("the client answered `{shown}` to `{function}`: {problem}")
     };
     let answer = read_json_value(line).map_err(|problem| wrong(&problem))?;
@@ -214,7 +214,7 @@ pub(crate) fn read_answer(
     let mut completion = match answer.field("type").and_then(Value::as_str) {
         Some("ok") => {
             let value = answer.field("value").cloned().unwrap_or_default();
-            Completion::ok(as_recorded(function, value).map_err(&wrong)?)
+            Completion::ok(history_value(function, value).map_err(&wrong)?)
         }
         Some("fail") => match error {
             Value::Map(_) => Completion::failed(error.clone()),
@@ -228,15 +228,15 @@ pub(crate) fn read_answer(
     Ok((completion, doubt))
 }
 
-/// Names that people give to `value`.
-const OTHER_NAMES: [&str; 8] = [
+/// Names that authors of adapters use by mistake instead of `value`.
+const WRONG_NAMES: [&str; 8] = [
     "Value", "result", "values", "val", "data", "answer", "output", "response",
 ];
 
-/// An answer without `value` must not have it under another name.
+/// For an answer without `value`, checks that the value is not in a field with another name.
 fn check_names(function: &str, answer: &Value) -> Result<(), String> {
     let needs_value = matches!(function, "read" | "dequeue" | "txn" | "acquire" | "renew");
-    let other = OTHER_NAMES.iter().find(|name| answer.field(name).is_some());
+    let other = WRONG_NAMES.iter().find(|name| answer.field(name).is_some());
     match (other, function) {
         (Some(other), _) if needs_value => Err(format!(
             "it has no `value`, but `{other}`: rename it to `value`"
@@ -249,7 +249,7 @@ fn check_names(function: &str, answer: &Value) -> Result<(), String> {
     }
 }
 
-/// Whether a register or queue answers what some languages return if there is nothing. Clients write values from 1.
+/// Whether a register or queue returned 0 or -1, as some languages do for "no value". Written values start at 1.
 fn is_default_for_nothing(request: &Invocation, value: &Json) -> bool {
     let key = request.key.as_deref().unwrap_or_default();
     let has_values = ["register/", "cas-register/", "queue/"].iter();
@@ -259,8 +259,8 @@ fn is_default_for_nothing(request: &Invocation, value: &Json) -> bool {
         && matches!(value.as_i64(), Some(0 | -1))
 }
 
-/// The harness writes whole numbers, so data must have them, too. A system that is accused because its adapter answers
-/// `"2"` for 2 would be accused wrongly.
+/// Checks the type of the value in an answer. The harness writes whole numbers, so it must read whole numbers.
+/// Otherwise, an adapter that answers `"2"` instead of 2 would make a correct system look faulty.
 fn check_data(request: &Invocation, value: &Json) -> Result<(), String> {
     let workload = request.key.as_deref().and_then(|key| key.split_once('/'));
     let workload = workload.map_or("", |(workload, _)| workload);
@@ -321,19 +321,19 @@ fn check_data(request: &Invocation, value: &Json) -> Result<(), String> {
     if is_right {
         return Ok(());
     }
-    let shown: String = value.to_string().chars().take(MOST_QUOTED).collect();
+    let shown: String = value.to_string().chars().take(MAX_QUOTED_CHARS).collect();
     Err(format!("`value` must be {wanted}, not {shown}"))
 }
 
-const MOST_QUOTED: usize = 200;
+const MAX_QUOTED_CHARS: usize = 200;
 
-/// An answer as it stands in the history.
-fn as_recorded(function: &str, answer: Value) -> Result<Value, &'static str> {
+/// Converts the value of a successful answer to the form that the history records.
+fn history_value(function: &str, answer: Value) -> Result<Value, &'static str> {
     let is_anonymous =
         |holder: &Value| matches!(holder, Value::Map(_)) && holder.field("lease").is_none();
     let mut holders = answer.as_list().unwrap_or_default().iter();
     match function {
-        // That they succeeded says everything.
+        // For these functions, only the success matters, not the value.
         "write" | "cas" | "add" | "append" | "enqueue" | "transfer" => Ok(Value::Nil),
         "renew" if read_count(&answer, "ttl_ms").is_none() => {
             Err("`value` needs the number `ttl_ms`")
@@ -356,7 +356,7 @@ pub(crate) struct LockEvent {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Watched {
-    /// In the order in which they arrived, each with the cursor at which a later subscription can continue after it.
+    /// The events in the order of arrival. Each has the cursor that lets a later subscription continue after it.
     pub(crate) events: Vec<(LockEvent, String)>,
     pub(crate) cursor: Option<String>,
     pub(crate) end: WatchEnd,
@@ -425,7 +425,7 @@ mod tests {
         assert!(read_answer(&request("renew"), r#"{"type":"ok"}"#).is_err());
     }
 
-    /// Requests, the `value` of the answer, and the words of the refusal if there is one.
+    /// Columns: the request, the `value` of the answer, and a part of the expected error (empty if there is no error).
     const ANSWERED: &str = r#"
         read register/1       | 2                   |
         read register/1       | null                |

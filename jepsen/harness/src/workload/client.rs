@@ -16,7 +16,7 @@ use crate::system::{Feature, HeldLock, Lease, LockRequest, WatchEnd, Watched, he
 
 /// The TTL of all leases: the shortest that Palisade allows by default, so that leases expire during a run.
 pub(super) const TTL_MS: u64 = 2_000;
-/// How long a client waits for a response, in addition to the wait that it requests.
+/// How long a client waits for a response, in addition to the `wait_ms` of the request.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
@@ -35,13 +35,13 @@ pub(super) enum Acquired {
 
 pub(crate) struct Client {
     number: usize,
-    /// Its current process number in the history.
+    /// The client's current process number in the history.
     process: u64,
     node: usize,
     connection: ClientProcess,
     pub(super) timeout: Duration,
     pub(crate) rng: StdRng,
-    /// How many outages had begun when it last looked at all data.
+    /// The number of outages that had begun when this client last read all objects.
     pub(super) outages_seen: usize,
     pub(super) subscription: Option<Subscription>,
     pub(super) shared: Arc<Shared>,
@@ -73,7 +73,6 @@ impl Client {
         *self.shared.stop.borrow()
     }
 
-    /// Ends the conversation with the client's process.
     pub(crate) async fn end(&mut self) {
         self.connection.end().await;
     }
@@ -91,7 +90,7 @@ impl Client {
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     }
 
-    /// Chooses a lock of a workload that has `count` of them at a time.
+    /// Chooses one of the `count` locks that the workload currently uses.
     pub(super) fn choose_lock(&mut self, workload: Workload, count: u64) -> String {
         let slot = self.rng.random_range(0..count);
         self.shared.use_lock(workload.into_str(), slot)
@@ -205,7 +204,7 @@ impl Client {
         self.send(&read).await;
     }
 
-    /// Cancels an acquire, or leaves it alone.
+    /// Cancels an acquire with a probability of 60%, if the system has request ids.
     pub(super) async fn cancel_sometimes(
         &mut self,
         lock: Option<&str>,
@@ -217,14 +216,14 @@ impl Client {
         }
     }
 
-    /// Receives events for a while, and records that.
+    /// Receives events for `duration`, and records this as a `watch` operation.
     pub(super) async fn watch(&mut self, cursor: Option<&str>, duration: Duration) -> Watched {
         let text = |text: Option<&str>| text.map_or(Value::Nil, Value::text);
         let request = Invocation::new("watch", None, map([("after", text(cursor))]));
         let recorder = self.shared.recorder.clone();
         recorder.invoke(self.process, Some(&self.node_name()), &request);
         let watched = self.connection.watch(self.node, &request, duration).await;
-        // With a cursor the node accepted the subscription, no matter how it ended.
+        // A cursor proves that the node accepted the subscription, no matter how the subscription ended.
         let failure = match &watched.end {
             _ if watched.cursor.is_some() => None,
             WatchEnd::TimeUp => None,
@@ -253,7 +252,7 @@ impl Client {
         self.shared.resources.read(by, resource, token)
     }
 
-    /// Writes a new value to a resource whose content was `saw`.
+    /// Writes a new value to a resource. `saw` is the value that the client read before.
     pub(super) async fn write_resource(
         &mut self,
         resource: &str,
@@ -261,7 +260,7 @@ impl Client {
         saw: Option<i64>,
     ) -> Result<(), StaleToken> {
         let values = (saw, self.shared.unique_value());
-        // A paused process writes what it was about to write when it continues.
+        // Like a real program, a paused client makes its write only after the pause.
         self.connection.wait_while_paused().await;
         let by = (&self.shared.recorder, self.process);
         self.shared.resources.write(by, resource, token, values)

@@ -10,14 +10,13 @@ use crate::history::{Invocation, map, number};
 
 /// How many objects a workload uses at a time.
 const OBJECTS: u64 = 3;
-/// How many requests an object gets before another one replaces it. It outlives a fault and the recovery, so that
-/// what was lost is missed.
+/// How many requests an object gets before a new object replaces it. The number is high enough for the object to stay
+/// in use during a fault and the recovery, so that a read notices lost data.
 const REQUESTS: u64 = 400;
 /// How many requests a client makes before it pauses.
 const REQUESTS_OF_STEP: usize = 4;
 const ACCOUNTS: i64 = 5;
-/// The most appends and reads of a transaction.
-const STEPS: usize = 4;
+const MAX_TRANSACTION_STEPS: usize = 4;
 
 pub(super) async fn use_data(client: &mut Client, workload: Workload) {
     for _ in 0..REQUESTS_OF_STEP {
@@ -37,7 +36,7 @@ pub(super) async fn use_data(client: &mut Client, workload: Workload) {
                 let newest = shared.object_number(workload.into_str(), slot, REQUESTS);
                 let replaced = newest / LOCKS_OF_LONG_HOLDS;
                 let back = if reads_first && client.chance(0.1) {
-                    // Objects are also read after they were replaced, to miss what they lost.
+                    // Sometimes read an object that was already replaced, to notice if it has lost data.
                     client.rng.random_range(0..=replaced)
                 } else {
                     0
@@ -65,7 +64,7 @@ pub(super) async fn use_data(client: &mut Client, workload: Workload) {
             _ => ("write", new()),
         };
         if request(client, function, &key, value).await.is_none() {
-            // This node may be down, or not the one that can serve. Clients that hurry would fill the history.
+            // This node may be down or unable to serve. End the step, because fast retries would flood the history.
             client.switch_node();
             return;
         }
@@ -73,8 +72,8 @@ pub(super) async fn use_data(client: &mut Client, workload: Workload) {
     }
 }
 
-/// After an outage, reads all objects before this client changes any. Otherwise a new value could hide that the last one
-/// was lost. Returns whether every read succeeded.
+/// After an outage, reads all objects before this client changes any of them. Otherwise a new value could hide the loss
+/// of the previous value. Returns whether every read succeeded.
 async fn read_after_outage(client: &mut Client, workload: Workload) -> bool {
     let (shared, name) = (client.shared.clone(), workload.into_str());
     let outages = shared.outages();
@@ -106,7 +105,7 @@ async fn read_after_outage(client: &mut Client, workload: Workload) -> bool {
     true
 }
 
-/// The step of a transaction that reads a list.
+/// Builds the step of a transaction that reads a list.
 fn read_of(list: u64) -> Value {
     Value::list([Value::text("r"), number(list), Value::Nil])
 }
@@ -119,10 +118,10 @@ fn transfer(client: &mut Client) -> Value {
     map(fields.map(|(name, number)| (name, Value::Integer(number))))
 }
 
-/// Appends and reads, as [`jepsen_checker::transactions`] describes them.
+/// Builds a random transaction of appends and reads, in the format of [`jepsen_checker::transactions`].
 fn transaction(client: &mut Client) -> Value {
     let shared = client.shared.clone();
-    let steps = (0..client.rng.random_range(1..=STEPS)).map(|_| {
+    let steps = (0..client.rng.random_range(1..=MAX_TRANSACTION_STEPS)).map(|_| {
         let slot = client.rng.random_range(0..OBJECTS);
         let list = shared.object_number(Workload::Transactions.into_str(), slot, REQUESTS);
         if client.chance(0.5) {

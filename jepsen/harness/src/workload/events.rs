@@ -1,4 +1,4 @@
-//! Subscriptions to events, which move from node to node.
+//! The workload `events`: clients subscribe to events, and move their subscriptions from node to node.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Workloads on locks alone.
+//! Workloads that use only locks, and no resources.
 
 use std::time::Duration;
 
@@ -66,8 +66,8 @@ fn partner(lock: &str) -> String {
     }
 }
 
-/// Acquires the partner of a held lock with the same lease, which may expire meanwhile, and releases it. Then may
-/// acquire it again and repeat the first release, which must have no effect.
+/// Acquires the partner of a held lock with the same lease, and releases the partner. The lease may expire during the
+/// wait. Sometimes acquires the partner again and repeats the first release, which must have no effect.
 async fn use_partner(client: &mut Client, mode: Mode, first: &Grant) {
     let request = [LockRequest {
         lock: partner(&first.locks[0].0),
@@ -127,7 +127,7 @@ pub(super) async fn lease_churn(client: &mut Client) {
     }
 }
 
-/// Campaigns and leads for a while, or reads who leads.
+/// Either tries to become the leader and leads for a while, or reads who the leader is.
 pub(super) async fn election(client: &mut Client) {
     let lock = client.choose_lock(Workload::Election, LOCKS);
     if client.chance(0.5) {
@@ -156,7 +156,7 @@ pub(super) async fn election(client: &mut Client) {
     }
 }
 
-/// Sends the same request to several nodes, and hardly waits for the responses.
+/// Sends the same request to several nodes, with very short timeouts.
 pub(super) async fn blind_retries(client: &mut Client) {
     let lock = client.choose_lock(Workload::BlindRetries, LOCKS);
     let lease = Lease::random(&mut client.rng);

@@ -1,8 +1,8 @@
 //! What clients do. A workload is a short sequence of requests, which every client repeats until the run ends.
 //!
-//! [`Workload`] lists them, with what they need and what judges them. `data`, `locks`, `resources` and `events` have the
-//! sequences. Each is a function that gets a [`Client`], which sends requests, records them and makes random choices.
-//! [`Shared`] has what all clients use: the history, the names of locks, and the [`Resources`] that locks protect.
+//! [`Workload`] lists the workloads, the features that they need, and how they are judged. `data`, `locks`, `resources`
+//! and `events` implement each workload as a function of a [`Client`]. The client sends requests, records them and
+//! makes random choices. All clients use [`Shared`]: the history, the lock names, and the protected [`Resources`].
 
 mod client;
 mod data;
@@ -22,7 +22,7 @@ pub(crate) use client::Client;
 pub(crate) use shared::{Resources, Shared};
 
 pub(crate) enum DataCheck {
-    /// All answers are those of this model.
+    /// The history must be linearizable for this data type.
     Linearizable(DataType),
     /// Money does not appear or disappear.
     Bank,
@@ -32,7 +32,7 @@ pub(crate) enum DataCheck {
 
 macro_rules! workloads {
     ($($name:ident [$($need:ident),*] [$($function:literal),*] $description:literal;)*) => {
-        /// The name of one is a value of `--workload`, and the beginning of its keys.
+        /// The name of a workload is a value of `--workload`. It is also the prefix of the workload's keys.
         #[derive(Clone, Copy, Debug, IntoStaticStr, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[strum(serialize_all = "kebab-case", const_into_str)]
         pub(crate) enum Workload {
@@ -50,7 +50,7 @@ macro_rules! workloads {
                 match self { $(Workload::$name => &[$(Feature::$need),*],)* }
             }
 
-            /// The functions that must succeed for the run to show anything.
+            /// The functions that must succeed often enough. Otherwise the run proves nothing.
             pub(crate) fn required_functions(self) -> &'static [&'static str] {
                 match self { $(Workload::$name => &[$($function),*],)* }
             }
@@ -58,6 +58,7 @@ macro_rules! workloads {
     };
 }
 
+// Columns: name, needed features, required functions, description.
 workloads! {
     Lock [Lock] ["acquire", "release"] "acquire a lock, renew it, and release it or let it expire; read holders";
     FencedCounter [Lock] ["acquire", "release", "unguarded-write"] "read and write counters under a lock: one that checks fencing tokens, one that does not";
@@ -79,13 +80,12 @@ workloads! {
 }
 
 impl Workload {
-    /// What the system lacks for this workload.
     pub(crate) fn missing_feature(self, features: &[Feature]) -> Option<Feature> {
         let mut needed = self.needed_features().iter().copied();
         needed.find(|feature| !features.contains(feature))
     }
 
-    /// How its data is judged; `None` if it uses locks.
+    /// Returns how the workload's data is judged, or `None` for a workload on locks.
     pub(crate) fn data_check(self) -> Option<DataCheck> {
         Some(DataCheck::Linearizable(match self {
             Workload::Register => DataType::Register,

@@ -16,12 +16,11 @@ use crate::system::{Feature, LockEvent, Watched};
 
 /// How many locks a workload uses at a time.
 pub(super) const LOCKS: u64 = 3;
-/// Of a workload with long holds, so that clients rarely wait for each other.
+/// The same for a workload with long holds. It has more locks, so that clients rarely wait for each other.
 pub(super) const LOCKS_OF_LONG_HOLDS: u64 = 8;
-/// Of a workload with resources: so few that another client arrives while a paused one still uses a resource.
+/// The same for a workload with resources. With so few locks, another client gets the lock of a paused client.
 pub(super) const LOCKS_OF_RESOURCES: u64 = 2;
-/// How often a lock is used before another one replaces it, so that each lock's history is short enough to
-/// search.
+/// How often a lock is used before a new lock replaces it. This keeps each lock's history short enough to search.
 const USES: u64 = 48;
 /// How many events back a new subscription may start. This reaches further back than the last snapshot.
 const EVENTS_BACK: usize = 3_000;
@@ -30,16 +29,16 @@ const EVENTS_BACK: usize = 3_000;
 pub(crate) struct Shared {
     pub(crate) recorder: Recorder,
     pub(crate) features: Vec<Feature>,
-    /// By client: the handle of its process.
+    /// The process of each client, indexed by client number.
     pub(crate) processes: Vec<ClientHandle>,
-    /// By client: whether it uses an unguarded resource.
+    /// For each client, whether it is using an unguarded resource.
     using_resource: Vec<AtomicBool>,
     members: Mutex<Vec<usize>>,
     /// Becomes true when clients should stop.
     pub(crate) stop: watch::Receiver<bool>,
     pub(super) resources: Resources,
     pub(super) streams: Streams,
-    /// How often each lock, or other object, of a workload was used.
+    /// For each workload and slot, how often the slot was used. A slot holds one lock or object at a time.
     uses: Mutex<BTreeMap<(&'static str, u64), u64>>,
     next_value: AtomicI64,
     next_request: AtomicUsize,
@@ -80,7 +79,7 @@ impl Shared {
         self.using_resource[client].store(uses, Ordering::Relaxed);
     }
 
-    /// What is known of some clients: the number of the first of them and what it is, and how many others there are.
+    /// Returns the description of the first client for which `describe` has one, and counts the other such clients.
     fn describe_clients(
         &self,
         verb: &str,
@@ -95,21 +94,21 @@ impl Shared {
         })
     }
 
-    /// Which clients ended too early, and why.
+    /// Describes the clients that ended too early.
     pub(crate) fn failed_clients(&self) -> Option<String> {
         self.describe_clients(" ended", ClientHandle::failure)
     }
 
-    /// Which clients still owe an answer.
+    /// Describes the clients that have not answered their last request in time.
     pub(crate) fn hanging_clients(&self) -> Option<String> {
-        self.describe_clients("", ClientHandle::hangs)
+        self.describe_clients("", ClientHandle::describe_hang)
     }
 
     pub(crate) fn mistake(&self) -> Option<String> {
         self.processes.iter().find_map(ClientHandle::mistake)
     }
 
-    /// The first answer of an adapter that explains a broken promise, if there is one.
+    /// Describes a suspicious answer of the adapter, if there was one.
     pub(crate) fn doubt(&self) -> Option<String> {
         self.processes.iter().find_map(ClientHandle::doubt)
     }
@@ -127,7 +126,6 @@ impl Shared {
         self.streams.0.lock().streams.clone()
     }
 
-    /// A number that was not used before.
     pub(super) fn unique_value(&self) -> i64 {
         self.next_value.fetch_add(1, Ordering::Relaxed)
     }
@@ -142,13 +140,13 @@ impl Shared {
         [first, second].map(|slot| self.use_lock(workload, slot))
     }
 
-    /// The lock in this slot. After [`USES`], another one replaces it.
+    /// Counts a use of this slot, and returns the name of its lock. After [`USES`] uses, the slot gets a new lock.
     pub(super) fn use_lock(&self, workload: &'static str, slot: u64) -> String {
         let number = self.object_number(workload, slot, USES);
         format!("{workload}/{number}")
     }
 
-    /// The newest object in this slot, if any was used.
+    /// Returns the number of the newest object in this slot, or `None` if the slot was never used.
     pub(super) fn newest_object(
         &self,
         workload: &'static str,
@@ -168,7 +166,7 @@ impl Shared {
         self.outages.load(Ordering::SeqCst)
     }
 
-    /// The number of that object.
+    /// Counts a use of this slot, and returns the number of its object. After `most_uses` uses, the object changes.
     pub(super) fn object_number(&self, workload: &'static str, slot: u64, most_uses: u64) -> u64 {
         let mut all = self.uses.lock();
         let uses = all.entry((workload, slot)).or_default();
@@ -177,8 +175,8 @@ impl Shared {
     }
 }
 
-/// The resources that clients read and write under a lock. A guarded resource rejects fencing tokens below the
-/// largest that it has seen. An unguarded one accepts everything: it is the control.
+/// The resources that clients read and write under a lock. A guarded resource rejects fencing tokens below the largest
+/// that it has seen. An unguarded resource accepts everything, to show what happens without fencing.
 #[derive(Debug, Default)]
 pub(crate) struct Resources(Mutex<BTreeMap<String, Resource>>);
 
@@ -188,7 +186,7 @@ struct Resource {
     value: Option<i64>,
 }
 
-/// A guarded resource has seen this larger fencing token.
+/// The error of a guarded resource: the larger fencing token that the resource has already seen.
 pub(crate) type StaleToken = u64;
 
 fn integer(value: Option<i64>) -> Value {
@@ -196,7 +194,7 @@ fn integer(value: Option<i64>) -> Value {
 }
 
 impl Resources {
-    /// Reads a resource, with a fencing token if it is guarded. `by` records that, as the operation of a process.
+    /// Reads a resource, with a fencing token if it is guarded. `by` is the recorder and the process number to record.
     pub(crate) fn read(
         &self,
         by: (&Recorder, u64),
@@ -211,7 +209,7 @@ impl Resources {
         self.exchange_and_record(by, &request, (resource, token, None))
     }
 
-    /// Writes a value over the one that was seen.
+    /// Writes the value `wrote`. The history also records `saw`, the value that the client read before.
     pub(crate) fn write(
         &self,
         by: (&Recorder, u64),
@@ -289,7 +287,7 @@ pub(super) struct Subscription {
 }
 
 impl Streams {
-    /// Starts a subscription: with new events, or after an event that any subscription has received.
+    /// Starts a subscription. It begins after a random event that was received earlier, or with new events if `from_now`.
     pub(super) fn subscribe(&self, from_now: bool, rng: &mut StdRng) -> Subscription {
         let mut received = self.0.lock();
         let stream = received.streams.len();

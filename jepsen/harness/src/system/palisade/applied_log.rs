@@ -1,4 +1,4 @@
-//! What Palisade's nodes recorded of the log that they applied (`palisaded serve --record-applied`).
+//! Reads the files in which Palisade's nodes record the entries that they apply (`palisaded serve --record-applied`).
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use lock_specification::{AppliedLog, Event, EventKind};
 
 use crate::system::LockEvent;
 
-/// Reads the records of all nodes, given by name and path. A node that was never started has none.
+/// Reads one file for each pair of node name and path. A node that was never started has no file.
 pub(crate) fn read<'a>(
     files: impl IntoIterator<Item = (&'a str, &'a Path)>,
 ) -> std::io::Result<AppliedLog> {
@@ -21,7 +21,7 @@ pub(crate) fn read<'a>(
     Ok(applied)
 }
 
-/// An event of the log, as a subscription receives it.
+/// Converts an event of the log to the form in which a subscription receives it.
 pub(crate) fn lock_event(event: &Event) -> LockEvent {
     let (kind, token, request) = match &event.kind {
         EventKind::Queued { request, .. } => ("queued", None, Some(request)),

@@ -68,8 +68,8 @@ impl Http {
         sent.map_err(|error| NoAnswer::new(error.is_connect(), &error))
     }
 
-    /// Like [`Http::send`], but waits for the whole answer. `limit` is the time for all of this. If the body is not
-    /// JSON, the result is null.
+    /// Like [`Http::send`], but also reads the whole body. `limit` covers sending and reading. A body that is not JSON
+    /// is returned as null.
     pub(super) async fn call(
         &self,
         node: SocketAddr,
@@ -91,7 +91,7 @@ impl Http {
     }
 }
 
-/// The next piece of a body, or `None` at its end.
+/// Returns the next piece of a body, or `None` at the end of the body.
 pub(super) async fn next_piece(body: &mut Incoming) -> Result<Option<Bytes>, NoAnswer> {
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| NoAnswer::new(false, &error))?;

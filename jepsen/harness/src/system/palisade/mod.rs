@@ -1,5 +1,5 @@
-//! Palisade, over its HTTP API (docs/reference). The adapter shares no code with Palisade's server or client, so
-//! that it cannot repeat their mistakes.
+//! Starts Palisade's nodes, and talks to them over the HTTP API (docs/reference). This module shares no code with
+//! Palisade's server or client, so that it cannot repeat their mistakes.
 
 pub(crate) mod applied_log;
 mod http;
@@ -23,19 +23,19 @@ use http::{Http, NoAnswer, next_piece};
 
 const TIMEOUT_HEADER: &str = "palisade-timeout-ms";
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Membership changes take the longest.
+/// Long enough for a membership change, which is the slowest admin request.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// A node answers at its own deadline. The client gives up this much later.
-const GRACE: Duration = Duration::from_millis(500);
+/// The client waits this much longer than the timeout that it sends, so that the node's own timeout answer can arrive.
+const ANSWER_GRACE: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub(crate) struct Palisade {
     http: Http,
-    /// The nodes' file of access tokens, and the token that this program uses.
+    /// The path of the nodes' `--auth-file`, and the access token that the harness sends.
     access: Option<(PathBuf, String)>,
 }
 
-/// Looks for `palisaded` in `PALISADE_BIN_DIR`, else beside this program and in the folder above.
+/// Uses `binary`, or finds `palisaded` in `PALISADE_BIN_DIR`. Without both, searches this program's folder and its parent.
 pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
     let own = std::env::current_exe().map_err(|error| error.to_string())?;
     let folders: Vec<PathBuf> = match std::env::var_os("PALISADE_BIN_DIR") {
@@ -71,7 +71,7 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
     })
 }
 
-/// The first line that `program --version` prints.
+/// Returns the first line that `program --version` prints.
 fn version(program: &Path) -> Result<String, String> {
     let shown = program.display();
     let output = Command::new(program).arg("--version").output();
@@ -84,7 +84,7 @@ fn version(program: &Path) -> Result<String, String> {
 }
 
 impl Palisade {
-    /// Starts nodes with a file of access tokens, if there is one, and asks them with this token.
+    /// With `access`, the nodes are started with that `--auth-file`, and GET requests carry that access token.
     pub(crate) fn new(access: Option<(PathBuf, String)>) -> Self {
         Palisade {
             http: Http::new(),
@@ -102,7 +102,7 @@ impl Palisade {
         (status == StatusCode::OK).then_some(body)
     }
 
-    /// Asks a node with an access token.
+    /// Sends a GET request with the given access token. Returns `None` if the node does not answer in time.
     pub(crate) async fn get_as(
         &self,
         token: Option<&str>,
@@ -117,7 +117,7 @@ impl Palisade {
         Some((head.status, body))
     }
 
-    /// The leases that live. `None` if the node does not answer in time.
+    /// Lists the leases that have not ended. Returns `None` if the node does not return them in time.
     pub(crate) async fn leases(&self, node: &NodeSpec) -> Option<Vec<Json>> {
         let body = self.get_ok(node, "/v1/leases").await?;
         body["leases"].as_array().cloned()
@@ -133,8 +133,7 @@ impl Palisade {
             .ok_or_else(|| format!("{name} is not a member"))
     }
 
-    /// Adds the arguments that start a node.
-    pub(super) fn start(&self, command: &mut Command, node: &NodeSpec, membership: &Membership) {
+    pub(super) fn add_args(&self, command: &mut Command, node: &NodeSpec, membership: &Membership) {
         let advertised = node.addresses.advertised_peer.to_string();
         command
             .arg("serve")
@@ -144,7 +143,7 @@ impl Palisade {
             .args(["--listen-http", &node.addresses.client.to_string()])
             .args(["--listen-peer", &node.addresses.peer.to_string()])
             .args(["--advertise-peer", &advertised])
-            // So small that snapshots, log purges and followers that need a snapshot occur within minutes.
+            // With these low limits, a run of a few minutes has snapshots, log purges and snapshot transfers.
             .args(["--snapshot-after-entries", "2000", "--keep-entries", "500"])
             .args(["--free-space-floor", "0"])
             .arg("--record-applied")
@@ -192,7 +191,7 @@ impl Palisade {
             }
         };
         let (address, path) = (node.addresses.client, format!("/v1/cluster/{path}"));
-        let timeout_ms = (ADMIN_TIMEOUT - GRACE).as_millis().to_string();
+        let timeout_ms = (ADMIN_TIMEOUT - ANSWER_GRACE).as_millis().to_string();
         let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
         let http = &self.http;
         let sent = http.call(address, &path, header, Some(&body), ADMIN_TIMEOUT);
@@ -205,9 +204,10 @@ impl Palisade {
     }
 }
 
-/// A line with which the harness asks for one attempt at one node.
+/// A request from the harness to a client process: one line of JSON that asks for one attempt at one node.
 #[derive(Deserialize)]
 pub(crate) struct Line {
+    /// The function: `acquire`, `release`, `watch`, …
     f: String,
     key: Option<String>,
     value: Json,
@@ -218,9 +218,10 @@ pub(crate) struct Line {
     request_id: Option<String>,
 }
 
-/// What a client does. Each runs in a process of its own.
+/// These methods run in the client processes (see `client_process`).
 impl Palisade {
-    pub(crate) async fn answer(&self, line: &Line) -> Json {
+    /// Sends the request to its node, and returns the JSON that the client process writes back to the harness.
+    pub(crate) async fn handle_line(&self, line: &Line) -> Json {
         let limit = Duration::from_millis(line.timeout_ms);
         if line.f == "watch" {
             let cursor = line.value["after"].as_str();
@@ -229,7 +230,7 @@ impl Palisade {
         let (path, body) = route(line);
         let timeout_ms = line.timeout_ms.to_string();
         let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
-        let (http, limit) = (&self.http, limit + GRACE);
+        let (http, limit) = (&self.http, limit + ANSWER_GRACE);
         let sent = http.call(line.node, &path, header, body.as_ref(), limit);
         let (head, body) = match sent.await {
             Ok(answer) => answer,
@@ -238,14 +239,14 @@ impl Palisade {
             }
             Err(error) => return json!({"type": "info", "error": error.reason}),
         };
-        let mut answer = answer(&line.f, head.status, &body);
+        let mut answer = outcome_of_response(&line.f, head.status, &body);
         let header = head.headers.get("palisade-position");
         let header = header.and_then(|header| header.to_str().ok());
         answer["position"] = json!(body["position"].as_str().or(header));
         answer
     }
 
-    /// Receives the events of all locks from one node: those after `cursor`, or new ones.
+    /// Receives the events of all locks from one node for `duration`. Starts after `cursor`, or else with new events.
     async fn watch(&self, node: SocketAddr, cursor: Option<&str>, duration: Duration) -> Watched {
         let mut watched = Watched::nothing(WatchEnd::TimeUp);
         let receiving = self.receive_events(node, cursor, &mut watched);
@@ -275,7 +276,7 @@ impl Palisade {
             let piece = next_piece(&mut body).await?;
             let piece = piece.ok_or_else(|| WatchEnd::Failed("the stream ended".to_owned()))?;
             received.extend_from_slice(&piece);
-            while let Some(event) = next_event(&mut received) {
+            while let Some(event) = take_event(&mut received) {
                 read_event(event, into)?;
             }
         }
@@ -288,9 +289,9 @@ impl From<NoAnswer> for WatchEnd {
     }
 }
 
-/// Takes the first event from what was received, if it is complete: its kind, id and data. Palisade writes each field in
-/// one line.
-fn next_event(received: &mut Vec<u8>) -> Option<[String; 3]> {
+/// Removes the first server-sent event from `received`, and returns its kind, id and data. Returns `None` if the event
+/// is not complete yet. Palisade never splits a field over several lines.
+fn take_event(received: &mut Vec<u8>) -> Option<[String; 3]> {
     let end = received.windows(2).position(|two| two == b"\n\n")?;
     let event: Vec<u8> = received.drain(..end + 2).collect();
     let event = String::from_utf8_lossy(&event);
@@ -300,7 +301,7 @@ fn next_event(received: &mut Vec<u8>) -> Option<[String; 3]> {
     }))
 }
 
-/// Reads an event of a lock, a heartbeat, or the problem that ends the stream.
+/// Adds a lock event to `into`. A heartbeat only moves the cursor. A `problem` event ends the stream with an error.
 fn read_event([kind, id, data]: [String; 3], into: &mut Watched) -> Result<(), WatchEnd> {
     if kind == "heartbeat" {
         into.cursor = Some(id);
@@ -332,7 +333,7 @@ fn read_event([kind, id, data]: [String; 3], into: &mut Watched) -> Result<(), W
     Ok(())
 }
 
-/// The route of a request, and its body unless it is a read.
+/// Returns the HTTP path and the body for a request. A read has no body.
 fn route(line: &Line) -> (String, Option<Json>) {
     let mut body = line.value.clone();
     let path = match &*line.f {
@@ -363,8 +364,8 @@ fn route(line: &Line) -> (String, Option<Json>) {
     (format!("/v1/{path}"), Some(body))
 }
 
-/// What an HTTP response says about a request. Anything unexpected is an unknown outcome.
-fn answer(function: &str, status: StatusCode, body: &Json) -> Json {
+/// Converts an HTTP response to `ok`, `fail` (no effect) or `info` (unknown outcome). Unexpected responses are `info`.
+fn outcome_of_response(function: &str, status: StatusCode, body: &Json) -> Json {
     if function == "acquire" && body["granted"] == false {
         return json!({"type": "ok", "value": {"granted": false}});
     }
@@ -379,7 +380,7 @@ fn answer(function: &str, status: StatusCode, body: &Json) -> Json {
         }
         return json!({"type": "fail", "error": error});
     }
-    match value(function, body) {
+    match history_value(function, body) {
         Some(value) => json!({"type": "ok", "value": value}),
         None => {
             let why = format!("{} with the body {body}", status.as_u16());
@@ -388,8 +389,8 @@ fn answer(function: &str, status: StatusCode, body: &Json) -> Json {
     }
 }
 
-/// The answer as it stands in the history. `None` if something is missing in the body.
-fn value(function: &str, body: &Json) -> Option<Json> {
+/// Extracts the fields that the history records from a successful response. Returns `None` if a field is missing.
+fn history_value(function: &str, body: &Json) -> Option<Json> {
     Some(match function {
         "acquire" => {
             let ttl_ms = body["ttl_ms"].as_u64()?;
@@ -431,7 +432,7 @@ mod tests {
         let node = SocketAddr::from(([127, 0, 0, 1], 1));
         let sent = |request| {
             let more = [("secret", "s"), ("request_id", "r")];
-            let line = request_line(&request, node, GRACE, more);
+            let line = request_line(&request, node, ANSWER_GRACE, more);
             route(&serde_json::from_slice(&line).unwrap()).1.unwrap()
         };
         let one = [LockRequest::exclusive("a")];
@@ -459,9 +460,9 @@ mod tests {
     fn watch_continues_after_the_last_event() {
         let event = |event: &str, id: &str, data: Json| {
             let mut received = format!("event: {event}\nid: {id}\ndata: {data}\n").into_bytes();
-            assert!(next_event(&mut received).is_none(), "it is not complete");
+            assert!(take_event(&mut received).is_none(), "it is not complete");
             received.extend_from_slice(b"\nevent: next");
-            let event = next_event(&mut received).unwrap();
+            let event = take_event(&mut received).unwrap();
             assert_eq!(received, b"event: next");
             event
         };
@@ -479,9 +480,9 @@ mod tests {
     }
 
     #[test]
-    fn answer_is_failed_only_if_not_applied() {
+    fn outcome_is_failed_only_if_not_applied() {
         let answer = |status: u16, body: &Json| {
-            answer("acquire", StatusCode::from_u16(status).unwrap(), body)
+            outcome_of_response("acquire", StatusCode::from_u16(status).unwrap(), body)
         };
         let held = json!({"code": "lock_held", "outcome": "not_applied", "reason": "queued"});
         let failed = json!({"type": "fail", "error": {"code": "lock_held", "reason": "queued"}});
