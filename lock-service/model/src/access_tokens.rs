@@ -1,6 +1,6 @@
-//! Access tokens: who may use the cluster. The state contains them so that they are the same on all nodes, in snapshots
-//! and in backups. The model does not check access tokens, because commands do not carry any. The nodes compare those
-//! of requests with [`LockTable::access_tokens`](crate::LockTable::access_tokens).
+//! Access tokens: who may use the cluster. They are in the state, so they are the same on all nodes, in snapshots and
+//! in backups. Commands carry no access token, so the model checks none. Instead, each node compares the access token
+//! of a request with [`LockTable::access_tokens`](crate::LockTable::access_tokens).
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{LockName, Principal, Timestamp};
 
-/// What an access token allows on its lock names. Each role includes those before it.
+/// What an access token may do with the locks for which it is valid. Each role includes the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Read locks, leases, fences and the cluster.
+    /// May read locks, leases and the cluster's state, and check fencing tokens.
     Read,
-    /// Acquire and release locks.
+    /// May acquire and release locks.
     Lock,
-    /// End the leases of others. On all locks, also change the cluster and take backups.
+    /// May end the leases of other clients. If valid for all locks, may also change the cluster and take backups.
     Admin,
 }
 
@@ -38,26 +38,25 @@ impl Role {
 /// A change of the access tokens. A repeat changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenChange {
-    /// Adds an access token. The first one must be that of an administrator of all locks: from then on, nodes reject
-    /// requests without an access token.
+    /// Adds an access token. The first access token must have the role `admin` on all locks, because from then on nodes
+    /// reject requests without an access token.
     Add {
-        /// Its name, which no other has.
+        /// Must be unique.
         name: Principal,
-        /// Its hash, which no other has.
+        /// Must be unique.
         hash: TokenHash,
         role: Role,
-        /// It is valid for locks whose names begin with one of these; if there are none, for all
-        /// locks.
+        /// The access token is valid for locks whose names begin with one of these prefixes. Empty means all locks.
         prefixes: Vec<LockName>,
     },
-    /// Replaces an access token by a new one, which allows the same.
+    /// Replaces an access token by a new one with the same role and prefixes.
     Rotate {
         name: Principal,
         hash: TokenHash,
         /// How long older access tokens of this name stay valid, in milliseconds of the cluster clock.
         overlap_ms: u64,
     },
-    /// Removes an access token. The last one of an administrator of all locks stays.
+    /// Removes an access token, unless it is the last one with the role `admin` on all locks.
     Remove { name: Principal },
 }
 
@@ -93,21 +92,21 @@ pub enum TokenRefusal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessToken {
     pub role: Role,
-    /// It is valid for locks whose names begin with one of these; if there are none, for all locks.
+    /// The access token is valid for locks whose names begin with one of these prefixes. Empty means all locks.
     pub prefixes: Vec<LockName>,
     pub hash: TokenHash,
-    /// Hashes of the access tokens that it replaced and that are still valid, and until when. Oldest first.
+    /// The replaced access tokens that are still valid, oldest first: the hash of each, and when it expires.
     pub old: Vec<(TokenHash, Timestamp)>,
 }
 
 impl AccessToken {
-    /// The hashes of all access tokens that are valid.
+    /// All valid hashes: the old hashes and the current hash.
     pub fn hashes(&self) -> impl Iterator<Item = TokenHash> + '_ {
         let old = self.old.iter().map(|(hash, _)| *hash);
         old.chain([self.hash])
     }
 
-    pub(crate) fn is_administrators(&self) -> bool {
+    pub(crate) fn is_full_admin(&self) -> bool {
         self.role == Role::Admin && self.prefixes.is_empty()
     }
 }
@@ -116,7 +115,7 @@ impl AccessToken {
 #[derive(Debug, Clone, Default)]
 pub struct AccessTokens {
     pub(crate) by_name: OrdMap<Principal, Arc<AccessToken>>,
-    /// The name of each valid hash. Follows from `by_name`.
+    /// For each valid hash, the name of its access token. Derived from `by_name`.
     pub(crate) names: OrdMap<TokenHash, Principal>,
 }
 
@@ -138,12 +137,12 @@ impl AccessTokens {
         self.by_name.get(name)
     }
 
-    /// Whether both are copies of the same state. Takes no longer for many access tokens.
+    /// Whether `self` and `other` are unchanged copies of each other. Takes constant time.
     pub fn is_same(&self, other: &Self) -> bool {
         self.by_name.ptr_eq(&other.by_name)
     }
 
-    /// The names of the access tokens that differ. Takes no longer for many access tokens if few differ.
+    /// The names of the access tokens that differ from `before`. Fast if few differ, however many there are.
     pub fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Principal> {
         use imbl::ordmap::DiffItem::{Add, Remove, Update};
         before.by_name.diff(&self.by_name).map(|item| match item {

@@ -4,18 +4,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::Position;
 
-/// The most earlier attempts that are remembered for a request. If more of them are open, all of these are forgotten.
-const OTHERS_MAX: usize = 8;
+/// How many earlier open attempts a request remembers. If there are more, the request forgets all earlier attempts.
+const EARLIER_ATTEMPTS_MAX: usize = 8;
 
-/// The [attempts](crate::Attempt) of a request, by the positions of their responses.
-///
-/// By default, nothing is known of them. This is so for requests from before model version 7.
+/// The [attempts](crate::Attempt) of a request, identified by the positions of their responses. The default value means
+/// that nothing is known about them, as for requests from before model version 7.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Attempts {
     last: LastAttempt,
     /// Earlier attempts that have not ended, and can still tell the client of a grant.
     others: Vec<Position>,
-    /// Whether `last` and `others` are all attempts that can tell the client of a grant.
+    /// Whether no attempt outside `last` and `others` can tell the client of a grant.
     is_complete: bool,
 }
 
@@ -28,7 +27,7 @@ enum LastAttempt {
 }
 
 impl Attempts {
-    /// The attempts of a new request: only the first.
+    /// Creates the attempts of a new request, which has only its first attempt.
     pub(crate) fn first(position: Position) -> Self {
         Self {
             last: LastAttempt::Open(position),
@@ -43,12 +42,12 @@ impl Attempts {
         if let LastAttempt::Open(before) = before {
             self.others.push(before);
         }
-        if self.others.len() > OTHERS_MAX {
+        if self.others.len() > EARLIER_ATTEMPTS_MAX {
             (self.others, self.is_complete) = (Vec::new(), false);
         }
     }
 
-    /// Notes that the node of an attempt does not answer any more. The attempt may still tell its client of a grant.
+    /// Records that the node of an attempt no longer answers. The attempt may still tell its client of a grant.
     pub(crate) fn lose(&mut self, position: Position) {
         if self.last == LastAttempt::Open(position) {
             self.last = LastAttempt::Over;
@@ -56,7 +55,7 @@ impl Attempts {
         }
     }
 
-    /// Notes that an attempt has ended without telling its client of a grant.
+    /// Records that an attempt has ended without telling its client of a grant.
     pub(crate) fn end(&mut self, position: Position) {
         if self.last == LastAttempt::Open(position) {
             self.last = LastAttempt::Over;
@@ -72,7 +71,7 @@ impl Attempts {
         }
     }
 
-    /// The attempts that can still tell the client of a grant, as far as they are known.
+    /// The known attempts that can still tell the client of a grant.
     pub(crate) fn open(&self) -> impl Iterator<Item = Position> {
         self.others.iter().copied().chain(self.last_open())
     }
@@ -82,7 +81,7 @@ impl Attempts {
         self.last == LastAttempt::Over
     }
 
-    /// Whether the client knows nothing of a grant, and will not learn of it unless it tries again.
+    /// Whether all attempts have ended, so that the client can learn of a grant only if it tries again.
     pub(crate) fn have_all_ended(&self) -> bool {
         self.is_client_away() && self.others.is_empty() && self.is_complete
     }

@@ -1,9 +1,7 @@
-//! The commands of the replicated log. They are not the bodies of HTTP requests, which are another
-//! format and change separately.
+//! The commands of the replicated log. The bodies of HTTP requests have their own format, which changes separately.
 //!
-//! The encoding of a command is a disk format: variants are **append-only**. A variant is never
-//! removed or moved, and an existing variant never gets another field. A new meaning is a new variant,
-//! allowed from a model version on.
+//! The encoding of a command is a disk format: variants are **append-only**. Never remove or move a variant, and never
+//! add a field to it. For a new meaning, add a new variant and the model version that first allows it.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,34 +10,33 @@ use crate::{
     Settings, Timestamp, Token, TokenChange, Value,
 };
 
-/// The place of a command in the log, and the time that the leader gave it.
+/// The place of a command in the log, and the time at which the leader stamped the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
-    /// The Raft log index. It never decreases. The commands of one entry share it.
+    /// The Raft log index, which never decreases. All commands of one entry have the same index.
     pub index: u64,
-    /// The time by the leader's cluster clock, in milliseconds. The clock of the state never goes
-    /// back: it becomes the larger of this and what it was.
+    /// The time by the leader's cluster clock, in milliseconds. If it is earlier than the clock of the state, that
+    /// clock does not change.
     pub now: Timestamp,
 }
 
-/// The version of the rules. Part of the state, so that all nodes change it at the same entry.
+/// The version of the rules. It is part of the state, so that all nodes change their rules at the same entry.
 ///
-/// A version that this build does not know cannot be decoded: the node stops instead of applying an
-/// entry by the wrong rules.
+/// A node cannot decode a version that its build does not know. So the node stops, and never applies the wrong rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "u32", try_from = "u32")]
 pub enum ModelVersion {
-    /// The rules of the build 846ffa0. A cluster leaves this version with its first newer command.
+    /// The rules of the build 846ffa0. A cluster moves to `V3` at the first command that this build did not have.
     V1 = 1,
-    /// Adds quotas, minimum holds, and locks that are changed by comparing.
+    /// Adds quotas, minimum holds, and [`Command::CompareAndChange`].
     V3 = 3,
-    /// Adds the quota of locks.
+    /// Adds `locks_max` to the quota.
     V4 = 4,
     /// Requests leave the queue when their clients are gone.
     V5 = 5,
-    /// Adds access tokens, and ending the time without grants after a restore.
+    /// Adds access tokens and [`Command::EndRestoreHold`].
     V6 = 6,
-    /// Requests whose clients are away are passed over.
+    /// A waiting request is passed over (skipped in its queues) while its client is away (not connected).
     V7 = 7,
 }
 
@@ -49,7 +46,7 @@ pub struct UnknownModelVersion(pub u32);
 
 impl ModelVersion {
     const ALL: [Self; 6] = [Self::V1, Self::V3, Self::V4, Self::V5, Self::V6, Self::V7];
-    /// The newest that this build knows.
+    /// The newest version that this build knows.
     pub const LATEST: Self = Self::V7;
 }
 
@@ -69,8 +66,7 @@ impl TryFrom<u32> for ModelVersion {
     }
 }
 
-/// A hash of everything that must not differ in a repeat of an acquire. The service computes it; the model
-/// only compares it.
+/// A hash of the fields that must be the same in a repeat of an acquire. The server computes it; the model compares it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BodyHash(pub [u8; 16]);
 
@@ -80,10 +76,10 @@ pub struct LockRequest {
     pub mode: Mode,
 }
 
-/// A request to hold locks, at once or after waiting.
+/// A request to acquire locks, at once or after waiting.
 ///
-/// A repeat (the same `lease` and `request`) has no second effect. It gets the same answer while the
-/// grant lives, and a [`Refusal`](crate::Refusal) that says what happened afterwards.
+/// A repeat (the same `lease` and `request`) has no second effect. While the lease holds the locks, a repeat gets the
+/// same grant. Later, a repeat gets a [`Refusal`](crate::Refusal) that says what has happened.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acquire {
     /// The lease that will hold the locks. If it does not exist, the acquire creates it.
@@ -91,76 +87,74 @@ pub struct Acquire {
     /// The client's id for this request, unique within its lease.
     pub request: RequestId,
     pub body: BodyHash,
-    /// The locks, each once, in any order; at most `locks_per_lease_max`, which is a setting. They
-    /// are granted together or not at all.
+    /// The locks, which are granted together or not at all. Each lock may appear once, in any order. The setting
+    /// `locks_per_lease_max` limits their number.
     pub locks: Vec<LockRequest>,
-    /// The TTL of the lease, in milliseconds. `None` means the TTL that the lease has, and for a new
-    /// lease the setting `ttl_default_ms`. The TTL of an existing lease cannot be changed.
+    /// The TTL of the lease, in milliseconds. With `None`, an existing lease keeps its TTL, and a new lease gets the
+    /// setting `ttl_default_ms`. The TTL of an existing lease cannot be changed.
     pub ttl_ms: Option<u64>,
-    /// The owner of a new lease; an existing lease keeps its own.
+    /// The owner of a new lease. An existing lease keeps its owner.
     pub owner: Owner,
-    /// How long to wait in the queue, in milliseconds of the cluster clock; with 0, the request fails
-    /// immediately if a lock is not free. At most the setting `wait_max_ms`: a longer wait is shortened.
+    /// How long to wait in the queue, in milliseconds of the cluster clock. With 0, the request fails immediately if a
+    /// lock is not free. A longer wait than the setting `wait_max_ms` is shortened.
     pub wait_ms: u64,
     /// What the holder publishes with each of the locks, such as its address.
     pub value: Option<Value>,
-    /// How long nobody can acquire the locks after the lease has expired or an administrator has ended
-    /// it, in milliseconds of the cluster clock. At most the setting `lock_delay_max_ms`.
+    /// How long the locks stay blocked after the lease has expired or an administrator has ended the lease, in
+    /// milliseconds of the cluster clock. At most the setting `lock_delay_max_ms`.
     pub lock_delay_ms: u64,
 }
 
-/// One try of a client to get the answer to its acquire: an HTTP request on any node. It is named by the position of
-/// its response, because a repeat gets another one.
+/// One HTTP request, to any node, by which a client tries to get the response to its acquire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     pub lease: LeaseId,
     pub request: RequestId,
-    /// The position of the response to this attempt.
+    /// The position of the response. It identifies the attempt, because each repeat gets a new position.
     pub position: Position,
 }
 
-/// What became of an attempt that is over.
+/// How an attempt has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttemptState {
-    /// It has ended without telling the client of a grant.
+    /// The attempt has ended without telling the client of a grant.
     Ended,
-    /// The same, and the client had time to try again. If it cannot know of its grant, the locks are released.
+    /// Like `Ended`, but the client has had time to try again. A grant that the client cannot know of is released.
     Abandoned,
-    /// Its node does not answer any more. It may have told the client of a grant, or may still do so.
+    /// The node of the attempt no longer answers. That node may have told the client of a grant, or may still do so.
     Lost,
 }
 
-/// A lock as its reader saw it, and how to change it if nothing about it has changed.
+/// A lock as the sender of the command has read it, and the change to make if the lock is still the same.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComparedLock {
     pub lock: LockName,
-    /// Its holder; `None` if nobody holds it.
+    /// `None` if nobody held the lock.
     pub holder: Option<SeenHolder>,
-    /// What to do; `None` if the lock is only compared.
+    /// `None` if the lock is only compared.
     pub change: Option<LockChange>,
 }
 
-/// The holder of a lock as a reader saw it.
+/// The holder of a lock, as the sender of the command has read it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeenHolder {
     pub token: Token,
     pub deadline: Timestamp,
 }
 
-/// A change that needs no secret.
+/// A change of a lock that does not need the secret of a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockChange {
-    /// Grants the lock exclusively to a new lease, which anybody can change by comparing.
+    /// Grants the lock exclusively to a new lease. Anybody can change this lease with [`Command::CompareAndChange`].
     Grant {
         lease: LeaseId,
-        /// Its TTL in milliseconds, which the settings do not bound; `None` if it never expires.
+        /// The TTL in milliseconds; `None` if the lease never expires. The TTL limits of the settings do not apply.
         ttl_ms: Option<u64>,
         /// The value by which the holder recognises the lock.
         value: Value,
     },
     Release,
-    /// Changes the TTL of its lease. The lease then expires one TTL from now, even if its deadline
-    /// was later.
+    /// Changes the TTL of the holder's lease. The lease then expires one TTL from now, even if its deadline was later.
     SetTtl {
         /// The new TTL in milliseconds; `None` if the lease never expires.
         ttl_ms: Option<u64>,
@@ -178,25 +172,25 @@ pub enum Command {
         settings: Settings,
         model_version: ModelVersion,
     },
-    /// Does nothing but let time pass.
+    /// Only moves the clock forward.
     Tick,
-    /// Creates a lease that lives for its TTL from now, also without holding anything. A repeat gets
-    /// the same answer and does not renew the lease.
+    /// Creates a lease that lives for its TTL from now, even if it holds no lock. A repeat gets the same response and
+    /// does not renew the lease.
     OpenLease {
         lease: LeaseId,
-        /// Its TTL in milliseconds, fixed for its life.
+        /// The TTL in milliseconds. It cannot be changed later.
         ttl_ms: u64,
         owner: Owner,
         metadata: Metadata,
     },
-    /// Acquires locks, or queues for them.
+    /// Acquires locks, or waits for them in their queues.
     Acquire(Acquire),
-    /// Renews leases, with one answer for each, in the same order. Renewals that arrive together
-    /// share one command. A repeat renews again.
+    /// Renews leases, and returns one result for each lease, in the same order. Renewals that arrive together share one
+    /// command. A repeat renews the leases again.
     Renew {
         leases: Vec<LeaseId>,
     },
-    /// Releases the locks that the lease holds under these fencing tokens, all or none.
+    /// Releases the locks that the lease holds with these fencing tokens. Releases either all these locks or none.
     Release {
         lease: LeaseId,
         tokens: Vec<Token>,
@@ -207,25 +201,24 @@ pub enum Command {
         lease: LeaseId,
         request: RequestId,
     },
-    /// Ends a lease on behalf of its owner. Everything that it holds is free at once.
+    /// Ends a lease on behalf of its owner. Its locks are free at once, unless a minimum hold blocks them.
     Revoke {
         lease: LeaseId,
     },
-    /// Changes what a holder publishes with a lock.
+    /// Changes the value that a holder publishes with a lock.
     Update {
         lease: LeaseId,
         token: Token,
         value: Option<Value>,
     },
-    /// Ends the lease that holds a lock, on behalf of an administrator. Names the lock, the fencing token and the
-    /// lease, so that it cannot end the next holder's lease, or that of another sharer.
+    /// Ends the lease that holds a lock, on behalf of an administrator. The lock, the fencing token and the lease must
+    /// all match. So the command cannot end the lease of a later holder, or of another holder of a shared lock.
     ForceRelease {
         lock: LockName,
         token: Token,
         lease: LeaseId,
-        /// Whether all locks of the lease are free at once. Otherwise nobody can take them until the
-        /// lease would have expired and their lock delay is over, because the old holder may not
-        /// know that it has lost them.
+        /// Whether all locks of the lease are free at once. If not, they stay blocked until the lease's deadline and
+        /// then their lock delay have passed, because the old holder may not know that it has lost the locks.
         now: bool,
     },
     /// Ends a lease on behalf of an administrator.
@@ -234,40 +227,39 @@ pub enum Command {
         /// As for [`Command::ForceRelease`].
         now: bool,
     },
-    /// Replaces all settings. They apply to later commands: leases, locks and waiters that exceed the
-    /// new limits stay until they end.
+    /// Replaces all settings, for later commands. Leases, locks and waiters beyond the new limits stay until they end.
     ChangeSettings {
         settings: Settings,
     },
-    /// Raises the version of the rules, from the next entry on. It cannot be lowered.
+    /// Raises the version of the rules, from the next entry on. The version cannot be lowered.
     RaiseModelVersion {
-        /// The new version. A node that does not know it stops at this entry.
+        /// A node that does not know this version stops at this entry.
         model_version: ModelVersion,
     },
-    /// Turns a state from a backup into a new cluster: ends every lease, wait and delay, raises the
-    /// fencing token counter, and grants nothing for a while. A repeat changes nothing. It is applied
-    /// offline, before the first snapshot, and never replicated.
+    /// Turns a state from a backup into a new cluster. Ends every lease, wait and delay, and raises the fencing token
+    /// counter. A repeat changes nothing. The command is applied offline, before the first snapshot, and is never
+    /// replicated.
     Restore {
         cluster_id: ClusterId,
         /// Every new fencing token will be larger than this, and larger than all fencing tokens in the backup.
         token_floor: Token,
-        /// How long nothing is granted, in milliseconds of the cluster clock, because locks that
-        /// were granted after the backup may still be held.
+        /// How long no lock is granted, in milliseconds of the cluster clock. This is needed because clients may still
+        /// hold locks that were granted after the backup.
         hold_ms: u64,
     },
     /// [`Command::Acquire`] with a principal or a minimum hold.
     AcquireFor {
         acquire: Acquire,
-        /// Whose quota counts the lease, if the request creates it.
+        /// If the request creates the lease, the lease counts against this principal's quota.
         principal: Option<Principal>,
-        /// How long nobody else can acquire the locks after the grant, in milliseconds of the cluster
-        /// clock, also if they are released or lost earlier. For exclusive locks only; at most the
-        /// setting `lock_delay_max_ms`. Cancelling the request ends it.
+        /// How long after the grant nobody else can acquire the locks, even if they are released or lost earlier. In
+        /// milliseconds of the cluster clock, at most the setting `lock_delay_max_ms`. Only exclusive locks can have a
+        /// minimum hold. Cancelling the request ends the minimum hold.
         minimum_hold_ms: u64,
     },
     /// [`Command::OpenLease`] with a principal.
     OpenLeaseFor {
-        /// Whose quota counts the lease.
+        /// The lease counts against this principal's quota.
         principal: Principal,
         lease: LeaseId,
         ttl_ms: u64,
@@ -276,7 +268,7 @@ pub enum Command {
     },
     /// [`Command::Cancel`] with a principal.
     CancelFor {
-        /// Whose quota counts what must be remembered if the request has not arrived yet.
+        /// If the lease does not exist yet, the cancel leaves a tombstone, which counts against this principal's quota.
         principal: Principal,
         lease: LeaseId,
         request: RequestId,
@@ -285,28 +277,28 @@ pub enum Command {
     EndDelay {
         lock: LockName,
     },
-    /// Replaces the quota of every principal, except `locks_max`. It applies to later commands.
+    /// Replaces the quota that each principal has, for later commands. Does not change `locks_max`.
     ChangeQuota {
         quota: Quota,
     },
-    /// Changes locks, if all of them are as their reader saw them; otherwise none. For clients that prove by a
-    /// lock's value that they hold it, such as those of Redis.
+    /// Changes locks if all of them are still as the sender has read them. Otherwise changes nothing. This command is
+    /// for clients that prove by the value of a lock that they hold it, such as Redis clients.
     CompareAndChange {
-        /// Whose quota counts new leases.
+        /// New leases count against this principal's quota.
         principal: Option<Principal>,
         owner: Owner,
-        /// The locks, each once.
+        /// Each lock may appear only once.
         locks: Vec<ComparedLock>,
     },
-    /// [`Command::ChangeQuota`] with `locks_max`. Since model version 4.
+    /// Like [`Command::ChangeQuota`], but also changes `locks_max`. Since model version 4.
     ChangeCompleteQuota {
         #[serde(with = "crate::quota::complete")]
         quota: Quota,
     },
     ChangeTokens(TokenChange),
     EndRestoreHold,
-    /// Says what became of attempts. A waiting request whose last attempt is over is passed over until its client tries
-    /// again. Since model version 7.
+    /// Reports that attempts are over. If the last attempt of a waiting request is over, the request is skipped in its
+    /// queues until its client tries again. Since model version 7.
     ReportAttempts {
         attempts: Vec<Attempt>,
         state: AttemptState,
@@ -314,8 +306,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// The first model version that has this command. Before it, the command is refused, and a node with
-    /// an older build stops when it reads it.
+    /// The first model version that has this command. With an earlier version, the model refuses the command. A node
+    /// whose build is too old stops when it reads the command.
     pub fn since(&self) -> ModelVersion {
         match self {
             Self::ChangeCompleteQuota { .. } => ModelVersion::V4,
@@ -325,7 +317,7 @@ impl Command {
         }
     }
 
-    /// Whose quota counts what the command creates.
+    /// The principal whose quota is charged for the leases and tombstones that the command creates.
     pub fn principal(&self) -> Option<&Principal> {
         match self {
             Self::AcquireFor { principal, .. } | Self::CompareAndChange { principal, .. } => {

@@ -1,5 +1,5 @@
-//! The last requests of a lease that were decided: refused, cancelled, timed out or released. A repeat
-//! of one gets the same answer and has no second effect.
+//! Remembers the last *decided* requests of a lease: requests that were refused, cancelled, timed out or released. A
+//! repeat of such a request gets a refusal that says how the request ended, and has no second effect.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{BodyHash, Refusal, RequestId, Token};
 
-/// A request that is over, and the answer to a repeat.
+/// A request that is over, and the response to a repeat of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Decided {
     pub(crate) request: RequestId,
@@ -18,19 +18,19 @@ pub(crate) struct Decided {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
-    /// It was granted, and released or lost its locks.
+    /// The request was granted, and has since released or lost locks.
     Ended {
-        /// The fencing token that ended first, which is the answer to a repeat.
+        /// The fencing token of the lock that was released first. The response to a repeat names this fencing token.
         first: Token,
-        /// The fencing tokens that ended later, if the request was for several locks.
+        /// The fencing tokens of the locks that were released later, if the request was for several locks.
         more: Vec<Token>,
     },
-    /// It was refused. This is rare, so the refusal is in a box to keep the enum small.
+    /// The request was refused. This is rare, so the refusal is in a box to keep the enum small.
     Refused(Box<Refusal>),
 }
 
 impl Decided {
-    /// The answer to a repeat.
+    /// The response to a repeat.
     pub(crate) fn refusal(&self) -> Refusal {
         match &self.verdict {
             Verdict::Ended { first, .. } => Refusal::GrantEnded { token: *first },
@@ -38,7 +38,7 @@ impl Decided {
         }
     }
 
-    /// The fencing tokens of locks that it held and no longer does.
+    /// The fencing tokens of the locks that the request no longer holds.
     pub(crate) fn tokens(&self) -> impl Iterator<Item = Token> {
         let (first, more) = match &self.verdict {
             Verdict::Ended { first, more } => (Some(*first), more.as_slice()),
@@ -64,7 +64,7 @@ impl RecentAnswers {
 
     fn find_index(&self, request: &RequestId) -> Option<usize> {
         let fingerprint = request.fingerprint();
-        // Most requests are new. This compares many fingerprints at a time.
+        // Most requests are new, and `contains` finds that out quickly: it compares many fingerprints at a time.
         let (first, second) = self.fingerprints.as_slices();
         if !first.contains(&fingerprint) && !second.contains(&fingerprint) {
             return None;
@@ -80,7 +80,7 @@ impl RecentAnswers {
         self.all.get(self.find_index(request)?)
     }
 
-    /// Adds a request, and forgets the oldest beyond `max`.
+    /// Adds a request. If there are then more than `max` requests, forgets the oldest.
     pub(crate) fn push(&mut self, decided: Decided, max: u64) {
         self.fingerprints.push_back(decided.request.fingerprint());
         self.all.push_back(decided);

@@ -1,5 +1,5 @@
-//! Events: what an entry changed. They contain all that a node needs to answer a waiting client, also
-//! if another node proposed the entry.
+//! Events: what an entry changed. From the events alone, a node can answer a waiting client, even if another node
+//! proposed the entry.
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use crate::{LeaseId, LockName, Mode, Owner, Position, RequestId, Timestamp, Toke
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Its position, which no other event or response has.
+    /// No other event or response has the same position.
     pub position: Position,
     pub kind: EventKind,
 }
@@ -22,7 +22,7 @@ pub enum EventKind {
         owner: Owner,
         request: RequestId,
         mode: Mode,
-        /// Its place in the queue, which is the position of its answer.
+        /// The place of the request in the queue, which is the position of its response.
         queued_position: Position,
         deadline: Timestamp,
     },
@@ -33,7 +33,7 @@ pub enum EventKind {
         request: RequestId,
         mode: Mode,
         token: Token,
-        /// Its place in the queue; the position of its answer if it never had to wait.
+        /// The place of the request in the queue. If the request did not wait, the position of its response.
         queued_position: Position,
         ttl_ms: u64,
         remaining_ms: u64,
@@ -43,7 +43,6 @@ pub enum EventKind {
         lock: LockName,
         lease: LeaseId,
         request: RequestId,
-        /// Its place in the queue.
         queued_position: Position,
         reason: WaitEnd,
     },
@@ -65,11 +64,10 @@ pub enum EventKind {
         lease: LeaseId,
         token: Token,
         how: LeaseEnd,
-        /// Until when nobody can acquire the lock, in cluster time; not later than now if it is free at
-        /// once.
+        /// Until when the lock is blocked, in cluster time. If the lock is free at once, this is not in the future.
         held_back_until: Timestamp,
     },
-    /// A holder changed what it publishes.
+    /// A holder changed the value that it publishes with the lock.
     Updated {
         lock: LockName,
         lease: LeaseId,
@@ -113,7 +111,6 @@ pub enum WaitEnd {
 /// The command by which a holder released its lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReleasedBy {
-    /// A release of the fencing token.
     Release,
     /// A cancel of the request, after the grant.
     Cancel,
@@ -127,7 +124,7 @@ pub enum LeaseEnd {
     Expired,
     #[display("it was revoked")]
     Revoked,
-    /// An acquire had created it, and it neither held nor waited any more.
+    /// An acquire had created the lease, and the lease no longer held a lock or waited for one.
     #[display("it was created by an acquire, and no longer holds or waits for a lock")]
     Unused,
     #[display("its request was cancelled before it arrived")]

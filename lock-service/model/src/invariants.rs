@@ -1,9 +1,9 @@
-//! Checks what is true of every state between two entries.
+//! Checks the invariants: the conditions that every state must meet between two entries.
 //!
-//! A large part of the state is indexes: who holds a lock, who waits for it, what is due, what a principal has. They
-//! follow from the leases, waits, delays, ended leases and access tokens. [`LockTable::index`] derives the indexes, and
-//! rejects a state that contradicts itself. Snapshots are read in this way. To check a state, its indexes are derived
-//! again: they must be the same.
+//! A large part of the state is indexes: the holders and queues of locks, the deadlines, the usage of quotas.
+//! [`LockTable::index`] derives the indexes from the leases, waits, delays, tombstones and access tokens, and rejects a
+//! state that contradicts itself. It also runs when a snapshot is read. [`LockTable::check`] derives the indexes again,
+//! and compares them with the stored indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ fn is_strictly_rising<T: Ord>(items: impl IntoIterator<Item = T>) -> bool {
     items.into_iter().is_sorted_by(|a, b| a < b)
 }
 
-/// Whether a lock can be held or waited for in this mode. It is of one kind while it exists.
-fn is_possible(lock: Option<&Lock>, mode: Mode) -> bool {
+/// Whether the mode asks for a valid number of permits, and has the same limit of permits as the existing lock.
+fn is_valid_mode(lock: Option<&Lock>, mode: Mode) -> bool {
     let permits = mode.permits();
     let is_valid = permits.is_none_or(|permits| permits > 0 && Some(permits) <= mode.limit());
-    is_valid && lock.is_none_or(|lock| lock.is_of_the_kind(mode))
+    is_valid && lock.is_none_or(|lock| lock.has_limit_of(mode))
 }
 
 impl LockTable {
@@ -58,8 +58,8 @@ impl LockTable {
         })
     }
 
-    /// Derives the indexes of a state that has none. It already has the locks that are delayed, and
-    /// no others. Returns the first contradiction as an error.
+    /// Derives the indexes of a state that has none yet. At the start, `locks` must contain exactly the delayed locks.
+    /// Returns the first contradiction as an error.
     pub(crate) fn index(&mut self) -> Result<(), String> {
         self.check_settings()?;
         self.check_positions()?;
@@ -107,7 +107,7 @@ impl LockTable {
         })
     }
 
-    /// Events are sorted by position. Neither they nor places in queues are later than the last position.
+    /// Checks that the events are sorted by position, and that no event or wait is later than `last_position`.
     fn check_positions(&self) -> Result<(), String> {
         let events = self.events.iter().map(|event| event.position);
         let events = || std::iter::once(self.forgotten_events).chain(events.clone());
@@ -121,7 +121,7 @@ impl LockTable {
         })
     }
 
-    /// No fencing token is larger than the counter, which is below 2^53.
+    /// Checks that no fencing token is larger than the counter, and that the counter is below 2^53.
     fn check_tokens(&self, mut tokens: impl Iterator<Item = Token>) -> Result<(), String> {
         let counter = self.token_counter;
         let above = tokens.find(|token| *token > counter.min(Token::MAX));
@@ -130,7 +130,7 @@ impl LockTable {
         })
     }
 
-    /// Adds a lease to the holders of its locks, as a grant would. Only sharers of a lock have the same fencing token.
+    /// Adds a lease to the holders of its locks. Checks that only holders of one shared lock have equal fencing tokens.
     fn index_holds(
         &mut self,
         id: LeaseId,
@@ -149,9 +149,9 @@ impl LockTable {
             let (name, mode, token) = (&hold.lock, hold.mode, hold.token);
             let other = lock_of.insert(token, name.clone());
             let is_own = other.is_none_or(|other| other == *name && mode == Mode::Shared);
-            let can_hold = is_own && is_possible(self.locks.get(name), mode);
+            let can_hold = is_own && is_valid_mode(self.locks.get(name), mode);
             let holds = change_lock(&mut self.locks, name, |lock| {
-                can_hold && lock.has_room_for(mode) && lock.link(id, mode, token) == token
+                can_hold && lock.has_room_for(mode) && lock.add_holder(id, mode, token) == token
             });
             ensure(holds, || {
                 format!("{id} cannot hold {name} with {mode:?} and token {token}")
@@ -160,7 +160,7 @@ impl LockTable {
         Ok(())
     }
 
-    /// Adds the waiting requests to their queues. Their leases know them, and use no lock twice.
+    /// Adds the waits to their queues. Checks that each lease lists its waits, and holds or waits for a lock only once.
     fn index_waits(&mut self) -> Result<(), String> {
         let waits = self.waits.clone();
         let mut of_lease: BTreeMap<LeaseId, Vec<WaitingRequest>> = BTreeMap::new();
@@ -173,7 +173,7 @@ impl LockTable {
                 let (name, mode) = (&request.lock, request.mode);
                 lease.is_some_and(|lease| lease.hold(name).is_none())
                     && waited.insert((wait.lease, name))
-                    && is_possible(self.locks.get(name), mode)
+                    && is_valid_mode(self.locks.get(name), mode)
             });
             ensure(is_sorted && can_wait, || {
                 format!("{} cannot wait at {place} for {:?}", wait.lease, wait.locks)
@@ -190,7 +190,7 @@ impl LockTable {
         })
     }
 
-    /// A lease that an acquire made holds or waits, and its origin says whether it has been granted a lock.
+    /// Checks each lease that `OpenLease` did not create: it must hold or wait, and its origin must fit its last grant.
     fn check_origins(&self) -> Result<(), String> {
         self.leases.iter().try_for_each(|(id, lease)| {
             let is_used = !lease.holds.is_empty() || !lease.waits.is_empty();
@@ -206,8 +206,8 @@ impl LockTable {
         })
     }
 
-    /// No request waits that could be granted. While nothing is granted after a restore, nothing is held, and locks
-    /// with waiters are delayed until then.
+    /// Checks that no waiting request could be granted. During a restore hold, also checks that no lock is held, and
+    /// that each lock with waiters is delayed until the restore hold ends.
     fn check_grants(&self) -> Result<(), String> {
         let tokens_left = Token::MAX.0.saturating_sub(self.token_counter.0);
         self.waits.iter().try_for_each(|(place, wait)| {
@@ -227,7 +227,8 @@ impl LockTable {
         })
     }
 
-    /// Each hash belongs to one access token. If there are any, an administrator of all locks has one.
+    /// Indexes the access tokens. Checks that each hash belongs to only one access token. If there are access tokens,
+    /// checks that at least one has the role `admin` on all locks.
     fn index_access_tokens(&mut self) -> Result<(), String> {
         let tokens = self.access_tokens.clone();
         for (name, token) in tokens.iter() {
@@ -237,7 +238,7 @@ impl LockTable {
             })?;
             self.index_token(name, token);
         }
-        let mut administrators = tokens.iter().filter(|(_, token)| token.is_administrators());
+        let mut administrators = tokens.iter().filter(|(_, token)| token.is_full_admin());
         ensure(tokens.is_empty() || administrators.next().is_some(), || {
             "none of the access tokens is an administrator's".to_owned()
         })

@@ -1,15 +1,14 @@
-//! The lock model: leases, locks, wait queues and fencing tokens as a pure, deterministic state
-//! machine. It never reads a clock, a random number, a file or a socket, and starts no thread. Its
-//! caller applies the entries of a replicated log, in order, and gets answers and events back.
+//! The lock model: leases, locks, wait queues and fencing tokens as a pure, deterministic state machine. It never reads
+//! a clock, a random number, a file or a socket, and starts no thread. Its caller applies the entries of a replicated
+//! log, in order, and gets responses and events back.
 //!
 //! ```text
 //!  Entry { index, now } + Command ──► LockTable::apply ──► EntryOutcome { response, events, more_due }
 //! ```
 //!
-//! The same entries give the same state on every node, for ever: a lock has one holder only because
-//! every node applies the same grants in the same order. So the configuration of a node never
-//! changes an answer (limits are [`Settings`] in the state), maps are iterated in key order, and
-//! nothing panics. A command that cannot be done is answered with a [`Refusal`].
+//! The same entries must give the same state on every node and in every later build, or a lock could have two holders.
+//! So the configuration of a node never changes a response: limits are [`Settings`] in the state. Maps are iterated in
+//! key order, and nothing panics. If a command cannot be done, the response is a [`Refusal`].
 //!
 //! # An example
 //!
@@ -46,22 +45,28 @@
 //!
 //! # What an entry does
 //!
-//! 1. **Time** moves to `max(now, clock)`. Everything overdue ends, in the order of (deadline, id):
-//!    first what the command names, then the rest up to a cap, so that an entry stays short when a
-//!    hundred thousand leases expire at once. An overdue lease is dead to every command and every
-//!    read, also before it has been ended. `more_due` asks for another entry soon.
-//! 2. **Waiters** at the heads of the queues that changed are granted, locks by name.
+//! 1. **The clock** moves to `max(now, clock)`. Leases, waits and delays whose deadlines have passed are *overdue*.
+//!    The entry ends the overdue items that the command uses, and then the other overdue items, by (deadline, id).
+//!    A cap on these other items keeps the entry short when a hundred thousand leases expire at once. If items are
+//!    left, `more_due` asks for another entry. Commands and reads already treat an overdue lease as ended.
+//! 2. **Waiters** at the heads of changed queues get their locks, in the order of the lock names.
 //! 3. **The command** runs.
-//! 4. **Waiters** again, for what the command released.
+//! 4. **Waiters** get the locks that the command has released.
 //!
-//! Every response and every event has a [`Position`], `index.ordinal`. Positions are totally ordered
-//! and say what happened first; a waiter's position is also its place in the queue. A response comes
-//! after the events of step 1 and 2, and before those that its command caused.
+//! Every response and every event has a [`Position`], `index.ordinal`, which says what happened first. The position of
+//! a waiter is also its place in the queue. A response comes after the events of steps 1 and 2, and before the events
+//! that its command caused.
 //!
 //! # The rules
 //!
 //! Time, leases, locks, queues, fencing tokens and retries are specified in `docs/internals/rules.md`. Each rule has an
-//! example in `tests/scripts/*.txt`.
+//! example in `tests/scripts/*.txt`. The code uses these words:
+//!
+//! - A *hold* is one lock that a lease holds. A *wait* is one request that waits for locks.
+//! - A *delay* is a time in which a lock is blocked: nobody can acquire it.
+//! - A *repeat* is a command that arrives again. A *tombstone* is the record of a lease that has ended recently.
+//! - A *principal* is the name of an access token. Each principal has a quota.
+//! - The *restore hold* is the time after a restore from a backup in which no lock is granted.
 //!
 //! # Where to look
 //!
@@ -80,7 +85,7 @@
     reason = "no library for others: comments say what names, types and error messages do not"
 )]
 
-// For the tests' commands.
+// The tests' `commands.rs` is compiled into several crates, and refers to this crate as `model`.
 #[cfg(test)]
 use crate as model;
 

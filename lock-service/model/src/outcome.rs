@@ -9,20 +9,19 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryOutcome {
-    /// The position of the response, or of the first renewal. Events with a smaller position happened
-    /// before the command ran.
+    /// The position of the response, or of the first renewal. Events at smaller positions happened before the command.
     pub position: Position,
     pub response: Response,
     pub events: Vec<Event>,
-    /// Whether something is still overdue because the entry reached its cap. The leader then proposes
-    /// a `Tick` at once.
+    /// Whether overdue items are left, because the entry reached `expiry_cap`. The leader then proposes a `Tick` at
+    /// once.
     pub more_due: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     Bootstrapped {
-        /// Its id. When `repeated`, it may differ from the one proposed.
+        /// If `repeated` is set, this may differ from the id in the command.
         cluster_id: ClusterId,
         repeated: bool,
     },
@@ -30,63 +29,61 @@ pub enum Response {
     LeaseOpened {
         ttl_ms: u64,
         remaining_ms: u64,
-        /// Whether it existed before. Then it was not renewed.
+        /// Whether the lease already existed. If so, it was not renewed.
         repeated: bool,
     },
-    /// To `Acquire`: the lease holds the locks.
+    /// Answers `Acquire`: the lease holds the locks.
     Granted(Granted),
-    /// To `Acquire`: the request waits.
+    /// Answers `Acquire`: the request waits.
     Queued(Queued),
-    /// To `Renew`: one answer for each lease named, in the order named.
+    /// Answers `Renew`: one result for each lease, in the order of the command.
     Renewed(Vec<Renewal>),
-    /// To `Release`: the lease no longer holds anything under these fencing tokens.
+    /// Answers `Release`: the lease no longer holds a lock with these fencing tokens.
     Released(Vec<Released>),
-    /// To `Cancel`: the request neither holds nor waits, and never will again.
+    /// Answers `Cancel`: the request holds no lock and does not wait. This is final.
     Cancelled(Cancelled),
     Revoked {
         was_live: bool,
         released: Vec<Grant>,
     },
-    /// To any command: it had no effect.
+    /// Can answer any command: the command had no effect.
     Refused(Refusal),
     Updated {
         lock: LockName,
     },
-    /// To `ForceRelease` and `RevokeById`: the lease has ended.
+    /// Answers `ForceRelease` and `RevokeById`: the lease has ended.
     Ended {
         was_live: bool,
         released: Vec<Grant>,
-        /// How long it takes until all these locks can be taken, in milliseconds of the cluster
-        /// clock.
+        /// The time until all these locks can be acquired, in milliseconds of the cluster clock.
         held_back_ms: u64,
     },
     SettingsChanged,
-    /// To `RaiseModelVersion`: the rules have this version from the next entry on.
+    /// Answers `RaiseModelVersion`: the rules have this version from the next entry on.
     ModelVersionRaised {
         model_version: ModelVersion,
         repeated: bool,
     },
     Restored {
         cluster_id: ClusterId,
-        /// The token counter. Every later fencing token is larger.
+        /// Every later fencing token is larger than this.
         token_counter: Token,
         hold_ms: u64,
         repeated: bool,
     },
     DelayEnded {
-        /// How long it would have lasted, in milliseconds of the cluster clock; 0 if there was none.
+        /// How much longer the delay would have lasted, in milliseconds of the cluster clock; 0 if there was no delay.
         remaining_ms: u64,
     },
     QuotaChanged,
-    /// To `CompareAndChange`: all locks were as expected, and have been changed.
+    /// Answers `CompareAndChange`: all locks were as expected, and have been changed.
     LocksChanged,
-    /// To `ChangeTokens`: the access tokens are as the command wants them.
+    /// Answers `ChangeTokens`: the change is in effect.
     TokensChanged {
         repeated: bool,
     },
     RestoreHoldEnded {
-        /// How much longer nothing would have been granted, in milliseconds of the cluster clock; 0
-        /// if locks were granted already.
+        /// How much longer the restore hold would have lasted, in milliseconds of the cluster clock; 0 if it was over.
         remaining_ms: u64,
     },
     AttemptsNoted,
@@ -106,19 +103,19 @@ pub struct Granted {
     pub remaining_ms: u64,
     /// Where the request entered the queue; the position of the response if it did not wait.
     pub queued_position: Position,
-    /// Whether the request had been granted before. Then the lease was not renewed: a client must
-    /// renew it before it relies on the lock.
+    /// Whether the request had been granted before. If so, the lease was not renewed, and the client must renew the
+    /// lease before it relies on the lock.
     pub repeated: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queued {
-    /// How many requests are ahead of it; for several locks, the largest number.
+    /// How many requests are ahead of this request. With several locks, the largest number of all their queues.
     pub ahead: u64,
     pub queued_position: Position,
     pub deadline: Timestamp,
     pub remaining_ms: u64,
-    /// Whether it waited before. Then its place and its deadline have not changed.
+    /// Whether the request was already waiting. If so, its place and its deadline have not changed.
     pub repeated: bool,
 }
 
@@ -132,20 +129,20 @@ pub struct Renewal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewed {
     pub ttl_ms: u64,
-    /// The time until it expires, in milliseconds of the cluster clock. It can exceed the TTL while a
-    /// lease that an acquire created still waits.
+    /// The time until the lease expires, in milliseconds of the cluster clock. This time can exceed the TTL if an
+    /// acquire created the lease and still waits.
     pub remaining_ms: u64,
-    /// What it holds, locks by name.
+    /// The locks that the lease holds, sorted by name.
     pub holds: Vec<Grant>,
-    /// What it waits for, in the order of queueing.
+    /// The waiting requests of the lease, oldest first.
     pub waits: Vec<RequestId>,
 }
 
-/// One fencing token of a release.
+/// The result of a release for one fencing token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Released {
     pub token: Token,
-    /// Whether the lease held something under it until now.
+    /// Whether the lease held a lock with this fencing token until now.
     pub was_held: bool,
 }
 
@@ -157,6 +154,6 @@ pub enum Cancelled {
     Granted { released: Vec<Grant> },
     /// The request was over already: refused, timed out, cancelled, or released.
     Decided,
-    /// The request has not arrived. If it does, it will be refused.
+    /// The request has not arrived. If it arrives later, it will be refused.
     Unknown,
 }

@@ -1,6 +1,6 @@
 //! Bugs that `palisade-jepsen self-test` must find. Only builds with the cargo feature `planted-bugs` contain them.
 //!
-//! The rules know nothing of them: each bug changes the state or a command before the rules are applied, or afterwards.
+//! The rules contain no code for these bugs. Each bug changes the state or the command before or after the rules run.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ModelBug {
-    /// A renewal returns a new deadline but does not keep it.
+    /// A renewal returns a new deadline, but the lease keeps its old deadline.
     ExpiryIgnoresRenewal,
     /// A release with a wrong fencing token releases everything that the lease holds.
     ReleaseWithoutTokenCheck,
-    /// A snapshot contains the largest fencing token that is held instead of the counter.
+    /// A snapshot stores the largest fencing token that is held, in place of the fencing token counter.
     SnapshotWithoutTokenCounter,
     /// A snapshot lacks finished requests and ended leases.
     SnapshotWithoutEndedGrants,
@@ -68,7 +68,7 @@ impl ModelBug {
                 let held = table.leases.iter().flat_map(|(_, lease)| &lease.holds);
                 let largest = held.map(|hold| hold.token).max();
                 table.token_counter = largest.unwrap_or_default();
-                // Ended leases remember larger fencing tokens, which the reader would reject.
+                // Ended leases remember larger fencing tokens, so `LockTable::read` would reject the snapshot.
                 forget_ended(&mut table);
             }
             _ => {}
@@ -132,7 +132,7 @@ fn renew_waiting(table: &mut LockTable, now: Timestamp) {
     }
 }
 
-/// Removes the first request from each queue that has a second, unless it waits for several locks.
+/// Removes the first request from each queue of two or more requests, unless that request waits for several locks.
 fn remove_first_waiters(table: &mut LockTable) -> BTreeSet<(LockName, Position)> {
     let first = table.locks.iter().filter_map(|(name, lock)| {
         let place = lock.head().filter(|_| lock.queue.len() > 1)?;
@@ -154,7 +154,7 @@ fn restore_waiters(table: &mut LockTable, waiters: &BTreeSet<(LockName, Position
     }
 }
 
-/// Forgets ended leases, and the finished requests of the others.
+/// Removes all tombstones, and the finished requests of all live leases.
 fn forget_ended(table: &mut LockTable) {
     let ended: Vec<LeaseId> = table.tombstones.iter().map(|(id, _)| *id).collect();
     for id in ended {
@@ -164,7 +164,7 @@ fn forget_ended(table: &mut LockTable) {
     for id in live {
         if let Some(lease) = table.lease_mut(id) {
             lease.decided = Default::default();
-            // Without a last grant, the reader would reject the lease.
+            // Blank the last grant, but keep it: `LockTable::read` would reject the lease without it.
             if let Some(grant) = &mut lease.last_grant {
                 grant.request = RequestId::NONE;
                 (grant.token, grant.more) = Default::default();

@@ -1,21 +1,21 @@
-//! Quotas: how much of the cluster one principal can use. They are part of the replicated state, so that they
-//! count what a principal does through all nodes.
+//! Quotas: how much of the cluster one principal (one access token) can use. Quotas are part of the replicated state,
+//! so they count the principal's requests to all nodes together.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// What each principal can have at once. The defaults are half of what the default
-/// [`Settings`](crate::Settings) allow the whole cluster, so that nobody can shut out everybody else.
+/// How much each principal can have at once. The defaults are half of what the default [`Settings`](crate::Settings)
+/// allow the whole cluster, so that one principal cannot use up the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Quota {
     /// Live leases. Default 125,000.
     pub leases_max: u64,
-    /// Live leases, and ended ones that are still remembered. Default 500,000.
+    /// Live leases plus tombstones. Default 500,000.
     pub tombstones_max: u64,
-    /// Places in the queues of locks. A request that waits for three locks has three. Default 100,000.
+    /// Places in the queues of locks. A request that waits for three locks takes three places. Default 100,000.
     pub queue_places_max: u64,
-    /// Places in the queues of locks, and locks that are held or delayed. Default 500,000. It applies since model
-    /// version 4, and older builds read an encoding without it.
+    /// Places in queues, plus locks that are held or delayed. Default 500,000. This limit applies since model version
+    /// 4. The normal encoding leaves the field out, so that older builds can read the quota.
     #[serde(skip)]
     pub locks_max: u64,
 }
@@ -36,8 +36,8 @@ pub struct Usage {
     pub leases: u64,
     pub tombstones: u64,
     pub queue_places: u64,
-    /// Locks that its leases hold, and locks that are delayed because of them. A lock that is held during its
-    /// minimum hold counts as both.
+    /// Locks that the principal's leases hold, plus locks that are delayed because of these leases. A lock that is held
+    /// during its minimum hold counts twice.
     pub locks: u64,
 }
 
@@ -60,7 +60,7 @@ mod tests {
     use crate::commands::{Words, command};
     use crate::{Entry, Limit, LockTable, Refusal, Response, Timestamp};
 
-    /// A node with an older build grants the lock, so all nodes must.
+    /// Before version 4, a node with an older build would grant the lock. So all nodes must grant it.
     #[test]
     fn locks_max_applies_from_version_4_on() {
         let mut table = LockTable::new();

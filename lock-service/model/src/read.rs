@@ -1,5 +1,5 @@
-//! Reading the state: locks, leases, fencing tokens, deadlines. An overdue lease or wait is not shown, also if it has
-//! not been ended yet.
+//! Reads the state: locks, leases, fencing tokens, deadlines. An overdue lease or wait is not shown, even if no entry
+//! has ended it yet.
 
 use std::collections::BinaryHeap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -18,29 +18,26 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LockView {
     pub lock: LockName,
-    /// The number of its permits; `None` for a lock that is held exclusively or shared.
+    /// The number of permits; `None` for an exclusive or shared lock.
     pub limit: Option<u32>,
-    /// Its first holders, by lease id.
+    /// The first holders, sorted by lease id.
     pub holders: Vec<HolderView>,
     pub holder_count: u64,
-    /// The first requests that wait for it, in the order in which they will be granted. Those whose clients are away
-    /// come last.
+    /// The first waiting requests, in the order in which they will be granted. Requests of absent clients come last.
     pub queue: Vec<WaiterView>,
-    /// The number of all requests that wait for it.
+    /// The number of all requests that wait for the lock.
     pub queue_length: u64,
-    /// Until when it cannot be granted, and why.
     pub delay: Option<Delay>,
-    /// Why the first request in the queue is still waiting. Those whose clients are away do not count.
+    /// Why the first request in the queue is still waiting. Requests whose clients are away do not count.
     pub first_waits_for: Option<ObstacleView>,
 }
 
 /// Why a request is still waiting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObstacleView {
-    /// The first lock that it cannot have yet.
+    /// The first lock that the request cannot get yet.
     pub lock: LockName,
-    /// Why it cannot have it. [`LockHeldReason::Queued`] if others are ahead of it, or if something
-    /// overdue has to be ended first.
+    /// [`LockHeldReason::Queued`] if other requests are ahead, or if an overdue item has to be ended first.
     pub reason: LockHeldReason,
 }
 
@@ -63,14 +60,14 @@ pub struct WaiterView {
     pub request: RequestId,
     pub mode: Mode,
     pub queued_position: Position,
-    /// When it entered the queue, in cluster time. `None` if a build wrote it that did not note the time.
+    /// When the request entered the queue, in cluster time. `None` if an older build queued it, which recorded no time.
     pub queued_at: Option<Timestamp>,
     pub deadline: Timestamp,
-    /// Whether it is passed over, because its client is away.
+    /// Whether the request is skipped in the queue, because its client is away.
     pub is_client_away: bool,
 }
 
-/// A lock that is held, waited for or delayed. Copies nothing, so that one can search through many.
+/// A lock that is held, waited for or delayed. It borrows from the state, so a search copies nothing.
 #[derive(Debug, Clone, Copy)]
 pub struct LockSummary<'a> {
     pub name: &'a LockName,
@@ -79,7 +76,7 @@ pub struct LockSummary<'a> {
 }
 
 impl<'a> LockSummary<'a> {
-    /// Its holders: when the lock was granted to each, and their leases.
+    /// For each holder, the time of its grant and its lease.
     pub fn holders(self) -> impl Iterator<Item = (Timestamp, LeaseSummary<'a>)> {
         self.lock.holders().filter_map(move |id| {
             let lease = self.table.live_lease(id)?;
@@ -87,23 +84,23 @@ impl<'a> LockSummary<'a> {
         })
     }
 
-    /// The number of its holders. Includes what is overdue and has not been ended yet.
+    /// Includes overdue holders that have not been ended yet.
     pub fn holder_count(self) -> usize {
         self.lock.holder_count()
     }
 
-    /// The number of requests that wait for it. Includes what is overdue and has not been ended yet.
+    /// Includes overdue requests that have not been ended yet.
     pub fn queue_length(self) -> usize {
         self.lock.waiter_count()
     }
 
-    /// Until when it cannot be granted, and why.
+    /// Until when the lock is blocked, and why.
     pub fn delay(self) -> Option<Delay> {
         self.table.live_delay(self.lock)
     }
 }
 
-/// A live lease. Copies nothing, so that one can search through many.
+/// A live lease. It borrows from the state, so a search copies nothing.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseSummary<'a> {
     pub id: LeaseId,
@@ -165,7 +162,7 @@ pub struct QueuePlace {
 /// Whether a fencing token is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Fence {
-    /// A live lease holds the lock with this fencing token. This can change before the answer arrives.
+    /// A live lease holds the lock with this fencing token. This can change before the client gets the response.
     Current,
     /// The lock is not held with this fencing token, and never will be again.
     Superseded,
@@ -173,7 +170,7 @@ pub enum Fence {
     Unknown,
 }
 
-/// Numbers for metrics. Includes what is overdue and has not been ended yet.
+/// Numbers for metrics. They include overdue items that have not been ended yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Counts {
     pub leases: u64,
@@ -213,7 +210,7 @@ impl LockTable {
         self.clock
     }
 
-    /// The last fencing token issued, or the floor if there is none.
+    /// The last fencing token issued, or the `token_floor` if none has been issued yet.
     pub fn token_counter(&self) -> Token {
         self.token_counter
     }
@@ -223,8 +220,8 @@ impl LockTable {
         self.last_position
     }
 
-    /// The earliest deadline. Nothing changes by itself before it. It is in the past while something
-    /// is overdue.
+    /// The earliest deadline. Until then, only commands change the state. While an item is overdue, this is in the
+    /// past.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let next = self.deadlines.get_min().map(|(at, _)| *at);
         next.filter(|at| *at < Timestamp::NEVER)
@@ -234,12 +231,12 @@ impl LockTable {
         self.quota
     }
 
-    /// What the principals have, by name. Those that have nothing are left out.
+    /// How much of its quota each principal uses, sorted by name. Principals that use nothing are left out.
     pub fn usage(&self) -> impl Iterator<Item = (&Principal, Usage)> {
         self.usage.iter().map(|(name, usage)| (name, *usage))
     }
 
-    /// How much there is of everything, in constant time.
+    /// Counts leases, locks and the other items, in constant time.
     pub fn counts(&self) -> Counts {
         Counts {
             leases: self.leases.len() as u64,
@@ -257,8 +254,8 @@ impl LockTable {
         Some(oldest.additions.queued_at?.ms_until(self.clock))
     }
 
-    /// The `count` locks that have been held for the longest time, oldest first. Goes through all leases, so
-    /// call it on a copy of the state.
+    /// The `count` locks that have been held longest, oldest first. This visits all leases, so call it on a copy of the
+    /// state.
     pub fn oldest_holds(&self, count: usize) -> Vec<HeldSince> {
         let mut oldest = BinaryHeap::new();
         let leases = self.leases.iter();
@@ -287,13 +284,13 @@ impl LockTable {
         (hold.granted_at == held.granted_at).then(|| held.granted_at.ms_until(self.clock))
     }
 
-    /// The last events, oldest first; as many as the setting `events_max` keeps.
+    /// The newest events, oldest first. The setting `events_max` limits their number.
     pub fn events(&self) -> impl DoubleEndedIterator<Item = &Event> {
         self.events.iter()
     }
 
-    /// The events after the position `after`, oldest first, without a gap. If some of them are no
-    /// longer kept, returns the oldest position that can be given.
+    /// The events after the position `after`, oldest first, without a gap. If some of these events are no longer kept,
+    /// the error is the smallest `after` that would succeed.
     pub fn events_after(&self, after: Position) -> Result<impl Iterator<Item = &Event>, Position> {
         if after < self.forgotten_events {
             return Err(self.forgotten_events);
@@ -310,8 +307,7 @@ impl LockTable {
         self.forgotten_events
     }
 
-    /// One lock with its first `most` holders and waiting requests; `None` if it is neither held nor
-    /// waited for nor delayed.
+    /// A lock with up to `most` holders and `most` waiting requests; `None` if it is not held, waited for or delayed.
     pub fn lock(&self, name: &LockName, most: usize) -> Option<LockView> {
         self.view_lock(name, self.locks.get(name)?, most)
     }
@@ -324,8 +320,8 @@ impl LockTable {
         self.obstacle_at(locks, None)
     }
 
-    /// The place of a request in the queue of a lock. Overdue requests that have not been ended yet
-    /// count. Those whose clients are away do not.
+    /// The place of a request in the queue of a lock. Overdue requests count until they are ended. Requests whose
+    /// clients are away do not count.
     pub fn place_in_queue(&self, name: &LockName, queued_position: Position) -> QueuePlace {
         match self.locks.get(name) {
             None => QueuePlace::default(),
@@ -336,8 +332,8 @@ impl LockTable {
         }
     }
 
-    /// The locks whose names start with `prefix` and come after the name `after`, by name. Each has its
-    /// first `most` holders and waiting requests.
+    /// The locks whose names start with `prefix` and come after the name `after`, sorted by name. Each lock shows up to
+    /// `most` holders and `most` waiting requests.
     pub fn locks<'a>(
         &'a self,
         prefix: &'a str,
@@ -354,7 +350,7 @@ impl LockTable {
             .filter_map(move |(name, lock)| self.view_lock(name, lock, most))
     }
 
-    /// All locks, by name, for searches.
+    /// All locks, sorted by name, for searches.
     pub fn lock_summaries(&self) -> impl Iterator<Item = LockSummary<'_>> {
         self.locks.iter().map(|(name, lock)| LockSummary {
             name,
@@ -363,20 +359,20 @@ impl LockTable {
         })
     }
 
-    /// How many holders and waiting requests a lock has. Includes what is overdue and has not been ended yet.
+    /// How many holders and waiting requests a lock has, including overdue ones that have not been ended yet.
     pub fn holders_and_waiters(&self, name: &LockName) -> usize {
         let count = |lock: &Lock| lock.holder_count() + lock.waiter_count();
         self.locks.get(name).map_or(0, count)
     }
 
-    /// Whether an acquire created the lease and still waits.
+    /// Whether an acquire created the lease, and the lease still waits for its first grant.
     pub fn only_waits(&self, id: LeaseId) -> bool {
         let lease = self.leases.get(&id);
         lease.is_some_and(|lease| lease.origin == Origin::Waiting)
     }
 
-    /// The attempts of the lease's requests that have not ended, as far as they are known: of those that wait, and of
-    /// its last grant until the client renews the lease.
+    /// The known attempts of this lease that have not ended. They belong to the lease's waiting requests and to its
+    /// last granted request. A renewal clears the attempts of the granted request.
     pub fn open_attempts(&self, id: LeaseId) -> impl Iterator<Item = Attempt> {
         let lease = self.leases.get(&id).into_iter();
         lease.flat_map(move |lease| {
@@ -397,7 +393,7 @@ impl LockTable {
         })
     }
 
-    /// The last attempts of all requests that wait, except those that are over.
+    /// The last attempt of each waiting request, unless this attempt is over.
     pub fn waiting_attempts(&self) -> impl Iterator<Item = Attempt> {
         self.waits.iter().filter_map(|(_, wait)| {
             Some(Attempt {
@@ -408,7 +404,7 @@ impl LockTable {
         })
     }
 
-    /// Whether a request waits and is passed over, because its client is away.
+    /// Whether the request waits, but is skipped in its queues because its client is away.
     pub fn is_client_away(&self, id: LeaseId, request: RequestId) -> bool {
         let lease = self.leases.get(&id);
         let waiting = lease.and_then(|lease| lease.waiting(&request));
@@ -416,14 +412,14 @@ impl LockTable {
         wait.is_some_and(|wait| wait.attempts.is_client_away())
     }
 
-    /// How many bytes the names of the locks have that the lease holds.
+    /// The total length, in bytes, of the names of the locks that the lease holds.
     pub fn held_bytes(&self, id: LeaseId) -> usize {
         let holds = self.leases.get(&id).map(|lease| lease.holds.iter());
         let names = holds.into_iter().flatten().map(|hold| hold.lock.as_str());
         names.map(str::len).sum()
     }
 
-    /// All live leases, by id, for searches.
+    /// All live leases, sorted by id, for searches.
     pub fn lease_summaries(&self) -> impl Iterator<Item = LeaseSummary<'_>> {
         let leases = self.leases.iter();
         let live = leases.filter(|(_, lease)| !self.is_past(lease.deadline));
@@ -434,7 +430,7 @@ impl LockTable {
         self.live_lease(id).map(|lease| self.view_lease(id, lease))
     }
 
-    /// The live leases whose ids come after `after`, by id.
+    /// The live leases whose ids come after `after`, sorted by id.
     pub fn leases(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseView> {
         self.leases
             .range((after.map_or(Unbounded, Excluded), Unbounded))
@@ -449,7 +445,7 @@ impl LockTable {
         let Some(locked) = self.locks.get(lock) else {
             return Fence::Superseded;
         };
-        // All sharers have one fencing token, and there may be many of them.
+        // All holders of a shared lock have the same fencing token. If `token` differs, none of them needs a check.
         let is_of_another_generation =
             matches!(&locked.held, Held::Shared { token: of, .. } if *of != token);
         let holds = |id: LeaseId| {
@@ -484,7 +480,7 @@ impl LockTable {
                 is_client_away: wait.attempts.is_client_away(),
             })
         };
-        // If not all were looked at, overdue ones that have not been ended yet count, too.
+        // If `most` cut the list, use the stored total. This total includes overdue items that have not been ended yet.
         let count = |shown: usize, all: usize| (if shown < most { shown } else { all }) as u64;
         let holders: Vec<_> = lock.holders().filter_map(holder).take(most).collect();
         let waiters = lock.queue.iter().chain(lock.away.iter());

@@ -1,5 +1,5 @@
-//! Refusals: why a command had no effect. A refusal is an ordinary answer, the same on every node, and
-//! not an error of the node. It changes nothing but what is remembered about the request.
+//! Refusals: why a command had no effect. A refusal is an ordinary response, the same on every node, and not an error
+//! of the node. A refusal changes nothing, except that some are *remembered*: a repeat gets the same refusal.
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ pub enum Field {
     Value,
 }
 
-/// A number of things that a setting (or, for fencing tokens, 2^53) bounds.
+/// Something whose number is limited: by a setting, by a quota, or for fencing tokens by 2^53.
 #[derive(Debug, Clone, Copy, Display, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Limit {
     #[display("live leases (leases_max)")]
@@ -50,11 +50,11 @@ pub enum Limit {
 pub enum LockHeldReason {
     /// A lease holds the lock.
     Held { lease: LeaseId, owner: Owner },
-    /// The lock is free, but others are waiting for it.
+    /// The lock is free, but other requests are waiting for it.
     Queued,
-    /// The lock is free, but its last holder expired and had asked for a lock delay.
+    /// The lock is free, but the lease of its last holder expired, and the holder had asked for a lock delay.
     Delayed { remaining_ms: u64 },
-    /// The lock is free, but an administrator ended the lease of its last holder, which may not know yet.
+    /// The lock is free, but an administrator ended the lease of its last holder. The holder may not know this yet.
     HeldBack { remaining_ms: u64 },
     /// The lock is free, but the minimum hold of its last holder is not over.
     MinimumHold { remaining_ms: u64 },
@@ -64,8 +64,7 @@ pub enum LockHeldReason {
 pub enum Refusal {
     #[error("the cluster has not been bootstrapped yet")]
     NotBootstrapped,
-    /// The index of the entry is not larger than that of the last. This is a bug of the caller: the
-    /// node must stop.
+    /// The index of the entry is 0, or smaller than the last index. This is a bug of the caller: the node must stop.
     #[error("entry {index} was applied after entry {last}")]
     EntryOutOfOrder { index: u64, last: u64 },
     #[error("{0}")]
@@ -84,13 +83,13 @@ pub enum Refusal {
     #[error("the request names {given} locks; it must name 1 to {max}")]
     LockCount {
         given: u64,
-        /// The maximum, which is the setting `locks_per_lease_max`.
+        /// The setting `locks_per_lease_max`.
         max: u64,
     },
     #[error("the release names {given} fencing tokens; it must name 1 to {max}")]
     TokenCount {
         given: u64,
-        /// The maximum, which is the setting `locks_per_lease_max`.
+        /// The setting `locks_per_lease_max`.
         max: u64,
     },
     #[error("the TTL is {given_ms} ms; it must be {min_ms} to {max_ms} ms")]
@@ -117,7 +116,7 @@ pub enum Refusal {
         reason: LockHeldReason,
         queue_length: u64,
     },
-    /// The lease already holds the lock by another request. Remembered.
+    /// The lease already holds the lock through another request. Remembered.
     #[error("this lease already holds the lock {lock}, with fencing token {token}")]
     AlreadyHeld { lock: LockName, token: Token },
     /// The lease already waits for the lock with another request. Remembered.
@@ -127,7 +126,7 @@ pub enum Refusal {
         request: RequestId,
         queued_position: Position,
     },
-    /// The request was granted once, and the grant has ended. Remembered.
+    /// The request was granted earlier, and the grant has ended. Remembered.
     #[error(
         "the request was granted with fencing token {token}, and the lock has been released or lost since"
     )]
@@ -157,8 +156,7 @@ pub enum Refusal {
     },
     #[error("the lock delay is {given_ms} ms; at most {max_ms} ms are allowed")]
     LockDelayTooLong { given_ms: u64, max_ms: u64 },
-    /// The lock is in use with permits and the request names none, or the other way round, or the
-    /// limits differ. Remembered.
+    /// The lock and the request have different limits of permits, or only one of the two has permits. Remembered.
     #[error("the lock {lock} is in use {}; the request asks for it {}", in_words(.existing), in_words(.wanted))]
     ModeMismatch {
         lock: LockName,

@@ -1,5 +1,4 @@
-//! Limits and durations. They are part of the replicated state, because the configuration of a node
-//! must not change an answer.
+//! Limits and durations. They are replicated, because the configuration of a node must not change a response.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,12 +8,11 @@ const SECOND_MS: u64 = 1_000;
 const HOUR_MS: u64 = 3_600 * SECOND_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// The replicated settings. A new cluster has `Settings::default()`. [`Settings::validate`] checks the
-/// values.
+/// The replicated settings. A new cluster has `Settings::default()`. [`Settings::validate`] checks the values.
 ///
-/// The encoding is part of [`Command::Bootstrap`](crate::Command::Bootstrap), of
-/// [`Command::ChangeSettings`](crate::Command::ChangeSettings) and of snapshots: fields are never
-/// added, removed or moved. A new setting needs new commands and a new snapshot format.
+/// Never add, remove or move a field. The encoding is part of snapshots, of
+/// [`Command::Bootstrap`](crate::Command::Bootstrap) and of
+/// [`Command::ChangeSettings`](crate::Command::ChangeSettings). A new setting needs new commands and snapshot formats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The shortest TTL of a lease, in milliseconds. Default 2 s.
@@ -23,18 +21,17 @@ pub struct Settings {
     pub ttl_max_ms: u64,
     /// The TTL of a lease if its creator names none, in milliseconds. Default 15 s.
     pub ttl_default_ms: u64,
-    /// The longest wait in a queue, in milliseconds; longer ones are shortened. Default 24 h: enough
-    /// to wait for a daily job, and an abandoned waiter is gone within a day.
+    /// The longest wait in a queue, in milliseconds. Longer waits are shortened. Default 24 h: this is enough to wait
+    /// for a daily job, and an abandoned request is gone within a day.
     pub wait_max_ms: u64,
-    /// How many overdue locks and waiters one entry may end, besides those that its command names.
-    /// Default 1,000.
+    /// How many overdue locks and waiters one entry may end, besides those that its command uses. Default 1,000.
     pub expiry_cap: u64,
-    /// How many of the last events are kept. Default 10,000.
+    /// How many of the newest events are kept. Default 10,000.
     pub events_max: u64,
     /// How long an ended lease is remembered, in milliseconds. Default 30 s.
     pub tombstone_ttl_ms: u64,
-    /// How many leases there can be, counting live ones and ended ones that are still remembered. A
-    /// new lease is refused if it could not be remembered later. Default 1,000,000.
+    /// The limit for live leases and tombstones together. Live leases count because each of them will need a tombstone
+    /// later. Default 1,000,000.
     pub tombstones_max: u64,
     /// How many finished requests each lease remembers. Default 64.
     pub decided_max: u64,
@@ -44,7 +41,7 @@ pub struct Settings {
     pub locks_max: u64,
     /// How many requests can wait for one lock. Default 10,000.
     pub queue_max: u64,
-    /// How many locks one lease can hold and wait for, together. Default 1,000.
+    /// The limit for the locks that one lease holds plus the locks that it waits for. Default 1,000.
     pub locks_per_lease_max: u64,
     /// The longest lock name, in bytes. Default 512.
     pub name_max_bytes: u64,
@@ -95,8 +92,8 @@ pub struct SettingsError {
 }
 
 impl Settings {
-    /// Checks every setting, some of which limit each other. The error names the first invalid one
-    /// and its bounds.
+    /// Checks every setting. Some bounds depend on other settings. The error names the first invalid setting and its
+    /// bounds.
     pub fn validate(&self) -> Result<(), SettingsError> {
         let rules: [(&str, u64, u64, u64); 18] = [
             ("ttl_max_ms", self.ttl_max_ms, 1, 30 * DAY_MS),
@@ -156,7 +153,7 @@ impl Settings {
         Ok(())
     }
 
-    /// The limits that allow all that these settings or `other` allow.
+    /// Returns, for each limit, the more permissive value of `self` and `other`.
     pub(crate) fn loosest(&self, other: &Self) -> Self {
         let longest = |of: fn(&Self) -> u64| of(self).max(of(other));
         Self {

@@ -6,18 +6,18 @@
 //! quota of locks · access tokens · attempts · end mark
 //! ```
 //!
-//! The header contains the number of leases, waits and so on. Everything is written in records: the length (u32,
-//! little-endian), then the postcard encoding, most often of a key and a value. Records are sorted by key, so equal
-//! states have equal bytes on every node. Indexes are not written but [derived](LockTable::index) from the rest.
+//! The header contains the number of leases, waits and so on. Everything is written in records. A record is a length
+//! (u32, little-endian) and a postcard encoding, most often of a key and a value. Records are sorted by key, so equal
+//! states have equal bytes on every node. Indexes are not written: the reader [derives](LockTable::index) them.
 //!
 //! Later formats have added parts:
 //!
-//! - Format 4, the quota of locks: its maximum, and for whom lock delays are counted.
-//! - Format 5, access tokens: their number, then each with its name.
-//! - Format 6, attempts: for how many waits and how many leases they are known, then the attempts of each.
+//! - Format 4, the quota of locks: `locks_max`, and the principal of each delay.
+//! - Format 5, access tokens: their number, then each access token with its name.
+//! - Format 6, attempts: the numbers of waits and of leases that have attempts, then these attempts.
 //!
-//! Reading is safe for damaged bytes: it allocates no more than it has read, and rejects a state that contradicts
-//! itself. It does not detect every flipped bit, so the caller must keep a checksum.
+//! Damaged bytes are safe to read: the reader allocates no more than it has read, and rejects a state that contradicts
+//! itself. The reader does not detect every flipped bit, so the caller must keep a checksum.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -36,19 +36,19 @@ use crate::{
 
 const MAGIC: [u8; 8] = *b"PALISADE";
 
-/// The formats that this build reads, besides that of model version 1. It writes the oldest that can hold the state. So
-/// older builds can read the snapshots of a cluster until its model version is raised.
+/// The formats that this build reads, besides format 1. The build writes the oldest format that fits the cluster's
+/// model version. So older builds can read the snapshots until the model version is raised.
 const FORMATS: RangeInclusive<u32> = 3..=6;
 
-/// Longer than any record: a lease holds at most 10,000 locks (`Settings::validate`), whose names and
-/// values have less than 67,000 bytes.
+/// No valid record is this long: a lease holds at most 10,000 locks (`Settings::validate`), and the name and value of
+/// each lock have less than 67,000 bytes together.
 const RECORD_MAX_BYTES: u32 = 1 << 30;
 
 /// The first record.
 #[derive(Default, Serialize, Deserialize)]
 struct Header {
-    /// The cluster id and the model version. The version is a plain number, so that an unknown one is
-    /// not mistaken for damage.
+    /// The cluster id and the model version. The version is a plain number, so that an unknown version is not reported
+    /// as damage.
     cluster: Option<(ClusterId, u32)>,
     settings: Settings,
     loosest_settings: Settings,
@@ -65,25 +65,23 @@ struct Header {
     events: u64,
 }
 
-/// What came after the first format.
+/// The record that format 3 added after the events.
 #[derive(Serialize, Deserialize)]
 struct Additions {
     quota: Quota,
-    /// How many live and ended leases are counted for a principal. A record with id and principal follows
-    /// for each, by id.
+    /// How many leases and tombstones have a principal. A record (id, principal) follows for each, sorted by id.
     principals: u64,
-    /// How many waiting requests have additions. A record with position and additions follows for each.
+    /// How many waits have [`WaitAdditions`]. A record (position, additions) follows for each.
     waits: u64,
 }
 
-/// The last record, which is missing if the bytes were cut off.
+/// The last record. If it is missing, the snapshot was cut off.
 const END: u32 = u32::from_le_bytes(*b"END.");
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("cannot read the lock table: {0}")]
     Io(#[from] io::Error),
-    /// The bytes do not begin as a lock table does.
     #[error("this is not a lock table")]
     NotALockTable,
     #[error(
@@ -98,19 +96,18 @@ pub enum ReadError {
     Damaged { what: String },
 }
 
-/// A copy of the state at one moment. It can be written while the state changes.
+/// A copy of the state at one moment. The copy can be written while the original state changes.
 #[derive(Debug, Clone)]
 pub struct Frozen(LockTable);
 
 impl LockTable {
-    /// Copies the state in about a microsecond, whatever its size. The copy shares the memory of all that
-    /// does not change later.
+    /// Copies the state in about a microsecond, whatever its size. The copy and the original share unchanged memory.
     #[must_use]
     pub fn freeze(&self) -> Frozen {
         Frozen(self.clone())
     }
 
-    /// Reads a state that [`Frozen::write`] wrote, and nothing after it. `from` should be buffered.
+    /// Reads a state that [`Frozen::write`] wrote, and stops at its end. `from` should be buffered.
     pub fn read(from: &mut dyn Read) -> Result<Self, ReadError> {
         let mut magic = [0; MAGIC.len()];
         from.read_exact(&mut magic)?;
@@ -133,7 +130,7 @@ impl Frozen {
     pub fn write(&self, to: &mut dyn Write) -> io::Result<()> {
         let table = &self.0;
         to.write_all(&MAGIC)?;
-        // Until the model version is raised, some nodes may be older. So use a format that they can read, too.
+        // Until the model version is raised, some nodes may run older builds. So use a format that they can read, too.
         let format: u32 = match table.cluster.map(|cluster| cluster.model_version) {
             None | Some(ModelVersion::V1 | ModelVersion::V3) => 3,
             Some(ModelVersion::V4 | ModelVersion::V5) => 4,
@@ -149,7 +146,7 @@ impl Frozen {
             let locks = table.locks.iter();
             locks.filter_map(|(name, lock)| Some((name, (lock.limit, lock.delay?))))
         };
-        // The header has the number of records of each kind, which follow in this order.
+        // The header has the number of records of each kind. The records follow in the same order.
         writer.record(&Header {
             cluster: table
                 .cluster
@@ -172,7 +169,7 @@ impl Frozen {
         writer.records(delayed())?;
         writer.records(&table.tombstones)?;
         writer.records(&table.events)?;
-        // What later formats have added.
+        // The parts that later formats have added.
         writer.additions(table)?;
         if format >= 4 {
             let delays = &table.delay_principals;
@@ -191,7 +188,7 @@ impl Frozen {
     }
 }
 
-/// Trait objects, so that the format is compiled here and not again in the server.
+/// Writes to a trait object, so that the encoding is compiled in this crate and not again in the server.
 struct Writer<'a> {
     to: &'a mut dyn Write,
     record: Vec<u8>,
@@ -264,7 +261,7 @@ impl Reader<'_> {
             return Err(damage_error(format!("{what} of {bytes} bytes")));
         }
         self.record.clear();
-        // Allocates for the bytes that are there, not for the length that the record claims.
+        // Allocate only for the bytes that are there, not for the length that the record claims.
         let mut from = Read::take(&mut *self.from, u64::from(bytes));
         let read = from.read_to_end(&mut self.record)?;
         if read < bytes as usize {
@@ -277,7 +274,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads a number of keys with their values, in the order of the keys. `add` returns whether the key fits.
+    /// Reads `count` key-value pairs, which must be sorted by key. `add` stores a pair, or rejects it with `false`.
     fn read_pairs<K: Clone + Ord + DeserializeOwned, V: DeserializeOwned>(
         &mut self,
         what: &str,
@@ -439,7 +436,7 @@ mod tests {
         }
     }
 
-    /// Magic, format and these records.
+    /// Returns the magic and the format number, followed by what `records` writes.
     fn write_records(records: impl FnOnce(&mut Writer<'_>) -> io::Result<()>) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &3_u32.to_le_bytes()].concat();
         let (to, record) = (&mut bytes, Vec::new());

@@ -1,8 +1,8 @@
 //! The state and its indexes. The methods here keep the indexes up to date. The rules are in `apply`.
 //!
-//! The maps share memory with their copies, so that a snapshot begins in a microsecond. Leases and
-//! waits are behind an `Arc`, because changing a map copies some neighbours of the changed value. Locks
-//! are not, because most of them are small.
+//! A map shares memory with its copies, so a snapshot begins in a microsecond. A change of a shared map also copies
+//! some neighbours of the changed value. To make that cheap, leases and waits are in an `Arc`. Most locks are small, so
+//! they need no `Arc`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,67 +20,66 @@ use crate::{
 
 /// The state of the lock service, the same on every node.
 ///
-/// A new one is empty and refuses every command but [`Command::Bootstrap`](crate::Command::Bootstrap).
-/// Cloning is cheap.
+/// A new table is empty, and accepts only [`Command::Bootstrap`](crate::Command::Bootstrap). Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct LockTable {
     pub(crate) cluster: Option<Cluster>,
-    /// The defaults before the bootstrap.
+    /// Before the bootstrap, these are the default settings.
     pub(crate) settings: Settings,
-    /// The limits that allow all that earlier settings allowed.
+    /// For each limit, the most permissive value that the cluster has ever had.
     pub(crate) loosest_settings: Settings,
     pub(crate) quota: Quota,
     pub(crate) clock: Timestamp,
-    /// The last fencing token issued, or the floor if there is none.
+    /// The last fencing token issued, or the `token_floor` if none has been issued yet.
     pub(crate) token_counter: Token,
     /// The position of the last response or event.
     pub(crate) last_position: Position,
-    /// Until when nothing is granted after a restore from a backup.
+    /// The end of the time in which no lock is granted after a restore from a backup.
     pub(crate) restore_hold_until: Option<Timestamp>,
     /// Live leases, and overdue ones that have not been ended yet.
     pub(crate) leases: OrdMap<LeaseId, Arc<Lease>>,
     /// Waiting requests, by the position at which they were queued.
     pub(crate) waits: OrdMap<Position, Arc<Wait>>,
     pub(crate) tombstones: OrdMap<LeaseId, Arc<Tombstone>>,
-    /// The last events, oldest first. They are only added at the end and removed at the beginning: other changes of an
-    /// `imbl::Vector` can panic.
+    /// The newest events, oldest first. Only push at the back and pop at the front: other changes of an `imbl::Vector`
+    /// can panic.
     pub(crate) events: Vector<Event>,
-    /// The position of the last event that is not kept any more.
+    /// The position of the newest event that has been removed from `events`.
     pub(crate) forgotten_events: Position,
-    /// The locks that are held, waited for or delayed. All but the delays follows from `leases` and
+    /// The locks that are held, waited for or delayed. Except for the delays, this is derived from `leases` and
     /// `waits`.
     pub(crate) locks: OrdMap<LockName, Lock>,
-    /// Whose quota counts the delay of a lock: the principal of the lease that caused it. Empty before model version 4.
+    /// For a delayed lock, the principal of the lease that caused the delay. Empty before model version 4.
     pub(crate) delay_principals: OrdMap<LockName, Principal>,
-    /// What the principals have. Follows from `leases`, `tombstones` and `delay_principals`.
+    /// How much of its quota each principal uses. Derived from `leases`, `tombstones` and `delay_principals`.
     pub(crate) usage: OrdMap<Principal, Usage>,
     /// Empty before model version 6.
     pub(crate) access_tokens: AccessTokens,
-    /// Every deadline, earliest first. Follows from the other fields.
+    /// Every deadline, earliest first. Derived from the other fields.
     pub(crate) deadlines: OrdSet<Deadline>,
-    /// How many locks are delayed. Follows from `locks`.
+    /// How many locks are delayed. Derived from `locks`.
     pub(crate) delays: DelayCounts,
 }
 
-/// What is known of the cluster once it has been bootstrapped.
+/// The facts about the cluster that exist only after the bootstrap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cluster {
     pub(crate) id: ClusterId,
     pub(crate) model_version: ModelVersion,
 }
 
-/// How a lease was created, which decides when it ends.
+/// How a lease was created. Every lease ends at its deadline, but some origins also end a lease earlier.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Origin {
-    /// By `OpenLease`. Ends at its deadline.
+    /// Created by `OpenLease`.
     #[default]
     Explicit,
-    /// By an acquire, and it is still waiting for its first grant. Also ends when it stops waiting.
+    /// Created by an acquire, and still waiting for its first grant. The lease ends when it stops waiting.
     Waiting,
-    /// By an acquire, and it has been granted a lock. Also ends when it neither holds nor waits.
+    /// Created by an acquire, and has had a grant. The lease ends when it neither holds a lock nor waits for one.
     Granted,
-    /// By `CompareAndChange`, for clients of Redis. It has no secret: whoever knows the value of the lock can change
-    /// it. Also ends when it neither holds nor waits.
+    /// Created by `CompareAndChange`, for Redis clients. The lease has no secret: whoever knows the value of the lock
+    /// can change the lease. The lease ends when it neither holds a lock nor waits for one.
     Compared,
 }
 
@@ -92,17 +91,17 @@ pub(crate) struct Lease {
     pub(crate) metadata: Metadata,
     pub(crate) deadline: Timestamp,
     pub(crate) origin: Origin,
-    /// By lock name.
+    /// Sorted by lock name.
     pub(crate) holds: Vec<Hold>,
-    /// Oldest first. More about them is in `LockTable::waits`.
+    /// Oldest first. `LockTable::waits` has the details of these requests.
     pub(crate) waits: Vec<WaitingRequest>,
     pub(crate) decided: RecentAnswers,
     pub(crate) last_grant: Option<LastGrant>,
-    /// The attempts of the last grant, until the client renews the lease. Written to snapshots separately, as older
-    /// ones do not have it.
+    /// The attempts of the request that was granted last. A renewal clears them. Snapshots store this field separately,
+    /// because older formats do not have it.
     #[serde(skip)]
     pub(crate) attempts: Attempts,
-    /// Whose quota counts it. Written to snapshots separately, as older ones do not have it.
+    /// The lease counts against this principal's quota. Snapshots store it separately, as older formats do not have it.
     #[serde(skip)]
     pub(crate) principal: Option<Principal>,
 }
@@ -114,7 +113,7 @@ pub(crate) struct Hold {
     pub(crate) token: Token,
     pub(crate) request: RequestId,
     pub(crate) body: BodyHash,
-    /// How many locks its request was granted. If fewer are left, the grant has ended.
+    /// How many locks the request was granted. If the lease now holds fewer of them, the grant has ended.
     pub(crate) granted_locks: u64,
     pub(crate) granted_at: Timestamp,
     pub(crate) queued_position: Position,
@@ -126,7 +125,7 @@ pub(crate) struct Hold {
 pub(crate) struct WaitingRequest {
     pub(crate) request: RequestId,
     pub(crate) queued_position: Position,
-    /// The number of locks that it waits for.
+    /// The number of locks that the request waits for.
     pub(crate) locks: u64,
 }
 
@@ -135,24 +134,24 @@ pub(crate) struct Wait {
     pub(crate) lease: LeaseId,
     pub(crate) request: RequestId,
     pub(crate) body: BodyHash,
-    /// By name.
+    /// Sorted by name.
     pub(crate) locks: Vec<LockRequest>,
     pub(crate) deadline: Timestamp,
     pub(crate) value: Option<Value>,
     pub(crate) lock_delay_ms: u64,
-    /// Written to snapshots separately, as older ones do not have it.
+    /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) attempts: Attempts,
-    /// Written to snapshots separately, as older ones do not have it.
+    /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) additions: WaitAdditions,
 }
 
-/// Fields that were added to waiting requests after their encoding was fixed.
+/// Fields that were added to waiting requests after the encoding of `Wait` could no longer change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaitAdditions {
     pub(crate) minimum_hold_ms: u64,
-    /// `None` if a build wrote it that did not note the time.
+    /// `None` if the request was queued by an older build, which did not record the time.
     pub(crate) queued_at: Option<Timestamp>,
 }
 
@@ -165,16 +164,16 @@ pub(crate) struct LastGrant {
     pub(crate) more: Vec<Token>,
 }
 
-/// What is remembered of an ended lease, so that a repeat of its last request is recognised.
+/// The record of an ended lease, by which the model recognises a repeat of the lease's last request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tombstone {
-    /// When the lease is forgotten.
+    /// When the tombstone is removed.
     pub(crate) deadline: Timestamp,
     pub(crate) how: LeaseEnd,
     pub(crate) last_grant: Option<LastGrant>,
     /// The last request that was refused, cancelled or timed out.
     pub(crate) last_refused: Option<Decided>,
-    /// Whose quota counts it. Written to snapshots separately, as older ones do not have it.
+    /// The tombstone counts against this principal's quota. Stored separately: older snapshot formats do not have it.
     #[serde(skip)]
     pub(crate) principal: Option<Principal>,
 }
@@ -182,22 +181,20 @@ pub(crate) struct Tombstone {
 /// A lock that is held, waited for or delayed.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Lock {
-    /// The number of permits; `None` for a lock that is held exclusively or shared. Cannot change while
-    /// the lock exists.
+    /// The number of permits; `None` for an exclusive or shared lock. It cannot change while the lock exists.
     pub(crate) limit: Option<u32>,
     pub(crate) held: Held,
-    /// The requests that can be granted the lock, in this order.
+    /// The waiting requests, except those in `away`. They get the lock in this order.
     pub(crate) queue: Queue,
-    /// The requests that are passed over, because their clients are away. They keep their places for a return.
+    /// The requests that are skipped because their clients are away. They keep their places, in case a client returns.
     pub(crate) away: Queue,
     pub(crate) delay: Option<Delay>,
 }
 
 /// The requests that wait for a lock, oldest first, by the positions at which they were queued.
 ///
-/// This is a sorted array and not a set, because a binary search in it also counts the requests ahead.
-/// Removing the first is cheap; removing another moves up to half of the array, 16 bytes for each
-/// request.
+/// This is a sorted array and not a set, so that a binary search also tells how many requests are ahead. Removing the
+/// first request is cheap. Removing any other request moves up to half of the array, 16 bytes for each request.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Queue(Option<Arc<VecDeque<Position>>>);
 
@@ -207,7 +204,7 @@ pub(crate) enum Held {
     Free,
     Exclusive(LeaseId),
     Shared {
-        /// The fencing token of the first holder, which all later ones share.
+        /// The fencing token of the first holder. All later holders get the same fencing token.
         token: Token,
         leases: OrdSet<LeaseId>,
     },
@@ -225,20 +222,18 @@ pub struct Delay {
     pub reason: DelayReason,
 }
 
-/// Why a lock cannot be granted for a while. Of two delays that end at the same time, the larger reason
-/// is kept.
+/// Why a lock is blocked. If two delays of a lock end at the same time, the reason that is later in this list is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DelayReason {
-    /// The lease of a holder expired, and its request had a lock delay.
+    /// The lease of a holder expired, and the holder had asked for a lock delay.
     LockDelay,
     /// An administrator ended the lease of a holder, or the cluster was restored from a backup.
     HeldBack,
-    /// The request that was granted last had a minimum hold, which counts from the grant. The lock may
-    /// still be held.
+    /// The last granted request had a minimum hold, which begins at the grant. The lock may still be held.
     MinimumHold,
 }
 
-/// How many locks cannot be granted for a while, by reason.
+/// How many locks are blocked, by reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DelayCounts {
     pub lock_delay: u64,
@@ -256,12 +251,12 @@ impl DelayCounts {
     }
 }
 
-/// When something ends, and what.
+/// A moment, and the item that ends at this moment.
 pub(crate) type Deadline = (Timestamp, Due);
 
-/// What ends at a deadline. Deadlines end by time, and at the same time in this order: waits (oldest first) before
-/// leases (by id), delays (by lock) and tombstones (by id). So a request times out before its lease expires if both
-/// have the same deadline.
+/// The item that ends at a deadline. Items with the same deadline end in the order of these variants: waits (oldest
+/// first), leases (by id), delays (by lock name), tombstones (by id). So if a request and its lease have the same
+/// deadline, the request times out before the lease expires.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Due {
     Wait(Position),
@@ -285,7 +280,7 @@ impl From<&Hold> for Grant {
 }
 
 impl Lease {
-    /// A lease that neither holds nor waits, and that no quota counts.
+    /// Creates a lease without holds, waits or a principal.
     pub(crate) fn new(ttl_ms: u64, owner: Owner, deadline: Timestamp, origin: Origin) -> Self {
         Self {
             ttl_ms,
@@ -296,25 +291,25 @@ impl Lease {
         }
     }
 
-    fn place_of(&self, lock: &LockName) -> Result<usize, usize> {
+    fn find_hold_index(&self, lock: &LockName) -> Result<usize, usize> {
         self.holds.binary_search_by(|hold| hold.lock.cmp(lock))
     }
 
     pub(crate) fn hold(&self, lock: &LockName) -> Option<&Hold> {
-        self.holds.get(self.place_of(lock).ok()?)
+        self.holds.get(self.find_hold_index(lock).ok()?)
     }
 
     pub(crate) fn put_hold(&mut self, hold: Hold) {
-        let at = self.place_of(&hold.lock).unwrap_or_else(|at| at);
+        let at = self.find_hold_index(&hold.lock).unwrap_or_else(|at| at);
         self.holds.insert(at, hold);
     }
 
-    /// The number of locks that it holds or waits for.
+    /// The number of locks that the lease holds or waits for.
     pub(crate) fn lock_count(&self) -> u64 {
         self.queue_places().saturating_add(self.holds.len() as u64)
     }
 
-    /// The number of locks that it waits for.
+    /// The number of locks that the lease waits for.
     fn queue_places(&self) -> u64 {
         let waits = self.waits.iter();
         waits.fold(0, |sum, waiting| sum.saturating_add(waiting.locks))
@@ -324,7 +319,7 @@ impl Lease {
         self.waits.iter().find(|it| it.request == *request)
     }
 
-    pub(crate) fn has_last_granted(&self, request: &RequestId) -> bool {
+    pub(crate) fn is_last_grant(&self, request: &RequestId) -> bool {
         let last = self.last_grant.as_ref();
         last.is_some_and(|grant| grant.request == *request)
     }
@@ -364,7 +359,7 @@ impl LastGrant {
 }
 
 impl Tombstone {
-    /// What is remembered of `request`: its body, and the answer to a repeat.
+    /// If the tombstone remembers `request`, returns the hash of the request's body and the response to a repeat.
     pub(crate) fn decided(&self, request: &RequestId) -> Option<(Option<BodyHash>, Refusal)> {
         if let Some(grant) = &self.last_grant
             && grant.request == *request
@@ -386,13 +381,13 @@ impl Lock {
         self.is_free() && self.waiter_count() == 0 && self.delay.is_none()
     }
 
-    /// The number of requests that wait for it, also of those whose clients are away.
+    /// The number of requests that wait for the lock, including requests whose clients are away.
     pub(crate) fn waiter_count(&self) -> usize {
         self.queue.len() + self.away.len()
     }
 
-    /// Whether requests for this mode are possible while the lock exists.
-    pub(crate) fn is_of_the_kind(&self, mode: Mode) -> bool {
+    /// Whether `mode` has the same limit of permits as the lock, or both have no permits.
+    pub(crate) fn has_limit_of(&self, mode: Mode) -> bool {
         self.limit == mode.limit()
     }
 
@@ -406,9 +401,8 @@ impl Lock {
         }
     }
 
-    /// Why it cannot be granted in this mode to the request at `place` in its queue, or to a new request
-    /// without a place; `None` if it can. The reason is `Queued` if it only waits for something
-    /// overdue to be ended.
+    /// Why the request at `place` in the queue cannot get the lock in this mode; `None` if it can. A new request has no
+    /// `place`. If the only obstacle is an overdue lease or delay that has not been ended yet, the reason is `Queued`.
     pub(crate) fn obstacle(
         &self,
         mode: Mode,
@@ -433,8 +427,8 @@ impl Lock {
             });
         }
         let head = self.head();
-        let is_kept = head.is_some() && head != place || !self.is_of_the_kind(mode);
-        is_kept.then_some(LockHeldReason::Queued)
+        let is_reserved = head.is_some() && head != place || !self.has_limit_of(mode);
+        is_reserved.then_some(LockHeldReason::Queued)
     }
 
     fn queue_of(&mut self, wait: &Wait) -> &mut Queue {
@@ -445,12 +439,12 @@ impl Lock {
         }
     }
 
-    /// Whether it can be granted in this mode to the first request in its queue.
+    /// Whether the first request in the queue can get the lock in this mode.
     pub(crate) fn is_grantable(&self, mode: Mode) -> bool {
         self.delay.is_none() && self.has_room_for(mode)
     }
 
-    /// The place of the first request in its queue.
+    /// The place of the first request in the queue.
     pub(crate) fn head(&self) -> Option<Position> {
         self.queue.iter().next()
     }
@@ -463,7 +457,7 @@ impl Lock {
         }
     }
 
-    /// Its holders, by id.
+    /// The holders, sorted by lease id.
     pub(crate) fn holders(&self) -> impl Iterator<Item = LeaseId> + '_ {
         let (one, many) = match &self.held {
             Held::Free => (None, None),
@@ -473,8 +467,8 @@ impl Lock {
         one.into_iter().chain(many.into_iter().flatten().copied())
     }
 
-    /// Adds a holder and returns its fencing token: that of the other sharers if there are any, otherwise `next`.
-    pub(crate) fn link(&mut self, id: LeaseId, mode: Mode, next: Token) -> Token {
+    /// Adds a holder and returns its fencing token. This is `next`, unless the lock is already shared.
+    pub(crate) fn add_holder(&mut self, id: LeaseId, mode: Mode, next: Token) -> Token {
         self.limit = mode.limit();
         match (&mut self.held, mode) {
             (Held::Shared { token, leases }, Mode::Shared) => {
@@ -502,7 +496,7 @@ impl Lock {
         next
     }
 
-    pub(crate) fn unlink(&mut self, id: LeaseId, mode: Mode) {
+    pub(crate) fn remove_holder(&mut self, id: LeaseId, mode: Mode) {
         let is_last = match (&mut self.held, mode) {
             (Held::Exclusive(holder), _) => *holder == id,
             (Held::Shared { leases, .. }, _) => {
@@ -522,7 +516,7 @@ impl Lock {
     }
 }
 
-/// Changes a lock, which may be a new one, and removes it if it is unused afterwards.
+/// Applies `change` to a lock. Creates the lock if it does not exist, and removes the lock if it is unused afterwards.
 pub(crate) fn change_lock<R>(
     locks: &mut OrdMap<LockName, Lock>,
     name: &LockName,
@@ -556,7 +550,7 @@ impl Queue {
         self.0.is_none()
     }
 
-    /// How many wait before the request that was queued at `place`.
+    /// How many requests wait ahead of the request that was queued at `place`.
     pub(crate) fn ahead_of(&self, place: Position) -> usize {
         let places = self.0.as_ref();
         places.map_or(0, |places| places.partition_point(|other| *other < place))
@@ -598,7 +592,7 @@ impl LockTable {
             .filter(|lease| !self.is_past(lease.deadline))
     }
 
-    /// Until when nothing is granted after a restore; `None` if that time has passed.
+    /// The end of the time in which no lock is granted after a restore; `None` outside that time.
     pub fn restore_hold_until(&self) -> Option<Timestamp> {
         self.restore_hold_until
             .filter(|until| !self.is_past(*until))
@@ -651,7 +645,7 @@ impl LockTable {
         self.leases.insert(id, Arc::new(lease));
     }
 
-    /// Adds the lease to the deadlines and to what its principal has.
+    /// Adds the lease to `deadlines` and to the usage of its principal.
     pub(crate) fn index_lease(&mut self, id: LeaseId, lease: &Lease) {
         self.deadlines.insert((lease.deadline, Due::Lease(id)));
         self.change_usage(lease.principal.as_ref(), |usage| {
@@ -661,7 +655,7 @@ impl LockTable {
         });
     }
 
-    /// Removes the lease. Its locks still name it as a holder, and its waits stay.
+    /// Removes the lease. The caller must still remove it from the holders of its locks, and end its waits.
     pub(crate) fn take_lease(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = Arc::unwrap_or_clone(self.leases.remove(&id)?);
         self.deadlines.remove(&(lease.deadline, Due::Lease(id)));
@@ -686,7 +680,7 @@ impl LockTable {
         self.tombstones.insert(id, Arc::new(tombstone));
     }
 
-    /// Adds the ended lease to the deadlines and to what its principal has.
+    /// Adds the tombstone to `deadlines` and to the usage of its principal.
     pub(crate) fn index_tombstone(&mut self, id: LeaseId, tombstone: &Tombstone) {
         let deadline = (tombstone.deadline, Due::Tombstone(id));
         self.deadlines.insert(deadline);
@@ -701,16 +695,16 @@ impl LockTable {
         }
     }
 
-    /// Removes the lease from the holders of the lock, and returns whether requests wait for it. The
-    /// caller removes the hold from the lease.
+    /// Removes the lease from the holders of the lock, and returns whether requests wait for the lock. The caller
+    /// removes the hold from the lease.
     pub(crate) fn unlink_holder(&mut self, id: LeaseId, lock: &LockName, mode: Mode) -> bool {
         change_lock(&mut self.locks, lock, |lock| {
-            lock.unlink(id, mode);
+            lock.remove_holder(id, mode);
             !lock.queue.is_empty()
         })
     }
 
-    /// Adds the wait to its queues and to the index.
+    /// Adds the wait to the queues of its locks and to `deadlines`.
     pub(crate) fn queue_wait(&mut self, queued_position: Position, wait: &Wait) {
         for request in &wait.locks {
             change_lock(&mut self.locks, &request.lock, |lock| {
@@ -735,8 +729,8 @@ impl LockTable {
         self.waits.insert(queued_position, Arc::new(wait));
     }
 
-    /// Changes the attempts of a waiting request. If this shows that its client has gone or come back, returns its
-    /// locks.
+    /// Changes the attempts of a waiting request. If the client has now gone away or come back, moves the request
+    /// between `queue` and `away`, and returns the names of its locks.
     pub(crate) fn change_attempts(
         &mut self,
         queued_position: Position,
@@ -765,7 +759,7 @@ impl LockTable {
         locks
     }
 
-    /// Removes the wait from its queues, from the index and from its lease, if that still exists.
+    /// Removes the wait from its queues, from `deadlines` and from its lease, if the lease still exists.
     pub(crate) fn take_wait(&mut self, queued_position: Position) -> Option<Wait> {
         let wait = Arc::unwrap_or_clone(self.waits.remove(&queued_position)?);
         self.deadlines
@@ -786,8 +780,8 @@ impl LockTable {
         Some(wait)
     }
 
-    /// Delays the lock, unless the delay has passed or it is already delayed for longer. The quota of `principal`
-    /// counts the delay.
+    /// Blocks the lock, unless `delay` is already over or the lock has a longer delay. The delay counts against the
+    /// quota of `principal`.
     pub(crate) fn delay_lock(
         &mut self,
         name: &LockName,
@@ -818,7 +812,7 @@ impl LockTable {
         }
     }
 
-    /// Counts the delay of a lock for this principal, and no longer for another.
+    /// Counts the delay of a lock against the quota of `principal`, and no longer against any other quota.
     pub(crate) fn count_delay_for(&mut self, name: &LockName, principal: Option<&Principal>) {
         let before = match principal {
             Some(principal) => self
@@ -830,7 +824,7 @@ impl LockTable {
         self.change_usage(principal, |usage| usage.locks += 1);
     }
 
-    /// Ends all delays now. They are overdue then, and so end a few at a time.
+    /// Makes all delays overdue. The next entries end them, a few at a time.
     pub(crate) fn shorten_all_delays(&mut self) {
         let now = self.clock;
         let delayed = self.locks.iter().filter(|(_, lock)| lock.delay.is_some());

@@ -1,23 +1,23 @@
-//! Moments of the cluster clock, and how to calculate with them. Nothing here reads a clock: a [`Timestamp`] comes from
-//! the caller, or is computed from one that did.
+//! Moments of the cluster clock, and arithmetic with them. Nothing here reads a clock: every [`Timestamp`] comes from
+//! the caller, or is computed from a timestamp of the caller.
 
 use std::fmt;
 
 use lock_api::NEVER_MS;
 use serde::{Deserialize, Serialize};
 
-/// A moment of the logical cluster clock, in milliseconds. It has no relation to wall-clock time;
-/// only differences mean something, and it stands still while the cluster cannot commit.
+/// A moment of the cluster clock, in milliseconds. This clock has no relation to wall-clock time, so only differences
+/// mean something. The clock stops while the cluster cannot commit.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// The deadline of what never ends by itself.
+    /// The deadline of an item that never expires.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// This moment plus `duration_ms`; [`NEVER`](Self::NEVER) after [`NEVER_MS`] or an overflow.
+    /// This moment plus `duration_ms`. Returns [`NEVER`](Self::NEVER) for [`NEVER_MS`] or more, and on an overflow.
     #[must_use]
     pub fn plus_ms(self, duration_ms: u64) -> Self {
         match duration_ms {
@@ -26,8 +26,8 @@ impl Timestamp {
         }
     }
 
-    /// The milliseconds from this moment until `later`; 0 when `later` is not later, and [`NEVER_MS`]
-    /// until [`NEVER`](Self::NEVER).
+    /// The milliseconds from this moment until `later`. Returns 0 if `later` is not after this moment, and [`NEVER_MS`]
+    /// if `later` is [`NEVER`](Self::NEVER).
     #[must_use]
     pub fn ms_until(self, later: Self) -> u64 {
         later.0.saturating_sub(self.0).min(NEVER_MS)

@@ -12,8 +12,8 @@ use crate::{Command, LockTable, ModelVersion, Response};
 pub(crate) const SNAPSHOT_FORMAT: u32 = 1;
 
 impl LockTable {
-    /// Leaves model version 1 at the first command that it did not have. From then on, no node with the old build can
-    /// follow.
+    /// Moves from model version 1 to 3 if version 1 did not have this command. From then on, a node with the build
+    /// 846ffa0 cannot apply the log.
     pub(crate) fn leave_version_1(&mut self, command: &Command) {
         let is_newer = matches!(
             command,
@@ -33,7 +33,7 @@ impl LockTable {
         }
     }
 
-    /// Forgets what version 1 did not remember of the command that was just applied.
+    /// While the model version is 1, undoes those effects of the command just applied that version 1 did not have.
     pub(crate) fn correct_version_1(&mut self, command: &Command, response: &Response) {
         if self.model_version() != Some(ModelVersion::V1) {
             return;

@@ -1,4 +1,4 @@
-//! Access tokens. They concern no locks.
+//! The rules for adding, rotating and removing access tokens. These changes do not affect locks.
 
 use lock_model::*;
 
@@ -8,7 +8,7 @@ use crate::state::Specification;
 const TOKENS_MAX: u64 = 100_000;
 const PREFIXES_MAX: u64 = 64;
 /// How many replaced access tokens of one name can be valid.
-const OLD_MAX: u64 = 8;
+const OLD_TOKENS_MAX: u64 = 8;
 const OVERLAP_MAX_MS: u64 = 30 * 24 * 3_600_000;
 
 impl Specification {
@@ -17,7 +17,7 @@ impl Specification {
         changed.map(|repeated| Response::TokensChanged { repeated })
     }
 
-    /// Returns whether the access tokens were already as the change wants them.
+    /// Returns `true` if the change was already in effect.
     fn change_token(&mut self, change: &TokenChange) -> Result<bool, TokenRefusal> {
         let (name, token) = match change.clone() {
             TokenChange::Add {
@@ -43,7 +43,7 @@ impl Specification {
                 check(given <= max, TokenRefusal::TooMany { max })?;
                 let (given, max) = (token.prefixes.len() as u64, PREFIXES_MAX);
                 check(given <= max, TokenRefusal::TooManyPrefixes { given, max })?;
-                let is_possible = !self.access_tokens.is_empty() || is_administrators(&token);
+                let is_possible = !self.access_tokens.is_empty() || is_full_admin(&token);
                 check(is_possible, TokenRefusal::FirstMustBeAdministrator)?;
                 (name, token)
             }
@@ -67,7 +67,7 @@ impl Specification {
                     *until = end.min(*until);
                 }
                 token.old.retain(|(_, until)| *until > self.clock);
-                let (given, max) = (token.old.len() as u64, OLD_MAX);
+                let (given, max) = (token.old.len() as u64, OLD_TOKENS_MAX);
                 let too_many = TokenRefusal::TooManyOld {
                     name: name.clone(),
                     max,
@@ -79,11 +79,11 @@ impl Specification {
             TokenChange::Remove { name } => {
                 let others = self.access_tokens.iter();
                 let mut others = others.filter(|(other, _)| **other != name);
-                let is_last = !others.any(|(_, other)| is_administrators(other));
+                let is_last = !others.any(|(_, other)| is_full_admin(other));
                 let Some(known) = self.access_tokens.get(&name) else {
                     return Ok(true);
                 };
-                let is_needed = is_last && is_administrators(known);
+                let is_needed = is_last && is_full_admin(known);
                 let last = TokenRefusal::LastAdministrator { name: name.clone() };
                 check(!is_needed, last)?;
                 self.access_tokens.remove(&name);
@@ -99,7 +99,7 @@ impl Specification {
     }
 }
 
-fn is_administrators(token: &AccessToken) -> bool {
+fn is_full_admin(token: &AccessToken) -> bool {
     token.role == Role::Admin && token.prefixes.is_empty()
 }
 

@@ -1,39 +1,39 @@
-//! Attempts: a client sends its acquire again until it has the answer, perhaps to other nodes.
+//! Tracks the attempts of a request. A client sends its acquire again, perhaps to other nodes, until it has a response.
 
 use lock_model::{AttemptState, Position};
 
-/// If more attempts than this can tell of a grant before the next one begins, they are forgotten.
-const CAN_TELL_MAX: usize = 8;
+/// When a new attempt begins and more earlier attempts than this can still tell of a grant, all are forgotten.
+const OPEN_ATTEMPTS_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default)]
 pub struct Attempts {
-    /// By the positions of their responses, the first one first; and what became of them.
+    /// For each attempt, oldest first: the position of its response, and the state that a node has reported for it.
     all: Vec<(Position, Option<AttemptState>)>,
-    /// Whether the client can learn of a grant in another way.
-    has_other_way: bool,
+    /// Whether the client can learn of a grant in a way that is not recorded in `all`.
+    has_unknown_attempts: bool,
 }
 
 impl Attempts {
     pub(crate) fn add(&mut self, position: Position) {
         let can_tell = self.all.iter().filter(|(_, state)| can_tell(*state));
-        if can_tell.count() > CAN_TELL_MAX {
+        if can_tell.count() > OPEN_ATTEMPTS_MAX {
             self.all.clear();
-            self.has_other_way = true;
+            self.has_unknown_attempts = true;
         }
         self.all.push((position, None));
     }
 
-    /// Adds the attempt of a client that comes again.
+    /// Adds the attempt of a client that sends its request again.
     pub(crate) fn add_repeat(&mut self, position: Position) {
-        // Nothing is known about attempts before version 7 or before a renewal.
-        self.has_other_way |= self.all.is_empty();
+        // If `all` is empty, there were unknown attempts: before model version 7, or before a renewal.
+        self.has_unknown_attempts |= self.all.is_empty();
         self.add(position);
     }
 
     pub(crate) fn report(&mut self, attempt: Position, report: AttemptState) {
         let last = self.all.last().map(|(position, _)| *position);
         let mut all = self.all.iter_mut();
-        // The loss of an attempt matters only if it was the last.
+        // `Lost` matters only for the last attempt.
         if report == AttemptState::Lost && last != Some(attempt) {
             return;
         }
@@ -49,13 +49,13 @@ impl Attempts {
     }
 
     pub(crate) fn can_have_told(&self) -> bool {
-        self.has_other_way
+        self.has_unknown_attempts
             || self.all.is_empty()
             || self.all.iter().any(|(_, state)| can_tell(*state))
     }
 }
 
-/// Whether an attempt in this state can bring the news of a grant.
+/// Whether an attempt in this state can tell its client of a grant.
 fn can_tell(state: Option<AttemptState>) -> bool {
     matches!(state, None | Some(AttemptState::Lost))
 }

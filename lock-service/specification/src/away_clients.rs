@@ -1,4 +1,4 @@
-//! Clients that are away are passed over, and lose locks of which they cannot know.
+//! Skips waiting requests whose clients are away, and releases locks whose holders cannot know of the grant.
 
 use lock_model::*;
 
@@ -6,14 +6,14 @@ use crate::attempts::Attempts;
 use crate::state::*;
 
 impl Wait {
-    /// Whether its client is away, so that others go first.
+    /// Whether the client of this request is away, so that later requests go first.
     pub fn is_passed_over(&self) -> bool {
         self.attempts.is_last_over()
     }
 }
 
 impl Specification {
-    /// The attempts of a request that comes for the first time, and is answered at this position.
+    /// The attempts of a new request, whose response has this position.
     pub(crate) fn first_attempt(&self, position: Position) -> Attempts {
         let mut attempts = Attempts::default();
         if self.model_version >= 7 {
@@ -22,9 +22,8 @@ impl Specification {
         attempts
     }
 
-    /// Adds an attempt to a request that waits or was granted, because its client has sent it
-    /// again.
-    pub(crate) fn try_again(&mut self, acquire: &Acquire, position: Position) {
+    /// Adds an attempt to a waiting or granted request that its client has sent again.
+    pub(crate) fn add_attempt(&mut self, acquire: &Acquire, position: Position) {
         if self.model_version < 7 {
             return;
         }
@@ -33,7 +32,7 @@ impl Specification {
         }
     }
 
-    /// The attempts of a request that waits or, if `also_granted`, that was granted last.
+    /// The attempts of a waiting request. With `also_granted`, also those of the lease's last granted request.
     fn attempts_of(
         &mut self,
         id: LeaseId,
@@ -49,8 +48,7 @@ impl Specification {
         (last.request == request).then_some(&mut lease.attempts)
     }
 
-    /// Applies the report of a node about attempts. If a grant cannot be known to its client,
-    /// releases the locks.
+    /// Applies the report of a node about attempts. If a client cannot know of its grant, releases the granted locks.
     pub(crate) fn report_attempts(
         &mut self,
         attempts: &[Attempt],

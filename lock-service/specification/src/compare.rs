@@ -1,4 +1,4 @@
-//! Leases without a secret, for clients of Redis: whoever has seen such a lock as it is can change it.
+//! Leases without a secret, for Redis clients. Whoever knows the current state of such a lease's lock can change it.
 
 use lock_model::*;
 
@@ -7,7 +7,7 @@ use crate::state::*;
 use crate::{Answer, ensure};
 
 impl Specification {
-    /// Changes locks if all of them are as they were seen, and all changes are possible.
+    /// Changes locks if all of them are still as the sender has read them, and all changes are possible.
     pub(crate) fn compare_and_change(
         &mut self,
         owner: &Owner,
@@ -34,7 +34,6 @@ impl Specification {
         })?;
         locks.iter().try_for_each(|it| self.check_change(it))?;
         self.check_new_leases(owner, locks)?;
-        // Then make the changes.
         for it in locks {
             let holder = self.holders(&it.lock).first().map(|it| it.acquire.lease);
             match (&it.change, holder) {
@@ -105,7 +104,7 @@ impl Specification {
         }
     }
 
-    /// Each grant needs a new lease.
+    /// Checks that each grant names a new lease, and that the grants exceed no limit.
     fn check_new_leases(&self, owner: &Owner, locks: &[ComparedLock]) -> Result<(), Refusal> {
         let settings = &self.settings;
         let (mut leases, mut names) = (Vec::new(), Vec::new());

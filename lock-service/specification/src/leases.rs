@@ -1,4 +1,4 @@
-//! Leases keep locks until their deadline.
+//! The rules for leases: how they are opened, renewed and ended.
 
 use lock_model::*;
 
@@ -6,7 +6,7 @@ use crate::quotas::check_size;
 use crate::state::*;
 use crate::{Answer, Attempts, ensure};
 
-/// How long a lease that only waits lives after the last request of its client.
+/// How long a lease that waits for its first grant lives after the last request of its client.
 const WAITS_WITHOUT_CLIENT_MS: u64 = 30_000;
 
 impl Specification {
@@ -69,8 +69,8 @@ impl Specification {
         ensure((min_ms..=max_ms).contains(&given_ms), refusal)
     }
 
-    /// When a lease that only waits ends if its client sends nothing more.
-    pub(crate) fn waits_until(&self, wait_deadline: Timestamp) -> Timestamp {
+    /// The deadline of a lease that waits for its first grant, if its client sends nothing more.
+    pub(crate) fn waiting_lease_deadline(&self, wait_deadline: Timestamp) -> Timestamp {
         match self.model_version {
             0..5 => wait_deadline,
             _ => wait_deadline.min(self.clock.plus_ms(WAITS_WITHOUT_CLIENT_MS)),
@@ -87,7 +87,7 @@ impl Specification {
             _ => lease.ttl_ms,
         };
         lease.deadline = lease.deadline.max(self.clock.plus_ms(lives_ms));
-        // The answer tells what the lease holds.
+        // The response tells the client which locks it holds, so the attempts of the last grant no longer matter.
         lease.attempts = Attempts::default();
         Ok(Renewed {
             ttl_ms: lease.ttl_ms,
@@ -141,9 +141,8 @@ impl Specification {
         }
     }
 
-    /// Ends a lease with all that it holds and waits for. If an administrator ends it, and not
-    /// `now`, its locks stay blocked until its deadline and their delays have passed. Returns when
-    /// all of them are free.
+    /// Ends a lease with all its holds and waits. Returns when all its locks are free. If an administrator ends the
+    /// lease without `now`, each lock stays blocked until the lease's deadline and then the lock delay have passed.
     pub(crate) fn end_lease(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Timestamp {
         let mut all_free_at = self.clock;
         let Some(lease) = self.leases.remove(&id) else {
@@ -202,20 +201,20 @@ impl Specification {
         let mut refused = lease.decided.into_iter().rev();
         let last_refused = refused.find(|decided| decided.tokens.is_empty());
         let decided = lease.last_grant.into_iter().chain(last_refused).collect();
-        // Long enough for the holder to learn from its next renewal who ended the lease.
-        let least_ms = if is_forced && self.model_version > 1 {
+        // The tombstone must last until the holder's next renewal, which tells the holder who ended its lease.
+        let min_ttl_ms = if is_forced && self.model_version > 1 {
             lease.ttl_ms.min(self.settings.ttl_max_ms)
         } else {
             0
         };
-        self.leave_tombstone(id, how, decided, lease.principal, least_ms);
+        self.leave_tombstone(id, how, decided, lease.principal, min_ttl_ms);
         all_free_at
     }
 
-    /// A lease that an acquire or a comparison created ends as soon as it neither holds nor waits.
+    /// Ends a lease that neither holds a lock nor waits for one, unless `OpenLease` created the lease.
     pub(crate) fn end_if_unused(&mut self, id: LeaseId) {
         let is_unused = |lease: &Lease| lease.origin != Origin::Explicit && lease.holds.is_empty();
-        if self.leases.get(&id).is_some_and(is_unused) && self.places_of(id) == 0 {
+        if self.leases.get(&id).is_some_and(is_unused) && self.queue_places_of(id) == 0 {
             self.end_lease(id, LeaseEnd::Unused, true);
         }
     }

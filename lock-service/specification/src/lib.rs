@@ -1,11 +1,9 @@
-//! The rules of locks, written as plainly as possible. Tests compare the lock model, the simulated
-//! cluster and real nodes with them.
+//! The rules of locks, written as plainly as possible. Tests compare the lock model, the simulated cluster and real
+//! nodes with these rules.
 //!
-//! This crate follows `docs/internals/rules.md` section by section. It shares the types of commands
-//! and responses with the lock model, but none of the rules. It has no indexes: to find something,
-//! it looks at everything.
-//!
-//! It judges logs of all model versions.
+//! This crate follows `docs/internals/rules.md` section by section, and knows all model versions. It shares the types
+//! of commands and responses with the lock model, but none of the code for the rules. It has no indexes: every search
+//! goes through the whole state. The documentation of `lock_model` explains words such as *overdue* and *tombstone*.
 
 #![forbid(unsafe_code)]
 #![allow(
@@ -39,7 +37,7 @@ pub use record::{AppliedCommand, AppliedLog, difference};
 pub use state::{Decided, Delay, Hold, Lease, Specification, Tombstone, Wait};
 
 impl Specification {
-    /// Applies a command of the log, and returns what it must lead to on every node.
+    /// Applies a command of the log, and returns the outcome that every node must produce.
     pub fn apply(&mut self, entry: Entry, command: &Command) -> EntryOutcome {
         let is_first = entry.index > self.next_position.index;
         if is_first {
@@ -211,7 +209,7 @@ fn ensure(holds: bool, refusal: Refusal) -> Result<(), Refusal> {
     if holds { Ok(()) } else { Err(refusal) }
 }
 
-/// Version 1 ends with the first command that it did not have.
+/// Whether model version 1 did not have this command. Such a command moves the cluster to version 3.
 fn is_newer_than_version_1(command: &Command) -> bool {
     matches!(
         command,

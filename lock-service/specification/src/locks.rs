@@ -1,4 +1,4 @@
-//! Locks and fencing tokens: who holds what, and what keeps others out.
+//! The rules for locks and fencing tokens: grants, releases, and the delays that block a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::state::*;
 use crate::{Answer, ensure};
 
 impl Specification {
-    /// The names of all locks that exist: that are held, waited for, or delayed.
+    /// The names of all locks that exist. A lock exists while it is held, waited for, or delayed.
     pub fn lock_names(&self) -> BTreeSet<LockName> {
         let held = self.leases.values().flat_map(|lease| lease.holds.keys());
         let waited = self.waits.values().flat_map(|wait| &wait.acquire.locks);
@@ -18,20 +18,20 @@ impl Specification {
         all.cloned().collect()
     }
 
-    /// The holds of a lock, by lease id.
+    /// The holds of a lock, sorted by lease id.
     pub(crate) fn holders(&self, lock: &LockName) -> Vec<&Hold> {
         let leases = self.leases.values();
         leases.filter_map(|lease| lease.holds.get(lock)).collect()
     }
 
-    /// The holds of a lock whose leases are not overdue. This is what a read shows.
+    /// The holds of a lock, except those of overdue leases. A read shows these holds.
     pub fn live_holders(&self, lock: &LockName) -> Vec<&Hold> {
         let mut holders = self.holders(lock);
         holders.retain(|hold| self.leases[&hold.acquire.lease].deadline > self.clock);
         holders
     }
 
-    /// The number of permits of a lock that exists; `Some(None)` if it has none.
+    /// The number of permits of a lock. `Some(None)` means a lock without permits, and `None` means no such lock.
     fn limit(&self, lock: &LockName) -> Option<Option<u32>> {
         let held = self.holders(lock).into_iter().map(|hold| hold.mode);
         let waited = self.waiters(lock).into_iter();
@@ -53,7 +53,7 @@ impl Specification {
         }
     }
 
-    /// Why a lease cannot ask for a lock at all.
+    /// Returns a refusal if the lease already holds or waits for the lock, or if the mode does not fit the lock.
     pub(crate) fn conflict(&self, id: LeaseId, request: &LockRequest) -> Option<Refusal> {
         let lock = request.lock.clone();
         let holders = self.holders(&lock);
@@ -77,7 +77,7 @@ impl Specification {
         })
     }
 
-    /// Why a new request cannot have a lock now.
+    /// Returns a refusal if a new request cannot get the lock now.
     pub(crate) fn obstacle(&self, request: &LockRequest) -> Option<Refusal> {
         let lock = &request.lock;
         let queue_length = self.queue(lock).len() as u64;
@@ -97,9 +97,8 @@ impl Specification {
                 }
             }
             _ if queue_length > 0 => LockHeldReason::Queued,
-            // Requests of clients that are away still decide the kind of the lock. Only
-            // `CompareAndChange` gets here, because other requests have been refused for the
-            // mismatch.
+            // Only requests of absent clients wait for the lock, but they still fix its limit of permits. Only
+            // `CompareAndChange` gets here: an acquire has already been refused with `ModeMismatch`.
             _ if self.limit(lock).is_some_and(is_other_kind) => LockHeldReason::Queued,
             _ => return None,
         };
@@ -154,7 +153,7 @@ impl Specification {
         }
         let renewed = self.clock.plus_ms(lease.ttl_ms);
         (lease.deadline, lease.origin) = match lease.origin {
-            // The lease lived as long as the request waited, which can be longer than its TTL.
+            // The deadline of a waiting lease can be more than one TTL away. The first grant replaces this deadline.
             Origin::Waiting => (renewed, Origin::Granted),
             other => (lease.deadline.max(renewed), other),
         };
@@ -187,7 +186,7 @@ impl Specification {
         }
     }
 
-    /// Releases what is held under these tokens: all or nothing.
+    /// Releases the locks that the lease holds with these fencing tokens. Releases either all these locks or none.
     pub(crate) fn release(&mut self, id: LeaseId, tokens: &[Token]) -> Answer {
         let (given, max) = (tokens.len() as u64, self.settings.locks_per_lease_max);
         let wrong_count = Refusal::TokenCount { given, max };
@@ -220,7 +219,7 @@ impl Specification {
         released(&held)
     }
 
-    /// Ends some of the holds of a lease.
+    /// Ends the holds of a lease for which `is_ended` is true.
     pub(crate) fn end_holds(
         &mut self,
         id: LeaseId,
@@ -236,7 +235,7 @@ impl Specification {
             .extract_if(.., |lock, hold| is_ended(lock, hold));
         let ended: BTreeMap<LockName, Hold> = ended.collect();
         for hold in ended.values() {
-            lease.decide_ended(hold, decided_max);
+            lease.remember_ended_hold(hold, decided_max);
         }
         for (lock, hold) in &ended {
             if by == ReleasedBy::Cancel {
@@ -273,7 +272,7 @@ impl Specification {
         Ok(Response::Updated { lock })
     }
 
-    /// Delays a lock, unless it is delayed for longer.
+    /// Blocks a lock, unless `delay` is already over or the lock has a longer delay.
     pub(crate) fn delay(&mut self, lock: &LockName, mut delay: Delay) {
         if self.model_version < 4 {
             delay.principal = None;
@@ -284,7 +283,7 @@ impl Specification {
         }
     }
 
-    /// An administrator ends the delay of a lock.
+    /// Ends the delay of a lock, on behalf of an administrator.
     pub(crate) fn end_delay(&mut self, lock: &LockName) -> Answer {
         self.check_restore_hold()?;
         let ended = self.delays.remove(lock);
@@ -292,7 +291,7 @@ impl Specification {
         Ok(Response::DelayEnded { remaining_ms })
     }
 
-    /// The end of a lock's minimum hold, or 0.
+    /// The end of a lock's minimum hold; 0 if the lock has no minimum hold.
     pub(crate) fn minimum_hold_until(&self, lock: &LockName) -> Timestamp {
         let delay = self.delays.get(lock);
         let delay = delay.filter(|delay| delay.reason == DelayReason::MinimumHold);

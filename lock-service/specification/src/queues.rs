@@ -1,4 +1,4 @@
-//! Queues: first come, first served.
+//! The rules for acquires, queues and cancels. Each queue is first come, first served.
 
 use lock_model::*;
 
@@ -7,20 +7,20 @@ use crate::state::*;
 use crate::{Answer, Attempts, ensure};
 
 impl Specification {
-    /// All requests that wait for a lock, by their places.
+    /// All requests that wait for a lock, oldest first.
     pub(crate) fn waiters(&self, lock: &LockName) -> Vec<&Wait> {
         let is_for = |wait: &&Wait| wait.acquire.locks.iter().any(|it| it.lock == *lock);
         self.waits.values().filter(is_for).collect()
     }
 
-    /// The requests that can be granted a lock, the first in line first.
+    /// The requests that wait for a lock, oldest first, except requests whose clients are away.
     pub fn queue(&self, lock: &LockName) -> Vec<&Wait> {
         let mut queue = self.waiters(lock);
         queue.retain(|wait| !wait.is_passed_over());
         queue
     }
 
-    /// The requests that wait for a lock and are passed over.
+    /// The requests that wait for a lock, but are skipped because their clients are away.
     pub fn passed_over(&self, lock: &LockName) -> Vec<&Wait> {
         let mut waiters = self.waiters(lock);
         waiters.retain(|wait| wait.is_passed_over());
@@ -33,12 +33,12 @@ impl Specification {
     }
 
     /// The number of locks that a lease waits for.
-    pub(crate) fn places_of(&self, id: LeaseId) -> u64 {
+    pub(crate) fn queue_places_of(&self, id: LeaseId) -> u64 {
         let waits = self.waits_of(id).into_iter();
         waits.map(|wait| wait.acquire.locks.len() as u64).sum()
     }
 
-    /// Whether neither a request nor its lease is overdue.
+    /// Whether the request and its lease are both before their deadlines.
     pub fn is_live(&self, wait: &Wait) -> bool {
         let lease = self.leases.get(&wait.acquire.lease);
         wait.deadline > self.clock && lease.is_some_and(|lease| lease.deadline > self.clock)
@@ -57,7 +57,7 @@ impl Specification {
             && self.check_tokens(wait.acquire.locks.len() as u64).is_ok()
     }
 
-    /// Grants locks to all who can have them now, in the order of the locks' names.
+    /// Grants every waiting request that can get its locks now, in the order of the lock names.
     pub(crate) fn grant_waiters(&mut self) {
         loop {
             let grantable = self.waits.values().filter(|wait| self.is_grantable(wait));
@@ -80,15 +80,15 @@ impl Specification {
         minimum_hold_ms: u64,
         position: Position,
     ) -> Answer {
-        // A repeated request gets the answer of the first one.
+        // A repeat gets the earlier response.
         if let Some(response) = self.find_earlier_answer(acquire)? {
             if let Response::Queued(queued) = &response {
-                self.keep_waiting(acquire.lease, queued.deadline);
+                self.extend_waiting_lease(acquire.lease, queued.deadline);
             }
-            self.try_again(acquire, position);
+            self.add_attempt(acquire, position);
             return Ok(response);
         }
-        // Check the request, and whether its lease already has one of the locks.
+        // Check the request, and whether its lease already holds or waits for one of the locks.
         let mut acquire = acquire.clone();
         acquire.locks.sort_by(|a, b| a.lock.cmp(&b.lock));
         self.check_fields(&acquire, minimum_hold_ms)?;
@@ -112,7 +112,7 @@ impl Specification {
         // Find the lease, or create it.
         let wait_ms = acquire.wait_ms.min(self.settings.wait_max_ms);
         let deadline = self.clock.plus_ms(wait_ms);
-        let lives_until = self.waits_until(deadline);
+        let lives_until = self.waiting_lease_deadline(deadline);
         let new = self.new_lease(ttl_ms, &acquire.owner, lives_until, Origin::Waiting);
         let lease = self.leases.remove(&acquire.lease).unwrap_or(new);
         if !must_wait {
@@ -120,7 +120,7 @@ impl Specification {
             self.set_attempts(acquire.lease, self.first_attempt(position));
             return Ok(Response::Granted(granted));
         }
-        // Otherwise the request joins the queues of all its locks. After a restore, they are blocked for a while.
+        // Otherwise the request joins the queues of all its locks. During a restore hold, these locks get a delay.
         for LockRequest { lock, mode } in &acquire.locks {
             if let Some(until) = self.restore_hold_until {
                 let delay = Delay {
@@ -161,8 +161,8 @@ impl Specification {
     }
 
     /// Extends a lease that holds no lock yet, because its client is still waiting.
-    fn keep_waiting(&mut self, id: LeaseId, wait_deadline: Timestamp) {
-        let until = self.waits_until(wait_deadline);
+    fn extend_waiting_lease(&mut self, id: LeaseId, wait_deadline: Timestamp) {
+        let until = self.waiting_lease_deadline(wait_deadline);
         if let Some(lease) = self.leases.get_mut(&id)
             && lease.origin == Origin::Waiting
             && self.model_version >= 5
@@ -205,7 +205,7 @@ impl Specification {
         })
     }
 
-    /// The TTL of the request's lease, which may be a new one.
+    /// Checks that the request can use or create its lease. Returns the TTL of the lease.
     fn check_lease(&self, acquire: &Acquire) -> Result<u64, Refusal> {
         let Some(lease) = self.leases.get(&acquire.lease) else {
             let ttl_ms = acquire.ttl_ms.unwrap_or(self.settings.ttl_default_ms);
@@ -224,7 +224,7 @@ impl Specification {
         let settings = &self.settings;
         let (lease, new) = (self.leases.get(&acquire.lease), acquire.locks.len() as u64);
         let held = lease.map_or(0, |lease| lease.holds.len() as u64);
-        let all = held + self.places_of(acquire.lease) + new;
+        let all = held + self.queue_places_of(acquire.lease) + new;
         check_limit(Limit::LocksPerLease, all, settings.locks_per_lease_max)?;
         let principal = match lease {
             Some(lease) => lease.principal.as_ref(),
@@ -262,7 +262,7 @@ impl Specification {
         })
     }
 
-    /// A request stops waiting without a grant.
+    /// Ends a wait without a grant.
     pub(crate) fn end_wait(&mut self, place: Position, reason: WaitEnd) {
         let Some(Wait { acquire, .. }) = self.waits.remove(&place) else {
             return;
@@ -279,11 +279,11 @@ impl Specification {
         let refusal = match reason {
             WaitEnd::TimedOut => Refusal::WaitTimedOut,
             WaitEnd::Cancelled => Refusal::Cancelled,
-            // The lease has ended, and its tombstone remembers what is needed.
+            // The lease has ended, so a repeat is answered from its tombstone.
             WaitEnd::LeaseEnded { .. } => return,
         };
         let decided = Decided::new(&acquire, Vec::new(), refusal);
-        self.decide(acquire.lease, decided);
+        self.remember_request(acquire.lease, decided);
         self.end_if_unused(acquire.lease);
     }
 
@@ -308,13 +308,14 @@ impl Specification {
         } else if is_decided {
             Cancelled::Decided
         } else {
-            self.decide(id, Decided::cancelled_before(request));
+            self.remember_request(id, Decided::cancelled_before(request));
             Cancelled::Unknown
         };
         Ok(Response::Cancelled(cancelled))
     }
 
-    /// A cancel can come before its request, which is then refused.
+    /// Answers a cancel whose lease does not exist. A cancel can arrive before its acquire. Then the cancel leaves a
+    /// tombstone, so that the acquire will be refused.
     fn cancel_without_lease(&mut self, id: LeaseId, request: &RequestId) -> Answer {
         if let Some(tombstone) = self.tombstones.get(&id) {
             let is_decided = tombstone.decided.iter().any(|it| it.request == *request);

@@ -26,7 +26,7 @@ impl Specification {
             if is_theirs(&lease.principal) {
                 usage.leases += 1;
                 usage.locks += lease.holds.len() as u64;
-                usage.queue_places += self.places_of(*id);
+                usage.queue_places += self.queue_places_of(*id);
             }
         }
         let delays = self.delays.values();
@@ -36,7 +36,7 @@ impl Specification {
         usage
     }
 
-    /// A request names at least one lock and not too many, each once.
+    /// Checks that a request names at least one lock, not too many locks, and no lock twice.
     pub(crate) fn check_names(&self, names: &[&LockName]) -> Result<(), Refusal> {
         let (given, max) = (names.len() as u64, self.settings.locks_per_lease_max);
         let wrong_count = Refusal::LockCount { given, max };
@@ -58,7 +58,7 @@ impl Specification {
         self.check_room_for_tombstones(new)
     }
 
-    /// Each lease needs room to be remembered when it ends.
+    /// Live leases count too, because each of them will need a tombstone when it ends.
     pub(crate) fn check_room_for_tombstones(&self, new: u64) -> Result<(), Refusal> {
         let all = (self.leases.len() + self.tombstones.len()) as u64 + new;
         check_limit(Limit::Tombstones, all, self.settings.tombstones_max)?;
@@ -71,7 +71,7 @@ impl Specification {
         check_limit(Limit::TombstonesOfPrincipal, all, max)
     }
 
-    /// A request that waits needs this room as well, because its grant cannot be refused later.
+    /// A request that will wait must pass this check too, because its grant cannot be refused later.
     pub(crate) fn check_room_for_locks(
         &self,
         names: &[&LockName],

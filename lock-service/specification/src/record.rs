@@ -1,4 +1,4 @@
-//! The log that the nodes of a cluster applied, as `palisaded serve --record-applied` writes it down.
+//! Reads and merges the records of applied commands that nodes write with `palisaded serve --record-applied`.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use serde::Deserialize;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct AppliedCommand {
     pub index: u64,
-    /// Its number in the entry. The first build did not write it.
+    /// The number of the command within its entry. The first build did not write this field.
     #[serde(default)]
     pub ordinal: u32,
     /// The term of the leader that made the entry.
     pub term: u64,
-    /// The time that this leader gave it.
+    /// The cluster time at which this leader stamped the entry.
     pub stamp: u64,
     pub command: Command,
     pub outcome: EntryOutcome,
@@ -30,12 +30,12 @@ impl AppliedCommand {
 
 #[derive(Debug, Default)]
 pub struct AppliedLog {
-    /// By log index and number in the entry, what nodes applied, with the first node that did. If there is more than
-    /// one, nodes disagree.
+    /// For each (log index, ordinal), the different records of the command, each with the first node that wrote it. If
+    /// a command has more than one record, the nodes disagree.
     commands: BTreeMap<(u64, u32), Vec<(String, AppliedCommand)>>,
-    /// How many commands were applied, on all nodes.
+    /// How many commands were applied, summed over all nodes.
     pub applied: usize,
-    /// The first record that this build does not know, if a newer one wrote it. Then the log cannot be judged.
+    /// The first record that this build cannot parse, as from a newer build. If this is set, the log cannot be judged.
     pub unknown: Option<String>,
 }
 
@@ -44,7 +44,7 @@ impl AppliedLog {
         for line in record.lines() {
             let applied: AppliedCommand = match serde_json::from_str(line) {
                 Ok(applied) => applied,
-                // The node was killed while it wrote. It applied the command again.
+                // The node was killed while it wrote this line. After its restart, it applied the command again.
                 Err(error) if error.is_eof() => continue,
                 Err(error) => {
                     self.unknown.get_or_insert(format!("{error}: {line}"));
@@ -60,13 +60,13 @@ impl AppliedLog {
         }
     }
 
-    /// What nodes applied, in the order of the log. If there is more than one, they disagree.
+    /// The records of each command, in the order of the log. If a command has several records, the nodes disagree.
     pub fn commands(&self) -> impl Iterator<Item = &[(String, AppliedCommand)]> {
         self.commands.values().map(Vec::as_slice)
     }
 }
 
-/// What is wrong with an outcome; `None` if it is as expected.
+/// Describes how `found` differs from `expected`; `None` if they are equal.
 #[must_use]
 pub fn difference(found: &EntryOutcome, expected: &EntryOutcome) -> Option<String> {
     if found == expected {

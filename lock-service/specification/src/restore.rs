@@ -30,7 +30,7 @@ impl Specification {
         })
     }
 
-    /// Ends everything, and grants nothing for a while: what was granted after the backup may still be held.
+    /// Ends all leases and delays. Grants no lock for `hold_ms`, as locks granted after the backup may still be held.
     pub(crate) fn restore(
         &mut self,
         cluster_id: ClusterId,
@@ -73,7 +73,7 @@ impl Specification {
         Response::RestoreHoldEnded { remaining_ms }
     }
 
-    /// Fails while nothing is granted after a restore.
+    /// Fails during the time after a restore in which no lock is granted.
     pub(crate) fn check_restore_hold(&self) -> Result<(), Refusal> {
         let until = self.restore_hold_until.unwrap_or_default();
         let remaining_ms = self.clock.ms_until(until);

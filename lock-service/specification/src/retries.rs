@@ -24,7 +24,7 @@ impl Decided {
         }
     }
 
-    fn answer(&self, acquire: &Acquire) -> Refusal {
+    fn refusal_for_repeat(&self, acquire: &Acquire) -> Refusal {
         match self.body {
             Some(body) if body != acquire.body => Refusal::RequestMismatch,
             _ => self.refusal.clone(),
@@ -33,15 +33,15 @@ impl Decided {
 }
 
 impl Lease {
-    fn decide(&mut self, decided: Decided, max: u64) {
+    fn remember_request(&mut self, decided: Decided, max: u64) {
         self.decided.push(decided);
         while self.decided.len() as u64 > max {
             self.decided.remove(0);
         }
     }
 
-    /// Remembers that a hold has ended. A repeat of its request is told the first of its fencing tokens that ended.
-    pub(crate) fn decide_ended(&mut self, hold: &Hold, max: u64) {
+    /// Remembers that a hold has ended. A repeat of its request gets the fencing token of the hold that ended first.
+    pub(crate) fn remember_ended_hold(&mut self, hold: &Hold, max: u64) {
         let token = hold.token;
         let mut known = self.decided.iter_mut();
         if let Some(known) = known.find(|decided| decided.request == hold.acquire.request) {
@@ -49,12 +49,12 @@ impl Lease {
             return;
         }
         let ended = Refusal::GrantEnded { token };
-        self.decide(Decided::new(&hold.acquire, vec![token], ended), max);
+        self.remember_request(Decided::new(&hold.acquire, vec![token], ended), max);
     }
 }
 
 impl Specification {
-    /// The response to a request that came before; `None` if it is new.
+    /// The response to a repeat; `None` if the request is new.
     pub(crate) fn find_earlier_answer(
         &self,
         acquire: &Acquire,
@@ -65,12 +65,12 @@ impl Specification {
                 return Ok(None);
             };
             return Err(match tombstone.decided.iter().find(is_it) {
-                Some(decided) => decided.answer(acquire),
+                Some(decided) => decided.refusal_for_repeat(acquire),
                 None => self.missing_lease(acquire.lease),
             });
         };
         if let Some(decided) = lease.decided.iter().find(is_it) {
-            return Err(decided.answer(acquire));
+            return Err(decided.refusal_for_repeat(acquire));
         }
         let holds = lease.holds.iter();
         let holds = holds.filter(|(_, hold)| hold.acquire.request == acquire.request);
@@ -97,11 +97,11 @@ impl Specification {
         }
     }
 
-    /// Refuses a request, and remembers that.
+    /// Refuses a request, and remembers the refusal.
     pub(crate) fn refuse(&mut self, acquire: &Acquire, refusal: Refusal) -> Refusal {
         let decided = Decided::new(acquire, Vec::new(), refusal.clone());
         if self.leases.contains_key(&acquire.lease) {
-            self.decide(acquire.lease, decided)
+            self.remember_request(acquire.lease, decided)
         } else {
             let principal = self.principal.clone();
             self.leave_tombstone(acquire.lease, LeaseEnd::Unused, vec![decided], principal, 0);
@@ -109,23 +109,23 @@ impl Specification {
         refusal
     }
 
-    /// Remembers a decided request, and forgets the oldest if there are too many.
-    pub(crate) fn decide(&mut self, id: LeaseId, decided: Decided) {
+    /// Stores a finished request in its lease. If the lease then has too many such requests, it forgets the oldest.
+    pub(crate) fn remember_request(&mut self, id: LeaseId, decided: Decided) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            lease.decide(decided, self.settings.decided_max);
+            lease.remember_request(decided, self.settings.decided_max);
         }
     }
 
-    /// Remembers an ended lease, for `least_ms` or longer.
+    /// Creates the tombstone of an ended lease. It lasts for the setting `tombstone_ttl_ms`, but at least `min_ttl_ms`.
     pub(crate) fn leave_tombstone(
         &mut self,
         id: LeaseId,
         how: LeaseEnd,
         decided: Vec<Decided>,
         principal: Option<Principal>,
-        least_ms: u64,
+        min_ttl_ms: u64,
     ) {
-        let ttl_ms = self.settings.tombstone_ttl_ms.max(least_ms);
+        let ttl_ms = self.settings.tombstone_ttl_ms.max(min_ttl_ms);
         let tombstone = Tombstone {
             deadline: self.clock.plus_ms(ttl_ms),
             principal,

@@ -6,7 +6,6 @@ use lock_model::*;
 
 use crate::Attempts;
 
-/// The state that all nodes of a cluster have.
 #[derive(Debug, Default)]
 pub struct Specification {
     /// `None` before the bootstrap.
@@ -18,7 +17,7 @@ pub struct Specification {
     pub clock: Timestamp,
     pub last_token: Token,
     pub restore_hold_until: Option<Timestamp>,
-    /// Leases, also overdue ones that have not been ended yet.
+    /// Live leases, and overdue leases that have not been ended yet.
     pub leases: BTreeMap<LeaseId, Lease>,
     pub tombstones: BTreeMap<LeaseId, Tombstone>,
     /// All waiting requests, by the positions at which they were queued.
@@ -29,7 +28,7 @@ pub struct Specification {
     /// The events of the current entry.
     pub(crate) new_events: Vec<Event>,
     pub(crate) next_position: Position,
-    /// Whose quota counts what the current command creates.
+    /// The leases and tombstones that the current command creates count against this principal's quota.
     pub(crate) principal: Option<Principal>,
 }
 
@@ -39,15 +38,15 @@ pub struct Lease {
     pub owner: Owner,
     pub metadata: Metadata,
     pub principal: Option<Principal>,
-    /// From this moment on, the lease is dead for every command.
+    /// From this moment on, every command treats the lease as ended.
     pub deadline: Timestamp,
     pub origin: Origin,
     pub holds: BTreeMap<LockName, Hold>,
-    /// Its last decided requests, the oldest first.
+    /// The last finished requests, oldest first.
     pub decided: Vec<Decided>,
-    /// Its last grant, with all fencing tokens.
+    /// The last granted request, with all its fencing tokens.
     pub last_grant: Option<Decided>,
-    /// The attempts of this grant. None are known once the client has renewed the lease.
+    /// The attempts of the last granted request. A renewal clears them.
     pub attempts: Attempts,
 }
 
@@ -55,13 +54,13 @@ pub struct Lease {
 pub struct Hold {
     pub mode: Mode,
     pub token: Token,
-    /// The request that was granted it, with the value that the holder shows now.
+    /// The request that was granted the lock. Its `value` is the value that the holder publishes now.
     pub acquire: Acquire,
-    /// Where the request was queued, or answered if it did not wait.
+    /// The position at which the request was queued. If the request did not wait, the position of its response.
     pub(crate) place: Position,
 }
 
-/// Until when nobody gets a lock.
+/// A time in which a lock is blocked: nobody can acquire it.
 #[derive(Debug)]
 pub struct Delay {
     pub until: Timestamp,
@@ -71,7 +70,7 @@ pub struct Delay {
     pub principal: Option<Principal>,
 }
 
-/// What a lease holds, as responses say it.
+/// Converts the holds of a lease to the grants that responses contain.
 pub(crate) fn grants(holds: &BTreeMap<LockName, Hold>) -> Vec<Grant> {
     let grant = |(lock, hold): (&LockName, &Hold)| Grant {
         lock: lock.clone(),
@@ -83,9 +82,9 @@ pub(crate) fn grants(holds: &BTreeMap<LockName, Hold>) -> Vec<Grant> {
 
 #[derive(Debug)]
 pub struct Wait {
-    /// Its place in all its queues: the position at which it was queued.
+    /// The position at which the request was queued. This is its place in all its queues.
     pub place: Position,
-    /// The request, with its locks by name.
+    /// The request, with its locks sorted by name.
     pub acquire: Acquire,
     pub deadline: Timestamp,
     pub(crate) minimum_hold_ms: u64,
@@ -96,20 +95,20 @@ pub struct Wait {
 #[derive(Clone, Debug)]
 pub struct Decided {
     pub(crate) request: RequestId,
-    /// `None` if it was cancelled before it came.
+    /// `None` if the request was cancelled before it arrived.
     pub(crate) body: Option<BodyHash>,
-    /// The fencing tokens that it was granted and no longer has.
+    /// The fencing tokens of the locks that the request was granted and no longer holds.
     pub(crate) tokens: Vec<Token>,
-    /// What a repeat is told.
+    /// The response to a repeat.
     pub(crate) refusal: Refusal,
 }
 
-/// What is remembered of an ended lease.
+/// The record of a lease that has ended recently.
 #[derive(Debug)]
 pub struct Tombstone {
     pub deadline: Timestamp,
     pub principal: Option<Principal>,
     pub(crate) how: LeaseEnd,
-    /// Its last grant, and its last request that was refused.
+    /// The last granted request and the last refused request of the lease.
     pub(crate) decided: Vec<Decided>,
 }

@@ -1,4 +1,4 @@
-//! What is overdue ends, in the order of its deadlines.
+//! Ends the leases, waits and other items whose deadlines have passed, earliest deadline first.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use lock_model::*;
 
 use crate::Specification;
 
-/// What ends by itself. Of two with the same deadline, the first in this list ends first.
+/// An item that ends at a deadline. Items with the same deadline end in the order of these variants.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Due {
     Wait(Position),
@@ -18,7 +18,7 @@ pub(crate) enum Due {
 }
 
 impl Specification {
-    /// All that is overdue, by deadline.
+    /// All overdue items, sorted by deadline.
     pub(crate) fn overdue(&self) -> BTreeSet<(Timestamp, Due)> {
         let waits = self.waits.iter();
         let waits = waits.map(|(place, wait)| (wait.deadline, Due::Wait(*place)));
@@ -36,7 +36,7 @@ impl Specification {
         all.filter(|(at, _)| *at <= self.clock).collect()
     }
 
-    /// Ends what the command touches, and with the first command of an entry also the rest, up to the cap.
+    /// Ends the overdue items that the command uses. An entry's first command also ends others, up to `expiry_cap`.
     pub(crate) fn end_overdue(&mut self, command: &Command, is_first: bool) {
         let (leases, locks) = self.touched_by(command);
         for due in self.overdue() {
@@ -56,7 +56,7 @@ impl Specification {
         }
         let mut freed = 0;
         while let Some((_, due)) = self.overdue().pop_first().filter(|_| is_first) {
-            let more = freed + self.freed_by(&due);
+            let more = freed + self.expiry_cost(&due);
             if freed > 0 && more > self.settings.expiry_cap {
                 break;
             }
@@ -65,9 +65,9 @@ impl Specification {
         }
     }
 
-    /// Returns the leases and the locks that a command uses. The locks are those that it names. The
-    /// leases are those that it names, those that hold its locks, and those of overdue requests at
-    /// the front of the queues, also among clients that are away.
+    /// Returns the leases and the locks that a command uses. A command uses the locks and leases that it names, and the
+    /// holders of these locks. It also uses the leases of overdue requests at the front of each lock's queue, and at
+    /// the front of each lock's skipped requests.
     fn touched_by(&self, command: &Command) -> (Vec<LeaseId>, Vec<LockName>) {
         let (mut leases, locks) = match command {
             Command::OpenLease { lease, .. }
@@ -109,11 +109,11 @@ impl Specification {
         (leases, locks)
     }
 
-    /// How many locks and waiters this frees, at least 1.
-    fn freed_by(&self, due: &Due) -> u64 {
+    /// How much this item counts towards `expiry_cap`: the number of locks that it holds or waits for, but at least 1.
+    fn expiry_cost(&self, due: &Due) -> u64 {
         let freed = match due {
             Due::Wait(place) => self.waits[place].acquire.locks.len() as u64,
-            Due::Lease(id) => self.leases[id].holds.len() as u64 + self.places_of(*id),
+            Due::Lease(id) => self.leases[id].holds.len() as u64 + self.queue_places_of(*id),
             Due::Delay(_) | Due::Tombstone(_) | Due::RestoreHold | Due::OldToken(_) => 1,
         };
         freed.max(1)

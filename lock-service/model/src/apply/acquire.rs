@@ -1,7 +1,7 @@
-//! Step 3, acquire: a repeat is answered, and a new request is granted, queued or refused.
+//! Step 3 of an entry, for an acquire: answers a repeat, or grants, queues or refuses a new request.
 //!
-//! A new request is decided before anything is changed. So a refusal that is not remembered leaves
-//! nothing behind, not even the lease that the acquire would have created.
+//! All checks come before the first change. So a refusal that is not remembered leaves nothing behind, not even the
+//! lease that the acquire would have created.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::{
     Mode, ModelVersion, Owner, Position, Queued, Refusal, Response, Timestamp,
 };
 
-/// How long a request stays in the queue when nobody repeats it or renews its lease. For requests with a lease of their
-/// own only: other leases live for their TTL.
+/// How long a request stays in the queue if nobody repeats it or renews its lease. This applies only if an acquire
+/// created the lease and the lease has had no grant yet. Other leases live for their TTL.
 pub const WAIT_WITHOUT_CLIENT_MS: u64 = 30_000;
 
 enum AcquireAction {
     Grant,
     Queue,
-    /// A refusal that is remembered.
+    /// Refuse the request, and remember the refusal.
     Refuse(Refusal),
 }
 
@@ -34,16 +34,15 @@ impl Transition<'_> {
         minimum_hold_ms: u64,
         position: Position,
     ) -> Result<Response, Refusal> {
-        // A repeat gets the earlier answer.
         let lease = self.table.leases.get(&acquire.lease).map(Arc::as_ref);
         if let Some(answer) = self.find_earlier_answer(acquire, lease)? {
             if let Response::Queued(queued) = &answer {
-                self.keep_waiting(acquire.lease, queued.deadline);
+                self.extend_waiting_lease(acquire.lease, queued.deadline);
             }
             self.begin_attempt(acquire, &answer, position);
             return Ok(answer);
         }
-        // Decide about a new request. Nothing is changed before that.
+        // The request is new. Decide what to do with it before anything is changed.
         let locks = self.check_acquire(acquire)?;
         self.check_minimum_hold(&locks, minimum_hold_ms)?;
         let ttl_ms = self.check_lease(acquire, lease)?;
@@ -91,7 +90,7 @@ impl Transition<'_> {
         }))
     }
 
-    /// The answer to a repeat, or to a request whose lease has ended.
+    /// Returns the response to a repeat, or refuses a request whose lease has ended. Returns `None` for a new request.
     fn find_earlier_answer(
         &self,
         acquire: &Acquire,
@@ -102,14 +101,13 @@ impl Transition<'_> {
                 return Ok(None);
             };
             return Err(match tombstone.decided(&acquire.request) {
-                Some((body, refusal)) => answer_decided(acquire, body, refusal),
+                Some((body, refusal)) => refusal_for_repeat(acquire, body, refusal),
                 None => Refusal::LeaseEnded { how: tombstone.how },
             });
         };
-        // Checked before the holds, because a grant of several locks ends as soon as one of them is
-        // released.
+        // Check this before the holds: a grant of several locks ends as soon as one of its locks is released.
         if let Some(decided) = lease.decided.get(&acquire.request) {
-            return Err(answer_decided(acquire, decided.body, decided.refusal()));
+            return Err(refusal_for_repeat(acquire, decided.body, decided.refusal()));
         }
         if let Some(granted) = self.find_earlier_grant(acquire, lease)? {
             return Ok(Some(granted));
@@ -172,7 +170,7 @@ impl Transition<'_> {
     }
 
     /// Extends a lease that holds no lock yet, because its client is still waiting.
-    fn keep_waiting(&mut self, id: LeaseId, wait_deadline: Timestamp) {
+    fn extend_waiting_lease(&mut self, id: LeaseId, wait_deadline: Timestamp) {
         let until = self.abandoned_wait_deadline(wait_deadline);
         if self.table.model_version() >= Some(ModelVersion::V5)
             && let Some(lease) = self.table.lease_mut(id)
@@ -202,7 +200,7 @@ impl Transition<'_> {
         locks.iter().filter_map(ahead).max().unwrap_or(0) as u64
     }
 
-    /// Checks the fields of the request. Returns its locks by name.
+    /// Checks the fields of the request. Returns its locks, sorted by name.
     fn check_acquire<'r>(&self, acquire: &'r Acquire) -> Result<Cow<'r, [LockRequest]>, Refusal> {
         let settings = &self.table.settings;
         let (given, max) = (acquire.locks.len() as u64, settings.locks_per_lease_max);
@@ -248,7 +246,7 @@ impl Transition<'_> {
         Ok(locks)
     }
 
-    /// Only exclusive locks have a minimum hold: it would keep other sharers out.
+    /// Only exclusive locks can have a minimum hold. On any other lock, it would keep further holders out.
     fn check_minimum_hold(&self, locks: &[LockRequest], given_ms: u64) -> Result<(), Refusal> {
         let max_ms = self.table.settings.lock_delay_max_ms;
         if given_ms > max_ms {
@@ -264,7 +262,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Checks that the lease can be used or created as the request says. Returns its TTL.
+    /// Checks that the request can use or create its lease. Returns the TTL of the lease.
     fn check_lease(&self, acquire: &Acquire, lease: Option<&Lease>) -> Result<u64, Refusal> {
         let Some(lease) = lease else {
             let ttl_ms = acquire.ttl_ms.unwrap_or(self.table.settings.ttl_default_ms);
@@ -299,7 +297,7 @@ impl Transition<'_> {
                 continue;
             };
             longest_queue = longest_queue.max(lock.waiter_count() as u64);
-            obstacle = obstacle.or_else(|| self.lock_held(request, lock));
+            obstacle = obstacle.or_else(|| self.refusal_if_held(request, lock));
         }
         let must_wait = obstacle.is_some() || self.table.restore_hold_until().is_some();
         if acquire.wait_ms == 0 && must_wait {
@@ -329,7 +327,7 @@ impl Transition<'_> {
         Ok(AcquireAction::Queue)
     }
 
-    /// Why the lease cannot ask for the lock at all.
+    /// Returns a refusal if the lease already holds or waits for the lock, or if the mode does not fit the lock.
     fn conflict(
         &self,
         lease: Option<&Lease>,
@@ -353,7 +351,7 @@ impl Transition<'_> {
                 queued_position: waiting.queued_position,
             });
         }
-        let lock = lock.filter(|lock| !lock.is_of_the_kind(request.mode))?;
+        let lock = lock.filter(|lock| !lock.has_limit_of(request.mode))?;
         Some(Refusal::ModeMismatch {
             lock: name.clone(),
             existing: lock.limit,
@@ -361,8 +359,8 @@ impl Transition<'_> {
         })
     }
 
-    /// Why a new request cannot have the lock now.
-    pub(super) fn lock_held(&self, request: &LockRequest, lock: &Lock) -> Option<Refusal> {
+    /// Returns a refusal if a new request cannot get the lock now.
+    pub(super) fn refusal_if_held(&self, request: &LockRequest, lock: &Lock) -> Option<Refusal> {
         Some(Refusal::LockHeld {
             lock: request.lock.clone(),
             reason: lock.obstacle(request.mode, None, self.table)?,
@@ -397,7 +395,7 @@ impl Transition<'_> {
         let restore_hold_until = self.table.restore_hold_until();
         for LockRequest { lock, mode } in request.locks {
             if let Some(until) = restore_hold_until {
-                // A delay for each lock, so that not all queues of the cluster are granted in one entry.
+                // Each lock gets its own delay. Delays end a few at a time, so no single entry has to serve all queues.
                 let reason = DelayReason::HeldBack;
                 let delay = Delay { until, reason };
                 self.table.delay_lock(lock, mode.limit(), delay, None);
@@ -421,8 +419,7 @@ impl Transition<'_> {
         })
     }
 
-    /// Remembers a refusal: in the lease, or if there is none, in a tombstone for the lease that the request
-    /// would have created.
+    /// Remembers a refusal in the lease. If the lease does not exist, creates a tombstone that remembers the refusal.
     fn refuse(&mut self, acquire: &Acquire, refusal: Refusal) -> Refusal {
         let decided = Decided {
             request: acquire.request,
@@ -430,7 +427,7 @@ impl Transition<'_> {
             verdict: Verdict::Refused(Box::new(refusal.clone())),
         };
         if self.table.leases.contains_key(&acquire.lease) {
-            self.remember(acquire.lease, decided);
+            self.remember_request(acquire.lease, decided);
         } else {
             let principal = self.principal.clone();
             let how = LeaseEnd::Unused;
@@ -440,7 +437,7 @@ impl Transition<'_> {
     }
 }
 
-fn answer_decided(acquire: &Acquire, body: Option<BodyHash>, refusal: Refusal) -> Refusal {
+fn refusal_for_repeat(acquire: &Acquire, body: Option<BodyHash>, refusal: Refusal) -> Refusal {
     if body.is_some_and(|body| body != acquire.body) {
         Refusal::RequestMismatch
     } else {

@@ -1,4 +1,4 @@
-//! Step 3, commands for the whole cluster: bootstrap, restore, settings, model version.
+//! Step 3 of an entry, for commands that concern the whole cluster: bootstrap, restore, settings, model version.
 
 use super::Transition;
 use crate::state::Cluster;
@@ -44,7 +44,7 @@ impl Transition<'_> {
         })
     }
 
-    /// Fails while nothing is granted after a restore.
+    /// Fails during the time after a restore in which no lock is granted.
     pub(super) fn check_restore_hold(&self) -> Result<(), Refusal> {
         let Some(until) = self.table.restore_hold_until() else {
             return Ok(());
@@ -81,7 +81,7 @@ impl Transition<'_> {
         })
     }
 
-    /// Ends all leases and all delays of locks. Instead, nothing at all is granted for `hold_ms`.
+    /// Ends all leases and all delays. A restore hold replaces them: no lock is granted for `hold_ms`.
     pub(super) fn restore(
         &mut self,
         cluster_id: ClusterId,
@@ -97,7 +97,7 @@ impl Transition<'_> {
         if !repeated {
             cluster.id = cluster_id;
             self.table.token_counter = self.table.token_counter.max(token_floor);
-            // Positions of another cluster mean nothing in this one.
+            // The positions of the old cluster's events mean nothing in the new cluster.
             self.table.events.clear();
             self.table.forgotten_events = self.table.last_position;
             let leases: Vec<LeaseId> = self.table.leases.keys().copied().collect();
@@ -121,14 +121,14 @@ impl Transition<'_> {
         })
     }
 
-    /// Grants begin with the next entries, a few at a time, like at the planned end.
+    /// Ends the restore hold early. As at its normal end, the next entries grant the locks, a few at a time.
     pub(super) fn end_restore_hold(&mut self) -> Response {
         let now = self.table.clock;
         let Some(until) = self.table.restore_hold_until() else {
             return Response::RestoreHoldEnded { remaining_ms: 0 };
         };
         self.table.set_restore_hold(Some(now));
-        // Nothing was held since the restore, so all delays are for those who wait for the end of this time.
+        // No lock has been held since the restore. So every delay exists only because of the restore hold.
         self.table.shorten_all_delays();
         Response::RestoreHoldEnded {
             remaining_ms: now.ms_until(until),

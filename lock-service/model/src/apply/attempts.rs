@@ -1,5 +1,5 @@
-//! Step 3, attempts: passes over requests whose clients are away, and releases locks that were granted to clients that
-//! cannot know of them.
+//! Step 3 of an entry, for attempts: skips waiting requests whose clients are away, and releases locks whose holders
+//! cannot know of the grant.
 
 use super::Transition;
 use crate::attempts::Attempts;
@@ -14,7 +14,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Adds an attempt to a request that waits or was granted: its client has sent it again, and gets `answer`.
+    /// Adds an attempt to a waiting or granted request that its client has sent again. `answer` is the response to it.
     pub(super) fn begin_attempt(
         &mut self,
         acquire: &Acquire,
@@ -30,7 +30,7 @@ impl Transition<'_> {
             }
             Response::Granted(_) => {
                 if let Some(lease) = self.table.lease_mut(acquire.lease)
-                    && lease.has_last_granted(&acquire.request)
+                    && lease.is_last_grant(&acquire.request)
                 {
                     lease.attempts.begin(position);
                 }
@@ -54,20 +54,20 @@ impl Transition<'_> {
                     AttemptState::Ended | AttemptState::Abandoned => attempts.end(position),
                     AttemptState::Lost => attempts.lose(position),
                 });
-            } else if state == AttemptState::Abandoned && lease.has_last_granted(&attempt.request) {
+            } else if state == AttemptState::Abandoned && lease.is_last_grant(&attempt.request) {
                 self.end_attempt_after_grant(attempt);
             }
         }
         Response::AttemptsNoted
     }
 
-    /// Changes the attempts of a waiting request, which may put it back into its queues or take it out of them.
+    /// Changes the attempts of a waiting request. This may take the request out of its queues, or put it back.
     fn change_attempts(&mut self, place: Position, change: impl FnOnce(&mut Attempts)) {
         let changed = self.table.change_attempts(place, change);
         self.changed_queues.extend(changed);
     }
 
-    /// Releases the locks if no attempt is left that can have told the client of them.
+    /// Ends an attempt of a granted request. Releases the locks if no attempt can have told the client of the grant.
     fn end_attempt_after_grant(&mut self, attempt: &Attempt) {
         let (id, request) = (attempt.lease, attempt.request);
         let Some(lease) = self.table.lease_mut(id) else {

@@ -1,5 +1,5 @@
-//! Step 3, compare and change: changes locks for clients that have no secret, and prove by a lock's value that they
-//! hold it. Everything is checked before anything is changed.
+//! Step 3 of an entry, for `CompareAndChange`: changes locks for clients that have no lease secret. Such a client
+//! proves by the value of a lock that it holds the lock. Everything is checked before anything is changed.
 
 use std::collections::BTreeSet;
 
@@ -81,7 +81,7 @@ impl Transition<'_> {
         holders.any(|id| holder(id) == Some(seen))
     }
 
-    /// Checks the change of a lock that is as expected. Returns the lease to change.
+    /// Checks that the change of a lock is allowed. For a release or a new TTL, returns the lease of the holder.
     fn check_change(&self, compared: &ComparedLock) -> Result<Option<LeaseId>, Refusal> {
         let locked = self.table.locks.get(&compared.lock);
         let ttl_ms = match &compared.change {
@@ -100,7 +100,7 @@ impl Transition<'_> {
         }
         let lock = compared.lock.clone();
         if let Some(LockChange::Grant { .. }) = compared.change {
-            let held = locked.and_then(|locked| self.lock_held(&exclusive(&lock), locked));
+            let held = locked.and_then(|locked| self.refusal_if_held(&exclusive(&lock), locked));
             return held.map_or(Ok(None), Err);
         }
         let mut holders = locked.into_iter().flat_map(Lock::holders);
@@ -115,7 +115,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Checks that there is room for all grants, and that their leases are new.
+    /// Checks that the grants exceed no limit, and that their leases are new.
     fn check_grants(&self, owner: &Owner, locks: &[ComparedLock]) -> Result<(), Refusal> {
         let settings = &self.table.settings;
         let (mut leases, mut new_locks) = (BTreeSet::new(), 0_u64);

@@ -1,9 +1,9 @@
-//! Step 1 of an entry: ending what is overdue.
+//! Step 1 of an entry: ends the leases, waits and other items whose deadlines have passed.
 //!
-//! First, it ends everything that the command may use, without a limit: the leases that it names, the holders and
-//! delays of the locks that it names, and the overdue requests at the front of their queues. Then it ends the rest,
-//! earliest deadline first, up to the setting `expiry_cap`. The next entry continues, even if this one has further
-//! commands.
+//! First, the overdue items that the command may use end, without a limit. These are the leases that the command names,
+//! the holders and delays of its locks, and the requests at the front of these locks' queues. Then the other overdue
+//! items end, earliest deadline first, up to the setting `expiry_cap`. This second part runs only for the first command
+//! of an entry.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +12,14 @@ use crate::state::{Deadline, Due, Lock, LockTable, Wait};
 use crate::{Command, LeaseEnd, LeaseId, LockChange, LockName, WaitEnd};
 
 impl LockTable {
-    /// Whether a deadline has passed, and what ends at it has not been ended yet.
+    /// Whether an item is past its deadline and has not been ended yet.
     pub(crate) fn is_anything_overdue(&self) -> bool {
         self.next_deadline().is_some_and(|at| self.is_past(at))
     }
 }
 
 impl Transition<'_> {
-    /// Ends what is overdue: what the command uses, and with `ends_all` the rest too, up to `expiry_cap`.
+    /// Ends the overdue items that the command uses. With `ends_all`, also ends other items, up to `expiry_cap`.
     pub(super) fn end_overdue(&mut self, command: &Command, ends_all: bool) {
         if !self.table.is_anything_overdue() {
             return;
@@ -35,7 +35,7 @@ impl Transition<'_> {
         while let Some(deadline) = self.table.deadlines.get_min().cloned()
             && self.table.is_past(deadline.0)
         {
-            let more = freed.saturating_add(self.freed_by(&deadline));
+            let more = freed.saturating_add(self.expiry_cost(&deadline));
             if freed > 0 && more > cap {
                 break;
             }
@@ -64,8 +64,8 @@ impl Transition<'_> {
         }
     }
 
-    /// How much of the cap is used by ending this: the number of locks and waiters, at least 1.
-    fn freed_by(&self, deadline: &Deadline) -> u64 {
+    /// How much this item counts towards `expiry_cap`: the number of locks that it holds or waits for, but at least 1.
+    fn expiry_cost(&self, deadline: &Deadline) -> u64 {
         let freed = match &deadline.1 {
             Due::Wait(place) => self.table.waits.get(place).map(|it| it.locks.len() as u64),
             Due::Lease(id) => self.table.leases.get(id).map(|lease| lease.lock_count()),
@@ -93,38 +93,38 @@ impl Transition<'_> {
             | Command::CancelFor { lease, .. }
             | Command::Revoke { lease }
             | Command::Update { lease, .. }
-            | Command::RevokeById { lease, .. } => self.add_lease(*lease, &mut overdue),
+            | Command::RevokeById { lease, .. } => self.collect_lease(*lease, &mut overdue),
             Command::ForceRelease { lock, lease, .. } => {
-                self.add_lease(*lease, &mut overdue);
-                self.add_lock(lock, &mut overdue);
+                self.collect_lease(*lease, &mut overdue);
+                self.collect_lock(lock, &mut overdue);
             }
             Command::Renew { leases } => leases
                 .iter()
-                .for_each(|lease| self.add_lease(*lease, &mut overdue)),
+                .for_each(|lease| self.collect_lease(*lease, &mut overdue)),
             Command::ReportAttempts { attempts, .. } => attempts
                 .iter()
-                .for_each(|attempt| self.add_lease(attempt.lease, &mut overdue)),
-            Command::EndDelay { lock } => self.add_lock(lock, &mut overdue),
+                .for_each(|attempt| self.collect_lease(attempt.lease, &mut overdue)),
+            Command::EndDelay { lock } => self.collect_lock(lock, &mut overdue),
             Command::CompareAndChange { locks, .. } => {
                 for compared in locks {
-                    self.add_lock(&compared.lock, &mut overdue);
+                    self.collect_lock(&compared.lock, &mut overdue);
                     if let Some(LockChange::Grant { lease, .. }) = &compared.change {
-                        self.add_lease(*lease, &mut overdue);
+                        self.collect_lease(*lease, &mut overdue);
                     }
                 }
             }
             Command::Acquire(acquire) | Command::AcquireFor { acquire, .. } => {
-                self.add_lease(acquire.lease, &mut overdue);
+                self.collect_lease(acquire.lease, &mut overdue);
                 acquire
                     .locks
                     .iter()
-                    .for_each(|request| self.add_lock(&request.lock, &mut overdue));
+                    .for_each(|request| self.collect_lock(&request.lock, &mut overdue));
             }
         }
         overdue
     }
 
-    fn add_lease(&self, id: LeaseId, overdue: &mut BTreeSet<Deadline>) {
+    fn collect_lease(&self, id: LeaseId, overdue: &mut BTreeSet<Deadline>) {
         let mut add = |deadline: Deadline| {
             if self.table.is_past(deadline.0) {
                 overdue.insert(deadline);
@@ -143,14 +143,14 @@ impl Transition<'_> {
         }
     }
 
-    fn add_lock(&self, name: &LockName, overdue: &mut BTreeSet<Deadline>) {
+    fn collect_lock(&self, name: &LockName, overdue: &mut BTreeSet<Deadline>) {
         let Some(lock) = self.table.locks.get(name) else {
             return;
         };
         if let Some(delay) = lock.delay.filter(|delay| self.table.is_past(delay.until)) {
             overdue.insert((delay.until, Due::Delay(name.clone())));
         }
-        self.add_holders(name, lock, overdue);
+        self.collect_holders(name, lock, overdue);
         for queue in [&lock.queue, &lock.away] {
             let waits = queue
                 .iter()
@@ -159,20 +159,20 @@ impl Transition<'_> {
                 self.table.live_lease(wait.lease).is_some() && !self.table.is_past(wait.deadline)
             };
             for wait in waits.take_while(|wait| !is_live(wait)) {
-                self.add_lease(wait.lease, overdue);
+                self.collect_lease(wait.lease, overdue);
             }
         }
     }
 
-    /// A lock can have very many holders, of which few are overdue. So this goes through the holders or
-    /// through all that is overdue, whichever are fewer.
-    fn add_holders(&self, name: &LockName, lock: &Lock, overdue: &mut BTreeSet<Deadline>) {
+    /// Collects the overdue items of the lock's holders. A lock can have very many holders, of which few are overdue.
+    /// So this goes through either the holders or all overdue items, whichever list is shorter.
+    fn collect_holders(&self, name: &LockName, lock: &Lock, overdue: &mut BTreeSet<Deadline>) {
         let holders = lock.holder_count();
         let is_past = |deadline: &&Deadline| self.table.is_past(deadline.0);
         let all_overdue = || self.table.deadlines.iter().take_while(is_past);
         if all_overdue().take(holders).count() == holders {
             lock.holders()
-                .for_each(|holder| self.add_lease(holder, overdue));
+                .for_each(|holder| self.collect_lease(holder, overdue));
             return;
         }
         for deadline in all_overdue() {
@@ -186,7 +186,7 @@ impl Transition<'_> {
                 lease.is_some_and(|lease| lease.hold(name).is_some())
             });
             if let Some(id) = holder {
-                self.add_lease(id, overdue);
+                self.collect_lease(id, overdue);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Steps 2 and 4 of an entry: granting locks to the requests at the heads of the queues.
+//! Steps 2 and 4 of an entry: grants locks to the requests at the heads of the queues.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::{
     BodyHash, EventKind, Grant, LeaseId, LockName, LockRequest, Position, RequestId, Token, Value,
 };
 
-/// What a grant needs to know of a request.
+/// The parts of a request that are needed to grant it.
 pub(super) struct Request<'a> {
     pub(super) lease: LeaseId,
     pub(super) id: RequestId,
@@ -38,14 +38,14 @@ impl<'a> Request<'a> {
 }
 
 impl Transition<'_> {
-    /// Grants requests at the heads of the queues that changed, as long as one can be granted. If several
-    /// can, the one at the first lock by name is next. A grant changes all queues of its request.
+    /// Grants requests at the heads of the changed queues, until no more can be granted. The requests are granted in
+    /// the order of the names of their first locks. Each grant changes all queues of its request again.
     pub(super) fn grant_waiters(&mut self) {
         if self.changed_queues.is_empty() {
             return;
         }
         let changed = std::mem::take(&mut self.changed_queues);
-        // A request that can be granted heads all its queues, so it is found at its first lock.
+        // A grantable request is at the head of all its queues, so it is enough to look at its first lock.
         let mut candidates: BTreeSet<LockName> = changed
             .iter()
             .filter_map(|lock| self.first_lock_of_head(lock))
@@ -63,17 +63,16 @@ impl Transition<'_> {
         }
     }
 
-    /// The first lock by name that the request at the head of this queue waits for.
+    /// Finds the request at the head of this lock's queue, and returns the first of that request's locks, by name.
     fn first_lock_of_head(&self, lock: &LockName) -> Option<LockName> {
         let head = self.table.locks.get(lock)?.head()?;
         let wait = self.table.waits.get(&head)?;
         wait.locks.first().map(|request| request.lock.clone())
     }
 
-    /// The request at the head of this queue, if it can be granted: it and its lease are not overdue, it is
-    /// the first in all its queues, and all its locks can have another holder and are not delayed.
-    ///
-    /// An overdue request blocks its queues until an entry ends it.
+    /// The place of the request at the head of this lock's queue, if the request can be granted. For this, the request
+    /// must be first in all its queues, and its locks must have room for it and no delay. The request and its lease
+    /// must not be overdue. An overdue request blocks its queues until an entry ends it.
     fn grantable_head(&self, lock: &LockName) -> Option<Position> {
         let head = self.table.locks.get(lock)?.head()?;
         let wait = self.table.waits.get(&head)?;
@@ -81,8 +80,7 @@ impl Transition<'_> {
         (is_grantable && self.check_tokens(wait.locks.len() as u64).is_ok()).then_some(head)
     }
 
-    /// Grants the locks and renews the lease. Returns the grants, and the time until the lease expires, in
-    /// milliseconds.
+    /// Grants the locks and renews the lease. Returns the grants, and the milliseconds until the lease expires.
     pub(super) fn grant(
         &mut self,
         request: &Request<'_>,
@@ -98,8 +96,7 @@ impl Transition<'_> {
         let principal = lease.principal.clone();
         let renewed = now.plus_ms(ttl_ms);
         let (deadline, origin) = match lease.origin {
-            // While the request waited, its lease lived until the end of the wait. That can be later than one TTL from
-            // now.
+            // The deadline of a waiting lease can be more than one TTL away. The first grant replaces this deadline.
             Origin::Waiting => (renewed, Origin::Granted),
             other => (before.max(renewed), other),
         };
@@ -107,12 +104,14 @@ impl Transition<'_> {
         lease.attempts.clone_from(&request.attempts);
         let mut grants = Vec::with_capacity(request.locks.len());
         if lease.holds.is_empty() {
-            // Most leases hold one request's locks and no more.
+            // Most leases never hold more than the locks of one request.
             lease.holds.reserve_exact(request.locks.len());
         }
         for LockRequest { lock, mode } in request.locks {
             let next = Token(table.token_counter.0.saturating_add(1));
-            let token = change_lock(&mut table.locks, lock, |lock| lock.link(id, *mode, next));
+            let token = change_lock(&mut table.locks, lock, |lock| {
+                lock.add_holder(id, *mode, next)
+            });
             table.token_counter = table.token_counter.max(token);
             lease.put_hold(Hold {
                 lock: lock.clone(),

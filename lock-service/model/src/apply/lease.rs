@@ -1,4 +1,4 @@
-//! Step 3, commands for leases: open, renew, revoke and force release.
+//! Step 3 of an entry, for commands that concern leases: open, renew, revoke and force release.
 
 use super::{Transition, WAIT_WITHOUT_CLIENT_MS};
 use crate::attempts::Attempts;
@@ -54,7 +54,7 @@ impl Transition<'_> {
         })
     }
 
-    /// Adds a lease, which the quota of the command's principal counts.
+    /// Adds a lease, and counts it against the quota of the command's principal.
     pub(super) fn put_lease(&mut self, id: LeaseId, mut lease: Lease) {
         lease.principal.clone_from(&self.principal);
         self.table.put_lease(id, lease);
@@ -74,7 +74,7 @@ impl Transition<'_> {
         }
     }
 
-    /// New leases need room now, and for their tombstones later.
+    /// Checks the limits for `new` more leases, and for the tombstones that these leases will leave.
     pub(super) fn check_room_for_leases(&self, new: u64) -> Result<(), Refusal> {
         let max = self.table.settings.leases_max;
         check_limit(Limit::Leases, self.table.leases.len() as u64 + new, max)?;
@@ -99,8 +99,8 @@ impl Transition<'_> {
         Ok(())
     }
 
-    /// Requests need this room to wait as well, because a grant cannot be refused later. Of the `wanted` locks, `new`
-    /// do not exist.
+    /// Checks the limits for `wanted` more locks, of which `new` do not exist yet. A request that will wait must pass
+    /// this check too, because its grant cannot be refused later.
     pub(super) fn check_room_for_locks(
         &self,
         new: u64,
@@ -156,7 +156,7 @@ impl Transition<'_> {
         };
         let deadline = before.max(now.plus_ms(lives_ms));
         lease.deadline = deadline;
-        // The answer tells what the lease holds.
+        // The response tells the client which locks it holds, so the attempts of the last grant no longer matter.
         lease.attempts = Attempts::default();
         let renewed = Renewed {
             ttl_ms,
@@ -178,7 +178,7 @@ impl Transition<'_> {
         })
     }
 
-    /// Fails unless the lease lives or is remembered.
+    /// Fails if there is neither a lease nor a tombstone with this id.
     fn check_known(&self, id: LeaseId) -> Result<(), Refusal> {
         if !self.table.leases.contains_key(&id) && !self.table.tombstones.contains_key(&id) {
             return Err(Refusal::LeaseNotFound);

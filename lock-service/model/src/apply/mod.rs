@@ -1,8 +1,7 @@
-//! The transition function: how an entry changes the state. It neither fails nor panics; a command that
-//! cannot be done is refused.
+//! The transition function: how an entry changes the state. It never fails or panics, but it may refuse a command.
 //!
-//! An entry has four steps: ending what is overdue (`expiry`), granting to waiters (`grant`), the command
-//! (`acquire`, `attempts`, `release`, `lease`, `compare`, `admin`), and granting to waiters again.
+//! An entry has four steps: it ends overdue items (`expiry`), grants locks to waiters (`grant`), runs the command
+//! (`acquire`, `attempts`, `release`, `lease`, `compare`, `admin`), and grants locks to waiters again.
 
 mod acquire;
 mod admin;
@@ -26,10 +25,9 @@ use crate::{
 impl LockTable {
     /// Applies one command of the log.
     ///
-    /// The same commands in the same order give the same state and the same outcomes on every node. An
-    /// entry with several commands is applied command by command, with the same index. An index that is
-    /// smaller than the last one is [refused](Refusal::EntryOutOfOrder) and has no effect. Log indexes
-    /// start at 1.
+    /// The same commands in the same order give the same state and the same outcomes on every node. If an entry has
+    /// several commands, call this for each command, with the same index. Log indexes start at 1. A command whose index
+    /// is smaller than the last index is [refused](Refusal::EntryOutOfOrder) and has no effect.
     pub fn apply(&mut self, at: Entry, command: &Command) -> EntryOutcome {
         let last = self.last_position;
         if at.index < last.index.max(1) {
@@ -62,16 +60,16 @@ impl LockTable {
     }
 }
 
-/// An entry while it is applied.
+/// The working state while one command is applied.
 struct Transition<'a> {
     table: &'a mut LockTable,
     next_position: Position,
     last_position: Position,
     events: Vec<Event>,
-    /// Whose quota counts what the command creates.
+    /// The leases and tombstones that the command creates count against this principal's quota.
     principal: Option<Principal>,
-    /// Locks that lost a holder, a waiter or a delay, so that the head of the queue may be grantable. In
-    /// any order, possibly more than once.
+    /// Locks whose first waiter may now be grantable, because a holder, a waiter or a delay has gone. The list is not
+    /// sorted, and may contain a lock more than once.
     changed_queues: Vec<LockName>,
 }
 
@@ -105,7 +103,7 @@ impl<'a> Transition<'a> {
         self.events.push(Event { position, kind });
     }
 
-    /// Adds the events to those that are kept, and returns the outcome.
+    /// Stores the new events in the table, removes the oldest events beyond `events_max`, and returns the outcome.
     fn finish(self, position: Position, response: Response) -> EntryOutcome {
         let (table, events) = (self.table, self.events);
         table.last_position = self.last_position;
@@ -217,8 +215,8 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Remembers that a request of this lease was decided, and forgets the oldest if there are too many.
-    fn remember(&mut self, id: LeaseId, decided: Decided) {
+    /// Stores a finished request in its lease. If the lease then has too many such requests, it forgets the oldest.
+    fn remember_request(&mut self, id: LeaseId, decided: Decided) {
         let decided_max = self.table.settings.decided_max;
         if let Some(lease) = self.table.lease_mut(id) {
             lease.decided.push(decided, decided_max);
@@ -253,15 +251,14 @@ impl<'a> Transition<'a> {
                 body: Some(wait.body),
                 verdict: Verdict::Refused(Box::new(refusal)),
             };
-            self.remember(lease, decided);
+            self.remember_request(lease, decided);
             self.end_lease_if_unused(lease);
         }
     }
 
-    /// Ends a lease with all its holds and waits, and leaves a tombstone. If an administrator ends it, its
-    /// locks are delayed until the lease would have expired, unless `now` is set or it never expires.
-    ///
-    /// Returns when all its locks can be taken.
+    /// Ends a lease with all its holds and waits, and leaves a tombstone. Returns when all its locks can be acquired.
+    /// If an administrator ends the lease, its locks stay blocked until the lease would have expired. They are not
+    /// blocked if `now` is set, or if the lease never expires.
     fn end_lease(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Timestamp {
         let mut all_free_at = self.table.clock;
         let Some(lease) = self.table.take_lease(id) else {
@@ -277,19 +274,19 @@ impl<'a> Transition<'a> {
         }
         let is_refused = |decided: &&Decided| matches!(decided.verdict, Verdict::Refused(_));
         let last_refused = lease.decided.iter().rev().find(is_refused).cloned();
-        // Long enough for the holder to learn from its next renewal who ended its lease.
-        let least_ms = match how {
+        // The tombstone must last until the holder's next renewal, which tells the holder who ended its lease.
+        let min_ttl_ms = match how {
             LeaseEnd::Forced | LeaseEnd::RevokedById => {
                 lease.ttl_ms.min(self.table.settings.ttl_max_ms)
             }
             _ => 0,
         };
         let (last_grant, principal) = (lease.last_grant, lease.principal);
-        self.leave_tombstone(id, how, last_grant, last_refused, principal, least_ms);
+        self.leave_tombstone(id, how, last_grant, last_refused, principal, min_ttl_ms);
         all_free_at
     }
 
-    /// Frees a lock whose holder has ended, perhaps after a delay. Returns when it can be taken.
+    /// Takes a lock from a lease that has ended, and blocks the lock if needed. Returns when the lock can be acquired.
     fn lose_lock(
         &mut self,
         id: LeaseId,
@@ -342,7 +339,6 @@ impl<'a> Transition<'a> {
         free_at
     }
 
-    /// Ends the minimum hold of the lock, if it has one.
     fn end_minimum_hold(&mut self, lock: &LockName) {
         if self.table.minimum_hold_until(lock).is_some() {
             self.table.end_delay(lock);
@@ -350,7 +346,7 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Ends a lease that an acquire created, if it neither holds nor waits any more.
+    /// Ends a lease that neither holds a lock nor waits for one, unless `OpenLease` created the lease.
     fn end_lease_if_unused(&mut self, id: LeaseId) {
         let is_unused = self.table.leases.get(&id).is_some_and(|lease| {
             lease.origin != Origin::Explicit && lease.holds.is_empty() && lease.waits.is_empty()
@@ -360,7 +356,7 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Remembers an ended lease for the setting `tombstone_ttl_ms`, but at least for `least_ms`.
+    /// Creates the tombstone of an ended lease. It lasts for the setting `tombstone_ttl_ms`, but at least `min_ttl_ms`.
     fn leave_tombstone(
         &mut self,
         id: LeaseId,
@@ -368,9 +364,9 @@ impl<'a> Transition<'a> {
         last_grant: Option<LastGrant>,
         last_refused: Option<Decided>,
         principal: Option<Principal>,
-        least_ms: u64,
+        min_ttl_ms: u64,
     ) {
-        let ttl_ms = self.table.settings.tombstone_ttl_ms.max(least_ms);
+        let ttl_ms = self.table.settings.tombstone_ttl_ms.max(min_ttl_ms);
         let tombstone = Tombstone {
             deadline: self.table.clock.plus_ms(ttl_ms),
             how,

@@ -1,4 +1,4 @@
-//! Step 3, commands of a holder: release, update and cancel.
+//! Step 3 of an entry, for the commands of a holder: release, update and cancel.
 
 use std::borrow::Cow;
 
@@ -44,7 +44,7 @@ impl Transition<'_> {
         Ok(Response::Released(released))
     }
 
-    /// A release after the lease has ended, most often a repeat of the release that ended it.
+    /// Answers a release whose lease has ended. Most often, this is a repeat of the release that ended the lease.
     fn release_after_lease_end(&self, id: LeaseId, tokens: &[Token]) -> Result<Response, Refusal> {
         let tombstone = self.table.tombstones.get(&id);
         let last_grant = tombstone.and_then(|tombstone| tombstone.last_grant.as_ref());
@@ -59,8 +59,8 @@ impl Transition<'_> {
         Ok(Response::Released(tokens.iter().map(not_held).collect()))
     }
 
-    /// Releases those locks of a lease for which `is_wanted` is true, in the order of their names, and remembers their
-    /// requests as decided.
+    /// Releases the locks of a lease for which `is_wanted` is true, in the order of their names. The lease remembers
+    /// that the grants of these locks have ended.
     pub(super) fn release_holds(
         &mut self,
         id: LeaseId,
@@ -89,7 +89,7 @@ impl Transition<'_> {
                 self.changed_queues.push(hold.lock.clone());
             }
             if by == ReleasedBy::Cancel {
-                // The client did not learn of the grant, so it has not used it.
+                // The client never learned of the grant, so it has not used the lock.
                 self.end_minimum_hold(&hold.lock);
             }
             self.event(EventKind::Released {
@@ -146,12 +146,12 @@ impl Transition<'_> {
         if lease.decided.get(request).is_some() {
             return Ok(Response::Cancelled(Cancelled::Decided));
         }
-        self.remember(id, cancelled_before(request));
+        self.remember_request(id, cancelled_before(request));
         Ok(Response::Cancelled(Cancelled::Unknown))
     }
 
-    /// A cancel can arrive before the acquire that would have created the lease. Then it leaves a
-    /// tombstone, by which that acquire will be refused.
+    /// Answers a cancel whose lease does not exist. A cancel can arrive before the acquire that would create the lease.
+    /// Then the cancel leaves a tombstone, so that the acquire will be refused.
     fn cancel_without_lease(
         &mut self,
         id: LeaseId,

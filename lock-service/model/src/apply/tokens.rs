@@ -1,4 +1,4 @@
-//! Changes the access tokens, and ends those that were replaced.
+//! Adds, rotates and removes access tokens, and ends replaced access tokens when their overlap is over.
 
 use std::sync::Arc;
 
@@ -8,12 +8,12 @@ use crate::Principal;
 use crate::access_tokens::{AccessToken, AccessTokens, TokenChange, TokenRefusal};
 use crate::state::{Due, LockTable};
 
-/// The most access tokens of a cluster.
+/// How many access tokens a cluster can have.
 const TOKENS_MAX: usize = 100_000;
-/// The most lock name prefixes of one access token.
+/// How many lock name prefixes one access token can have.
 const PREFIXES_MAX: usize = 64;
-/// How many old access tokens of one name can be valid beside the new one.
-const OLD_MAX: usize = 8;
+/// How many replaced access tokens of one name can still be valid, in addition to the current access token.
+const OLD_TOKENS_MAX: usize = 8;
 /// The longest time for which an old access token stays valid: 30 days.
 const OVERLAP_MAX_MS: u64 = 30 * 24 * 3_600_000;
 
@@ -22,7 +22,7 @@ impl LockTable {
         &self.access_tokens
     }
 
-    /// Changes the access tokens. Returns whether the same change was made before, so that this one did nothing.
+    /// Changes the access tokens. Returns `true` if the change was already in effect, so that nothing had to be done.
     pub(crate) fn change_tokens(&mut self, change: &TokenChange) -> Result<bool, TokenRefusal> {
         let tokens = &self.access_tokens;
         match change {
@@ -38,7 +38,7 @@ impl LockTable {
                     hash: *hash,
                     old: Vec::new(),
                 };
-                // The same change again is a retry. Another access token with this name is not.
+                // The same access token again is a repeat. A different access token with this name is refused.
                 if let Some(known) = tokens.get(name) {
                     let is_repeat = (known.role, &known.prefixes, known.hash)
                         == (new.role, &new.prefixes, new.hash);
@@ -53,7 +53,7 @@ impl LockTable {
                     let (given, max) = (prefixes.len() as u64, PREFIXES_MAX as u64);
                     return Err(TokenRefusal::TooManyPrefixes { given, max });
                 }
-                if tokens.is_empty() && !new.is_administrators() {
+                if tokens.is_empty() && !new.is_full_admin() {
                     return Err(TokenRefusal::FirstMustBeAdministrator);
                 }
                 self.check_hash(*hash)?;
@@ -74,17 +74,17 @@ impl LockTable {
                     let (given_ms, max_ms) = (*overlap_ms, OVERLAP_MAX_MS);
                     return Err(TokenRefusal::OverlapTooLong { given_ms, max_ms });
                 }
-                // The hash so far becomes an old one, which is valid until the overlap ends.
+                // The current hash becomes an old hash, which is valid until the overlap ends.
                 let mut token = AccessToken::clone(known);
                 let end = self.clock.plus_ms(*overlap_ms);
                 token.old.push((token.hash, end));
-                // No old access token stays valid for longer than the new overlap. Those that end now are removed.
+                // No old access token stays valid for longer than the new overlap. Expired ones are removed.
                 for (_, until) in &mut token.old {
                     *until = end.min(*until);
                 }
                 token.old.retain(|(_, until)| !self.is_past(*until));
-                if token.old.len() > OLD_MAX {
-                    let (name, max) = (name.clone(), OLD_MAX as u64);
+                if token.old.len() > OLD_TOKENS_MAX {
+                    let (name, max) = (name.clone(), OLD_TOKENS_MAX as u64);
                     return Err(TokenRefusal::TooManyOld { name, max });
                 }
                 self.check_hash(*hash)?;
@@ -97,8 +97,8 @@ impl LockTable {
                 };
                 let has_another = tokens
                     .iter()
-                    .any(|(other, token)| other != name && token.is_administrators());
-                if known.is_administrators() && !has_another {
+                    .any(|(other, token)| other != name && token.is_full_admin());
+                if known.is_full_admin() && !has_another {
                     return Err(TokenRefusal::LastAdministrator { name: name.clone() });
                 }
                 self.take_token(name);
@@ -121,7 +121,7 @@ impl LockTable {
         tokens.insert(name.clone(), Arc::new(token));
     }
 
-    /// Adds the hashes of the access token, and the ends of old ones to the deadlines.
+    /// Adds the hashes of the access token to `names`, and the expiry of each old hash to `deadlines`.
     pub(crate) fn index_token(&mut self, name: &Principal, token: &AccessToken) {
         for hash in token.hashes() {
             self.access_tokens.names.insert(hash, name.clone());

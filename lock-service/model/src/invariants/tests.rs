@@ -1,4 +1,4 @@
-//! Each rule is broken on purpose: a check that sees nothing would make other tests worthless.
+//! Breaks each invariant on purpose, and expects `check` to notice. The other tests rely on `check`.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn permits(permits: u32) -> Mode {
     Mode::Permits { permits, limit: 3 }
 }
 
-/// G has released what it held. H was ended by an administrator, and its lock is still blocked.
+/// Builds a valid state. Lease G has released its lock. An administrator ended lease H, whose lock is still blocked.
 const BUSY: &str = "
     bootstrap
     acquire A alone as=r
@@ -52,7 +52,7 @@ fn lock<'t>(table: &'t mut LockTable, text: &str) -> &'t mut Lock {
     table.locks.get_mut(&name(text)).unwrap()
 }
 
-/// The request that waits.
+/// The only waiting request.
 fn wait(table: &mut LockTable) -> &mut Wait {
     let place = table.waits.get_min().unwrap().0;
     Arc::make_mut(table.waits.get_mut(&place).unwrap())
@@ -60,21 +60,21 @@ fn wait(table: &mut LockTable) -> &mut Wait {
 
 type Break = fn(&mut LockTable);
 
-/// What is wrong after each change of a state without mistakes.
+/// Each row has a part of the expected error message, and a change that makes the valid state invalid.
 const WRONG: &[(&str, Break)] = &[
     // An exclusive lock has one holder.
     ("cannot hold alone", |table| {
         let hold = lease(table, 'A').holds[0].clone();
         lease(table, 'B').put_hold(hold);
     }),
-    // No more permits are taken than there are, and nobody takes none.
+    // No more permits are taken than the limit allows, and each holder takes at least one.
     ("cannot hold permits", |table| {
         lease(table, 'D').holds[0].mode = permits(2);
     }),
     ("cannot hold permits", |table| {
         lease(table, 'D').holds[0].mode = permits(0);
     }),
-    // A lock is of one kind while it exists.
+    // All holders and waiters of a lock have the same limit of permits.
     ("cannot hold permits", |table| {
         let (permits, limit) = (1, 4);
         lease(table, 'D').holds[0].mode = Mode::Permits { permits, limit };
@@ -82,7 +82,7 @@ const WRONG: &[(&str, Break)] = &[
     ("cannot wait", |table| {
         wait(table).locks[0].mode = permits(1)
     }),
-    // Sharers of a lock have one fencing token, and nobody else has it.
+    // The holders of a shared lock have the same fencing token, and no other holder has it.
     ("cannot hold shared", |table| {
         lease(table, 'C').holds[0].token = Token(0);
     }),
@@ -112,7 +112,7 @@ const WRONG: &[(&str, Break)] = &[
         decided.push_ended(request, body, Token(0), 64);
         decided.push_ended(request, body, Token(1_000), 64);
     }),
-    // Requests and leases know each other.
+    // Each waiting request names its lease, and that lease lists the request.
     ("cannot wait", |table| wait(table).lease = id('I')),
     ("cannot wait", |table| wait(table).locks.clear()),
     ("cannot wait", |table| {

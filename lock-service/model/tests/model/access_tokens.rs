@@ -1,4 +1,4 @@
-//! The limits of access tokens.
+//! Tests the limits of access tokens.
 
 use lock_model::*;
 

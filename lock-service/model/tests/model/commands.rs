@@ -1,7 +1,7 @@
-//! The commands of the scripts, one a line.
+//! Parses the commands of the test scripts. Each line has one command.
 //!
-//! `now=N` before a command moves the cluster clock, which otherwise stands, and `index=N` sets the index of its entry.
-//! Leases are single capital letters.
+//! `now=N` before a command sets the cluster clock, which does not move otherwise. `index=N` sets the index of the
+//! command's entry. A lease is written as one capital letter.
 //!
 //! ```text
 //! bootstrap [floor=N] [cluster=N] [version=N] [SETTING=N]...       tick
@@ -19,8 +19,8 @@
 //!
 //! A lock is `NAME` (exclusive), `NAME:shared`, or `NAME:2/5` for two of five permits. `hold` is a minimum hold.
 //!
-//! For `change`, SEEN is `free` or `TOKEN@DEADLINE`; CHANGE is `grant LEASE VALUE MS`, `release` or `ttl MS`, where MS can
-//! be `never`. The HASH of an access token is a number up to 255.
+//! For `change`, SEEN is `free` or `TOKEN@DEADLINE`. CHANGE is `grant LEASE VALUE MS`, `release` or `ttl MS`, where MS
+//! can be `never`. TOKEN is a fencing token. The HASH of an access token is a number up to 255.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ use serde_json::json;
 /// A line, split into plain words and `key=value` pairs.
 pub struct Words<'a> {
     pub plain: Vec<&'a str>,
-    /// Those that nothing has used yet.
+    /// The pairs that have not been used yet.
     pub pairs: BTreeMap<&'a str, &'a str>,
 }
 
@@ -67,7 +67,7 @@ impl<'a> Words<'a> {
         ClusterId([number.map_or(otherwise, |number| number as u8); 16])
     }
 
-    /// Replaces the fields that the line names.
+    /// Returns `defaults`, with each field replaced for which the line has a pair.
     fn replace_in(&mut self, mut defaults: serde_json::Value) -> serde_json::Value {
         for (name, field) in defaults.as_object_mut().unwrap() {
             if let Some(number) = self.number(name) {
@@ -187,7 +187,7 @@ fn compared(words: &[&str]) -> ComparedLock {
     }
 }
 
-/// The command of a line; `None` if it is none.
+/// Parses the command of a line; `None` if the line is not a command.
 pub fn command(words: &mut Words<'_>) -> Option<Command> {
     let plain = words.plain.clone();
     Some(match plain[..] {

@@ -1,6 +1,5 @@
-//! The formats that outlive a build: commands in logs, states in snapshots. Later builds must read
-//! what an older one wrote. So these bytes never change, and a new format gets new bytes beside
-//! them.
+//! Tests the formats that later builds must still read: commands in logs, and states in snapshots. The expected bytes
+//! here never change. For a new format, add new bytes and keep the old bytes.
 
 use data_encoding::HEXLOWER;
 use lock_model::{Command, ModelVersion};
@@ -9,7 +8,7 @@ use crate::commands::{Words, command};
 use crate::judged::encode;
 use crate::scripts::Runner;
 
-/// Every command, in the order of the variants, and its encoding. `07x16` are 16 times the byte 07.
+/// Every command, in the order of the variants, and its encoding. `07x16` means the byte 07, repeated 16 times.
 const COMMANDS: &str = "
     bootstrap cluster=7 floor=100 version=3 | 00 07x16 64 SETTINGS 03
     tick | 01
@@ -49,7 +48,7 @@ const COMMANDS: &str = "
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";
 
-/// The bytes that are written as in [`COMMANDS`].
+/// Expands the short notation of [`COMMANDS`] to plain hexadecimal digits.
 fn written(words: &str) -> String {
     let word = |word: &str| match word.split_once('x') {
         Some((byte, times)) => byte.repeat(times.parse().unwrap()),
@@ -69,7 +68,7 @@ fn encoding_of_commands_does_not_change() {
         assert_eq!(postcard::from_bytes::<Command>(&bytes).unwrap(), command);
         variants = variants.max(bytes[0] + 1);
     }
-    // Most commands need more bytes, which is another error.
+    // Decoding the next variant number must fail as "unknown variant". Missing bytes would be a different error.
     let next = postcard::from_bytes::<Command>(&[variants]);
     let unknown = Err(postcard::Error::SerdeDeCustom);
     assert_eq!(next, unknown, "a command has no line in COMMANDS");
@@ -112,7 +111,7 @@ fn encoding_of_snapshots_does_not_change() {
         snapshot_after(&[
             "now=110 model-version 4",
             "now=120 quota locks_max=7",
-            // Its minimum hold is a delay that a principal's quota counts.
+            // The minimum hold of H is a delay that counts against the quota of `ci`.
             "now=130 acquire H other as=r1 ttl=5000 by=ci hold=1000",
         ]),
         snapshot_after(&[

@@ -1,9 +1,9 @@
-//! A lock table beside the specification, which judges every outcome. All tests of the model drive this one.
+//! Applies each command to a lock table and to the specification, and compares the outcomes.
 
 use lock_model::{Command, Entry, EntryOutcome, LockTable, Timestamp};
 use lock_specification::{Specification, difference};
 
-/// Both have applied the same commands.
+/// A lock table and a specification that have applied the same commands.
 #[derive(Default)]
 pub struct Judged {
     pub table: LockTable,
@@ -35,7 +35,7 @@ pub fn encode(table: &LockTable) -> Vec<u8> {
     bytes
 }
 
-/// The state that comes back from its own snapshot, which has the same bytes again.
+/// Writes a snapshot of the state and reads it back. Checks that the new state encodes to the same bytes.
 pub fn through_a_snapshot(table: &LockTable) -> LockTable {
     let bytes = encode(table);
     let mut rest = bytes.as_slice();

@@ -1,4 +1,4 @@
-//! Tests of the lock model. Each drives a [`judged::Judged`] table, by [scripts] or by random commands.
+//! Tests of the lock model. Most apply [scripts] or random commands to a [`judged::Judged`] table.
 #![cfg(test)]
 
 mod access_tokens;

@@ -1,4 +1,4 @@
-//! Waiting in a long queue costs as little as waiting in a short one.
+//! Tests that waiting in a long queue costs as little as waiting in a short queue.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
@@ -36,13 +36,13 @@ fn acquire(table: &mut LockTable, lease: u64) {
 fn with_waiters(waiters: u64) -> LockTable {
     let mut table = LockTable::new();
     apply(&mut table, &command(&mut Words::of("bootstrap")).unwrap());
-    // The first one holds the lock.
+    // Lease 0 gets the lock, and the other leases wait.
     (0..=waiters).for_each(|lease| acquire(&mut table, lease));
     table
 }
 
-/// The shortest time that the last 50 waiters take to ask for their place. Other processes can delay any single run, but
-/// not the fastest of many.
+/// Measures how long the last 50 waiters take to ask for their places. Returns the fastest of many runs, because other
+/// processes can delay any single run.
 fn fastest_poll(waiters: u64) -> Duration {
     let mut table = with_waiters(waiters);
     let mut poll = |_| {

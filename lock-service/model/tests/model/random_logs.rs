@@ -1,7 +1,6 @@
-//! Random logs, judged by the specification and the invariants of the state.
+//! Applies random logs, and checks the results against the specification and the invariants of the state.
 //!
-//! Each test prints its seed. `PALISADE_SEED=N` runs the same log again, and `PALISADE_STEPS=N` sets the
-//! number of entries.
+//! Each test prints its seed. `PALISADE_SEED=N` runs the same log again. `PALISADE_STEPS=N` sets the number of entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +10,7 @@ use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
 use crate::reads::check_reads;
 use crate::workload::{Workload, number_from};
 
-/// A new seed for every run, unless one is given.
+/// Returns `PALISADE_SEED` if it is set, and otherwise a new seed for every run.
 fn seed() -> u64 {
     let new = u64::from(std::process::id()).wrapping_mul(0x9e37_79b9);
     let seed = number_from("PALISADE_SEED").unwrap_or(new);
@@ -19,22 +18,22 @@ fn seed() -> u64 {
     seed
 }
 
-/// About ten seconds in a release build.
+/// This many steps take about ten seconds in a release build.
 const STEPS: u64 = 150_000;
 
-/// After this many entries a new log begins, because its first settings decide much of what can happen.
+/// A new log begins after this many entries, because the first settings of a log limit what can happen in it.
 const STEPS_PER_LOG: u64 = 5_000;
 
 fn steps() -> u64 {
     number_from("PALISADE_STEPS").unwrap_or(STEPS)
 }
 
-/// How often each answer and event occurred, because a log in which nothing happens proves nothing.
+/// Counts how often each response and event occurred, because a log in which nothing happens proves nothing.
 #[derive(Default)]
 struct Coverage(BTreeMap<String, u64>);
 
 impl Coverage {
-    /// Counts the first word or words of what is printed: the names of variants.
+    /// Counts `what` under the names of its variants, which are at the start of its `Debug` output.
     fn count(&mut self, what: &impl std::fmt::Debug) {
         let is_name = |c: &char| c.is_alphanumeric() || *c == '(';
         let name: String = format!("{what:?}").chars().take_while(is_name).collect();
@@ -65,7 +64,7 @@ const REFUSALS: &str = "
     ModeMismatch RestoreHold TokenFloorTooHigh ModelVersionGoesBack NeedsModelVersion MinimumHoldTooLong
     MinimumHoldNotExclusive LockDiffers SecretNeeded Tokens(LastAdministrator";
 
-/// Runs a random log, and then lets time pass until everything has ended. What never ends is ended by force.
+/// Runs a random log, and then moves the clock until everything has ended. Revokes the leases that never expire.
 fn run(
     mut workload: Workload,
     steps: u64,
@@ -80,7 +79,7 @@ fn run(
         let (entry, command) = workload.next(&judged.table);
         apply(&mut judged, entry, &command);
     }
-    // Ending a lease can grant locks to the next, at most once for each request.
+    // Ending a lease can grant its locks to waiters. Each request is granted at most once, so the loop ends.
     for _ in 0..10_000 {
         let table = &judged.table;
         let endless = table.leases(None).next().map(|lease| lease.lease);

@@ -1,4 +1,4 @@
-//! Checks that reads of a state return what the specification contains.
+//! Checks that the read methods of the lock table agree with the state of the specification.
 
 use lock_model::{LeaseId, LockName, LockTable, Position, Timestamp};
 use lock_specification::Specification;

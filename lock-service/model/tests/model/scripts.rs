@@ -1,11 +1,11 @@
-//! Golden scripts: one file in `tests/scripts` for each rule, named by what it promises.
+//! Runs the golden scripts in `tests/scripts`. Each file tests one rule, and is named after that rule.
 //!
-//! A script is blocks of [commands](crate::commands) and, below `---`, all that they led to: the response of each, and
-//! the events in the order of their positions. What is false or empty is left out. Run the tests with `UPDATE_SCRIPTS=1`
-//! to write down what happens now, then read the difference as a reviewer.
+//! A script consists of blocks. A block has [commands](crate::commands), then `---`, then the expected responses and
+//! events, in the order of their positions. Fields that are false or empty are left out. With `UPDATE_SCRIPTS=1`, the
+//! test writes the actual results into the scripts. Review the diff afterwards.
 //!
-//! These lines look at the state: `locks [PREFIX]`, `leases`, `fence LOCK TOKEN`, `deadline`, `tokens`, `access-tokens`,
-//! `usage` and `events [AFTER]`. `restore` goes on with the state that a snapshot brings back.
+//! These lines show the state: `locks [PREFIX]`, `leases`, `fence LOCK TOKEN`, `deadline`, `tokens`, `access-tokens`,
+//! `usage` and `events [AFTER]`. The line `restore` writes a snapshot, and continues with the state read from it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::commands::{Words, command, lock};
 use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
 
-/// A state that lines are run on.
+/// Runs the lines of a script on one state.
 #[derive(Default)]
 pub struct Runner {
     pub judged: Judged,
@@ -26,7 +26,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Runs one line. Returns what it led to.
+    /// Runs one line. Returns the lines of its result.
     pub fn run(&mut self, line: &str) -> Vec<String> {
         let mut words = Words::of(line);
         self.now = words.number("now").unwrap_or(self.now);
@@ -130,7 +130,7 @@ fn show_lock(lock: &LockView) -> Vec<String> {
     lines
 }
 
-/// What something says in JSON, in plain words.
+/// Formats a value as its JSON without quotes and braces.
 fn words(of: &impl Serialize) -> String {
     plain(&serde_json::to_value(of).unwrap())
 }
@@ -155,7 +155,7 @@ fn plain(value: &serde_json::Value) -> String {
     }
 }
 
-/// The letter or the number of an id, which scripts repeat in all its bytes.
+/// Shortens an id to its letter or number. In scripts, all bytes of an id are the same.
 fn id(text: &str) -> Option<String> {
     let byte = text.get(..2)?;
     let is_id = text.len() >= 32 && text == byte.repeat(text.len() / 2);
@@ -166,7 +166,7 @@ fn id(text: &str) -> Option<String> {
     })
 }
 
-/// Runs a script. Returns its text as it should be.
+/// Runs a script. Returns the text of the script with the actual results.
 fn run(script: &str) -> String {
     let mut runner = Runner::default();
     let mut written = String::new();

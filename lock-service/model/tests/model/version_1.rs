@@ -1,5 +1,5 @@
-//! The build 846ffa0 wrote `version_1.txt`: the commands of a log, as `index time command`, and then the
-//! snapshot of its state after them.
+//! Replays `version_1.txt`, which the build 846ffa0 wrote. The file has the commands of a log, one `index time command`
+//! on each line. Its last line is the snapshot of the state after these commands.
 
 use lock_model::{Command, Entry, LockTable, ModelVersion, Timestamp};
 

@@ -1,6 +1,6 @@
-//! Random commands for few leases and locks, made as lines of [scripts](crate::commands). Most name leases that exist,
-//! tokens that are held and requests that are repeated, so that all rules are used together. The same seed gives the same
-//! commands.
+//! Generates random commands for a few leases and locks, as lines of [scripts](crate::commands). Most commands use
+//! leases that exist and fencing tokens that are held, and some repeat requests. So all rules are tested together. The
+//! same seed gives the same commands.
 
 use lock_model::{Command, Entry, LeaseId, LockName, LockTable, ModelVersion, Timestamp, Token};
 
@@ -33,7 +33,7 @@ impl Random {
         self.below(n) == 0
     }
 
-    /// One in `n` times `rare`, otherwise `usual`.
+    /// Returns `rare` with a probability of 1/`n`, otherwise `usual`.
     fn rarely<T>(&mut self, n: u64, rare: T, usual: T) -> T {
         if self.one_in(n) { rare } else { usual }
     }
@@ -47,20 +47,20 @@ impl Random {
 pub struct Workload {
     random: Random,
     entry: Entry,
-    /// Whether every request is remembered until the end.
+    /// Whether the settings make the model remember every request until the log ends.
     pub has_long_memory: bool,
     /// Whether many clients go away while they wait.
     has_absent_clients: bool,
-    /// Request ids count up, so that most are new.
+    /// The number in the last request id. Each new request takes the next number.
     requests: u64,
-    /// Some of the last acquires, to be repeated.
+    /// Some of the last acquires, which later lines may repeat.
     repeatable: Vec<String>,
     clusters: u64,
 }
 
 const VERSIONS: [u64; 7] = [1, 3, 4, 5, 6, 7, 7];
 
-/// Under these, limits and caps are met now and then.
+/// The values to choose from for each setting. They are small, so that limits and caps are sometimes reached.
 const SETTINGS: [(&str, &[u64]); 16] = [
     ("ttl_min_ms", &[1_000, 1_000, 3_500]),
     ("ttl_max_ms", &[30_000, 5_000]),
@@ -94,7 +94,7 @@ impl Workload {
         }
     }
 
-    /// A log with many reports that clients have gone away while they waited.
+    /// Creates a log with many reports that clients have gone away while they waited.
     pub fn with_absent_clients(seed: u64) -> Self {
         let has_absent_clients = true;
         Self {
@@ -124,9 +124,9 @@ impl Workload {
         self.random.below(bound as u64) as usize
     }
 
-    /// The next entry and its command, for a state that is like `table`.
+    /// Returns the next entry and its command. The command is chosen to fit the state of `table`.
     pub fn next(&mut self, table: &LockTable) -> (Entry, Command) {
-        // A log that begins with anything else, so that it is refused.
+        // The first command is a random one, so that the log also tests the refusal `NotBootstrapped`.
         let is_first = self.entry.index == 0;
         // The commands of one entry share its index and its time.
         if is_first || !self.random.one_in(6) {
@@ -141,7 +141,7 @@ impl Workload {
             let settings = self.settings();
             format!("bootstrap floor={floor} version={version} {settings}")
         };
-        // These end version 1.
+        // A principal or a minimum hold would move the cluster out of model version 1.
         let has_additions = table.model_version() != Some(ModelVersion::V1);
         if has_additions && self.random.one_in(2) {
             line += &self.additions(&line);
@@ -157,9 +157,9 @@ impl Workload {
             0..=4 => 0,
             5..=9 => self.random.below(150),
             10 => self.random.below(1_500),
-            // An hour would pass until the next request is forgotten.
+            // With a long memory, the next deadline can be an hour away, and requests would be forgotten there.
             _ if self.has_long_memory => 0,
-            // To the very moment of the next deadline.
+            // Move exactly to the next deadline.
             _ => table
                 .next_deadline()
                 .map_or(0, |at| at.0.saturating_sub(now)),
@@ -168,7 +168,7 @@ impl Workload {
         self.entry.now = Timestamp((now + elapsed_ms).saturating_sub(back_ms));
     }
 
-    /// A principal, and perhaps a minimum hold.
+    /// Returns words to append to `line`: a principal, a minimum hold, both, or nothing.
     fn additions(&mut self, line: &str) -> String {
         let by = self.random.from(&["p", "q"]);
         let hold = self.random.from(&[300, 2_000, 9_000, 70_000]);
@@ -188,7 +188,7 @@ impl Workload {
         format!("lock-{}", self.random.below(5))
     }
 
-    /// A lease with one of its locks and tokens, most often.
+    /// Returns a lease, a lock and a fencing token. If the lease holds locks, the three usually belong together.
     fn held(&mut self, table: &LockTable) -> (char, String, Token) {
         let lease = self.lease();
         let holds = table.lease(id(lease)).map_or(Vec::new(), |it| it.holds);
@@ -211,7 +211,8 @@ impl Workload {
         self.random.rarely(20, "value!", "v")
     }
 
-    /// A lock as a request names it. Each is mostly of one kind, or there would be nothing but mismatches.
+    /// Adds a mode to a lock name. Locks 3 and 4 nearly always have permits, and the other locks nearly never, because
+    /// random modes would mostly be refused with `ModeMismatch`.
     fn requested(&mut self, lock: &str) -> String {
         let has_permits = lock.ends_with(['3', '4']) != self.random.one_in(40);
         if !has_permits {
@@ -337,7 +338,7 @@ impl Workload {
                 let names = ["leases_max", "queue_places_max", "locks_max"];
                 let max = names.map(|name| format!("{name}={}", self.random.from(&[1, 4, 100])));
                 let tombstones_max = self.random.from(&[2, 6, 100]);
-                // Without `locks_max`, it is the older command.
+                // Without `locks_max`, the line becomes the older command `ChangeQuota`.
                 let count = self.random.from(&[2, 3]);
                 let max = max[..count].join(" ");
                 format!("quota tombstones_max={tombstones_max} {max}")
@@ -356,7 +357,7 @@ impl Workload {
         }
     }
 
-    /// Most often attempts that are open.
+    /// Returns a line that reports attempts. Most of these attempts are open.
     fn attempts(&mut self, table: &LockTable) -> String {
         let mut attempts = Vec::new();
         for _ in 0..self.random.from(&[1, 3, 9]) {
@@ -389,7 +390,7 @@ impl Workload {
         }
     }
 
-    /// A lock as it is, most often, and a change that fits.
+    /// Returns `LOCK SEEN [CHANGE]`. Usually, SEEN is the real state of the lock and CHANGE fits that state.
     fn change(&mut self, table: &LockTable) -> String {
         let lock = self.lock();
         let view = table.lock(&LockName::new(&lock).unwrap(), 1);
