@@ -1,10 +1,11 @@
 //! Authentication and authorization: access tokens, each with a role and lock name prefixes.
 //!
-//! An access token is valid if it is in the lock table, or in this node's --auth-file. Both contain SHA-256 hashes, not
-//! access tokens. SIGHUP reloads the file; if that fails, its old access tokens stay valid. Access tokens are never
-//! logged.
+//! An access token is valid if its SHA-256 hash is in the lock table or in this node's --auth-file. Neither stores the
+//! access tokens themselves. SIGHUP reloads the file. If the reload fails, the old entries stay valid. Access tokens
+//! are never logged.
 //!
-//! Requests need an access token if the lock table has any, or if the settings of this node say so.
+//! Requests need an access token if the lock table has access tokens, or if this node has --auth-file or
+//! --initial-admin.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -33,7 +34,7 @@ struct File {
     token: Vec<Record>,
 }
 
-/// One entry of the file. An access token can have several.
+/// One entry of the file. The same access token can have several entries.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Record {
@@ -48,7 +49,7 @@ struct Record {
 pub enum FileRole {
     #[from]
     OnLocks(Role),
-    /// Only to read backups.
+    /// May only read backups.
     Backup,
 }
 
@@ -98,7 +99,7 @@ pub struct TokenOwner {
 }
 
 impl TokenOwner {
-    /// Without prefixes, a role on locks is for all lock names.
+    /// If `prefixes` is empty, the role applies to all lock names.
     fn new(name: Principal, hash: TokenHash, role: FileRole, mut prefixes: Vec<String>) -> Self {
         if prefixes.is_empty() {
             prefixes.push(String::new());
@@ -123,7 +124,7 @@ impl TokenOwner {
 }
 
 impl Caller {
-    /// Whether the caller has `role` on the lock `name`, and on all locks with that prefix.
+    /// Whether the caller has `role` on the lock `name`. If so, it also has `role` on all locks that begin with `name`.
     pub fn may(&self, role: Role, name: &str) -> bool {
         match self {
             Self::Anyone => true,
@@ -143,7 +144,7 @@ impl Caller {
         has_role || self.may(Role::Admin, "")
     }
 
-    /// Whose quota counts what a request creates; `None` without authentication.
+    /// Returns the name whose quota the caller's requests use, or `None` without authentication.
     pub fn principal(&self) -> Option<Principal> {
         match self {
             Self::Anyone => None,
@@ -151,7 +152,6 @@ impl Caller {
         }
     }
 
-    /// The name for logs.
     pub fn name(&self) -> &str {
         match self {
             Self::Anyone => "anyone",
@@ -170,10 +170,11 @@ type Owners = HashMap<TokenHash, Arc<TokenOwner>>;
 
 #[derive(Debug)]
 struct FileTokens {
-    /// If an access token has several entries, it has the name of the first and the grants of all.
+    /// If an access token has several entries, its owner gets the name in the first entry and the grants of all
+    /// entries.
     owners: Owners,
     entries: usize,
-    /// The same for files with the same entries.
+    /// A hash of the entries.
     fingerprint: [u8; 32],
 }
 
@@ -186,8 +187,8 @@ struct Tokens {
     /// The access tokens from which `cluster` was made.
     cluster_source: AccessTokens,
     has_lock_table: bool,
-    /// The first administrator, who is valid while the lock table has no access tokens. Later, this access token may
-    /// have been replaced.
+    /// The first administrator. This access token is valid only while the lock table has no access tokens, because the
+    /// cluster may replace it later.
     initial_admin: Option<Arc<TokenOwner>>,
 }
 
@@ -207,8 +208,7 @@ impl Tokens {
 }
 
 impl Auth {
-    /// Reads the file, if there is one. `initial_admin` is the access token of the administrator whom a new cluster
-    /// gets. Blocking.
+    /// Reads the --auth-file at `path`, if any. `initial_admin` is the hash in --initial-admin. Blocking.
     pub fn open(path: Option<&Path>, initial_admin: Option<TokenHash>) -> Result<Self, String> {
         let initial_admin = initial_admin.map(administrator).transpose()?;
         let may_be_empty = initial_admin.is_some();
@@ -226,8 +226,8 @@ impl Auth {
         })
     }
 
-    /// Reads the file again and returns the number of its entries; `None` without a file. Blocking.
-    /// If that fails, the old access tokens stay valid.
+    /// Reloads the file, and returns the number of its entries, or `None` without a file. If the reload fails, the old
+    /// access tokens stay valid. Blocking.
     pub fn reload(&self) -> Result<Option<usize>, String> {
         let Some(path) = &self.path else {
             return Ok(None);
@@ -239,15 +239,15 @@ impl Auth {
         Ok(Some(entries))
     }
 
-    /// The same for nodes with the same entries in their files; `None` without a file.
+    /// Returns a hash of the file's entries, by which nodes can be compared. Returns `None` without a file.
     pub fn file_fingerprint(&self) -> Option<String> {
         let tokens = self.tokens.borrow();
         let file = tokens.file.as_ref();
         file.map(|file| TokenHash(file.fingerprint).to_string())
     }
 
-    /// The change that adds the first access token of the cluster. `None` unless the settings name
-    /// one and the lock table has none.
+    /// Returns the change that adds the --initial-admin to the lock table. Returns `None` without this setting, or if
+    /// the lock table already has access tokens.
     pub fn first_token(&self) -> Option<TokenChange> {
         let tokens = self.tokens.borrow();
         let admin = tokens.initial_admin.as_ref();
@@ -261,8 +261,8 @@ impl Auth {
             })
     }
 
-    /// Replaces the access tokens of the cluster by those in the lock table. Takes no longer for many access tokens if
-    /// few have changed.
+    /// Copies the cluster's access tokens from the lock table. The cost depends on how many access tokens have changed,
+    /// not on how many exist.
     pub fn update_from(&self, table: &LockTable) {
         let (new, has_lock_table) = (table.access_tokens(), table.cluster_id().is_some());
         let is_old = |tokens: &Tokens| {
@@ -293,7 +293,7 @@ impl Auth {
         (tokens.has_lock_table || tokens.are_required()).then(|| tokens.are_required())
     }
 
-    /// The sender of a request with this access token; `None` if it is rejected.
+    /// Returns the caller who owns this access token, or `None` if the request must be rejected.
     pub fn caller(&self, token: Option<&str>) -> Option<Caller> {
         match (self.requires_token(), token) {
             (Some(false), _) => Some(Caller::Anyone),
@@ -302,8 +302,8 @@ impl Auth {
         }
     }
 
-    /// The caller with what its access token allows now; `None` if the access token is no longer valid, or if the
-    /// caller has none and needs one now.
+    /// Returns the caller with its current permissions. Returns `None` if its access token is no longer valid, or if
+    /// the caller has no access token and now needs one.
     pub fn recheck(&self, caller: &Caller) -> Option<Caller> {
         match caller {
             Caller::Anyone => self.caller(None),
@@ -311,8 +311,8 @@ impl Auth {
         }
     }
 
-    /// Whether the caller's name has an access token that passes `check`. If its own is no longer valid, it was
-    /// replaced, and the caller can go on with the new one.
+    /// Whether any access token with the caller's name passes `check`. If the caller's own access token is no longer
+    /// valid, `true` means that it was replaced, and that the caller can continue with the new access token.
     pub fn has_token(&self, caller: &Caller, check: impl Fn(&Caller) -> bool) -> bool {
         let Some(name) = caller.principal() else {
             return false;
@@ -326,7 +326,7 @@ impl Auth {
         owners.any(|owner| check(&Caller::TokenOwner(owner)))
     }
 
-    /// Calls `check` now and whenever the access tokens have changed. Returns its first error.
+    /// Calls `check` now and after each change of the access tokens. Returns the first error of `check`.
     pub async fn first_error<E>(&self, check: impl Fn() -> Result<(), E>) -> E {
         let mut tokens = self.tokens.subscribe();
         loop {
@@ -346,7 +346,7 @@ fn administrator(hash: TokenHash) -> Result<Arc<TokenOwner>, String> {
     Ok(Arc::new(owner))
 }
 
-/// The owner of an access token in the lock table, for each of its hashes.
+/// Returns each hash of an access token in the lock table, together with its owner.
 fn owners<'a>(
     name: &'a Principal,
     token: &'a AccessToken,
@@ -358,7 +358,7 @@ fn owners<'a>(
     })
 }
 
-/// With `may_be_empty`, the administrator's access token is elsewhere.
+/// `may_be_empty` allows a file without entries. It is `true` if --initial-admin provides an access token.
 fn read_file(path: &Path, may_be_empty: bool) -> Result<FileTokens, String> {
     let file = toml_file::read(path).and_then(|file| check_file(file, may_be_empty));
     let file = file.map_err(|why| format!("{}: {why}", path.display()))?;
@@ -390,7 +390,7 @@ fn check_file(file: File, may_be_empty: bool) -> Result<FileTokens, String> {
     })
 }
 
-/// The same for files with the same entries in any order.
+/// Hashes the entries. Their order does not change the result.
 fn fingerprint(entries: &[TokenOwner]) -> [u8; 32] {
     let entries = entries.iter().map(|entry| {
         let grants = entry.grants.iter();
@@ -405,7 +405,7 @@ fn fingerprint(entries: &[TokenOwner]) -> [u8; 32] {
             hasher.update(part.len().to_be_bytes());
             hasher.update(part);
         }
-        // No part is this long.
+        // Ends the entry. This marker cannot be mistaken for a length, because no part is this long.
         hasher.update([0xff; 8]);
     }
     hasher.finalize().into()
@@ -444,7 +444,7 @@ fn read_entry(record: Record) -> Result<TokenOwner, String> {
     Ok(TokenOwner::new(name, hash, record.role, prefixes))
 }
 
-/// Rejects what people write when they mean something else.
+/// Rejects prefixes that are probably typing mistakes.
 fn check_prefix(prefix: &str) -> Result<(), String> {
     if prefix.trim().is_empty() {
         Err(
@@ -466,7 +466,7 @@ fn check_prefix(prefix: &str) -> Result<(), String> {
     }
 }
 
-/// Creates a random access token. Returns it and its entry for the file.
+/// Creates a random access token. Returns the access token and its entry for the file.
 pub fn make_token(name: &str, role: impl Into<FileRole>, prefixes: &[String]) -> (String, String) {
     // 256 random bits: enough that the hash cannot be reversed by trying all access tokens.
     let [high, low]: [u128; 2] = rand::random();
@@ -521,7 +521,7 @@ mod tests {
     fn initial_admin_is_valid_until_the_cluster_has_tokens() {
         let hash = TokenHash::of;
         let auth = Auth::open(None, Some(hash("first"))).unwrap();
-        // The cluster may have replaced it.
+        // Without the lock table, the node cannot know whether the cluster has replaced this access token.
         assert!(auth.caller(Some("first")).is_none());
         let mut table = LockTable::new();
         let mut apply = |command| {

@@ -1,5 +1,5 @@
-//! Makes response bodies from the answers of the lock model. Names, ids, fencing tokens and positions are the same
-//! types in both; only the structures around them differ.
+//! Makes response bodies from the answers of the lock model. The API and the model use the same types for names, ids,
+//! fencing tokens and positions. Only the structures around these types differ.
 
 use lock_api::{EndReason, EventType, LeaseHold, LockEvent, TokenView, TokensResponse};
 use lock_model::{
@@ -20,7 +20,7 @@ fn hold(grant: &Grant) -> LeaseHold {
     }
 }
 
-/// `required`: whether this node rejects requests without an access token.
+/// Lists the access tokens. `required` says whether this node rejects requests without an access token.
 pub fn tokens(table: &LockTable, required: bool) -> TokensResponse {
     let tokens = table.access_tokens().iter();
     let tokens = tokens.map(|(name, token)| TokenView {
@@ -142,8 +142,8 @@ pub fn lease_end(how: LeaseEnd) -> EndReason {
     }
 }
 
-/// `Settings` of the API and of the model have the same fields, but one is a wire format and the other
-/// a disk format.
+/// Converts between the `Settings` of the API and of the model. They have the same fields, but the first is a wire
+/// format and the second is a disk format.
 macro_rules! settings_fields {
     ($from:expr, $to:path) => {{
         let from = $from;

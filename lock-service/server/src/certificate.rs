@@ -1,4 +1,4 @@
-//! Loads the certificate of the HTTP API. SIGHUP reloads it; if that fails, the old one stays in use.
+//! Loads the certificate of the HTTP API. SIGHUP reloads it. If the reload fails, the old certificate stays in use.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Reads both files. Logs a warning if the certificate is not valid for the host in `address`. Blocking.
+    /// Reads the certificate and its key. Logs a warning if the certificate is not for the host in `address`. Blocking.
     pub fn open(chain: &Path, key: &Path, address: &str) -> Result<Self, String> {
         let loaded = load_certificate(chain, key, address)?;
         if let Some(why) = &loaded.wrong_host {
@@ -47,7 +47,8 @@ impl Certificate {
         })
     }
 
-    /// Checks that a node can start with both files. Returns why clients reject the certificate, if they do. Blocking.
+    /// Fails if a node cannot start with these files. Returns a reason if clients would reject the certificate.
+    /// Blocking.
     pub fn verify(chain: &Path, key: &Path, address: &str) -> Result<Option<String>, String> {
         let loaded = load_certificate(chain, key, address)?;
         let not_valid_now = check_validity(chain, &loaded.validity).err();
@@ -56,8 +57,8 @@ impl Certificate {
             .or(loaded.wrong_host))
     }
 
-    /// Reads both files again, for new connections. Blocking.
-    /// If that fails, or the new certificate is not valid now, the old one stays in use.
+    /// Reloads the certificate and its key for new connections. If the reload fails, or the new certificate is not
+    /// valid now, the old certificate stays in use. Blocking.
     pub fn reload(&self) -> Result<(), String> {
         let new = load_certificate(&self.chain, &self.key, &self.address)?;
         if let Some(why) = &new.wrong_host {
@@ -73,7 +74,7 @@ impl Certificate {
         self.current.read().acceptor.clone()
     }
 
-    /// When the current certificate ends, in Unix time.
+    /// When the current certificate expires, in Unix time.
     pub fn expires_at(&self) -> Duration {
         self.current.read().validity.end
     }
@@ -100,9 +101,9 @@ pub fn check_host(own: &CertificateDer<'_>, address: &str) -> Result<(), String>
 
 struct Loaded {
     acceptor: TlsAcceptor,
-    /// When it is valid, in Unix time.
+    /// When the certificate is valid, in Unix time.
     validity: Range<Duration>,
-    /// Says that it is not for the host which this node advertises. Clients may use other names.
+    /// A warning if the certificate is not for the advertised host. This is no error: clients may use other host names.
     wrong_host: Option<String>,
 }
 

@@ -1,9 +1,9 @@
-//! Accepts connections of clients, over TLS if there is a certificate, and limits them.
+//! Accepts the connections of clients, and limits their number. Connections use TLS if the node has a certificate.
 //!
-//! The number of connections is limited, so that clients cannot use up the file descriptors that storage
-//! and peers need. At the limit, a new connection replaces one of the user with the most connections: one that has
-//! been without a request for a long time or, if there is none, one with a long request. That is a wait, a stream
-//! of events, or a response that is read slowly, and can be tried again. So nobody can keep other clients out.
+//! The limit keeps clients from using up the file descriptors that storage and peers need. At the limit, the node
+//! closes a connection of the user who has the most connections, so that no user can keep other clients out. The node
+//! prefers the connection that has been idle for the longest time. If no connection is idle, the node closes a
+//! connection with a long request: a wait, a stream of events, or a slowly read response. Clients can repeat these.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -27,30 +27,28 @@ use crate::certificate::Certificate;
 use crate::plain_request::answer_without_tls;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection that is silent for this long is probed. So clients that vanished lose their places in queues, and load
-/// balancers and NAT keep the connections of those that wait.
+/// A connection that is silent for this long gets keepalive probes. So vanished clients lose their places in queues,
+/// and load balancers and NAT keep the connections of waiting clients open.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(3);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection is closed if this many probes get no answer.
 const KEEPALIVE_PROBES: u32 = 3;
-/// A connection is closed if data waits for this long because the client reads nothing. Not the kernel's
-/// `TCP_USER_TIMEOUT`, which also ends connections of clients that are alive and pause.
+/// A connection is closed if the client reads none of its pending data for this long. The kernel's `TCP_USER_TIMEOUT`
+/// is not used, because it also closes the connections of clients that are only paused.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(600);
 const ACCEPT_FAILED_PAUSE: Duration = Duration::from_millis(100);
-/// Idle connections are found this many times within their time limit.
+/// How many times the listener checks for idle connections during one idle timeout.
 const IDLE_CHECKS: u32 = 6;
-/// A new connection is closed if it sends no request within this time, even if the idle time limit is longer. Whoever
-/// has sent a request is more likely to send others. Does not apply without an idle time limit.
+/// A new connection is closed if it sends no request within this time. The idle timeout can be longer, because a client
+/// that has sent a request is likely to send more. Listeners without an idle timeout do not use this limit.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// At the limit, one in this many connections is closed, because each search for them goes through all
-/// connections.
+/// At the limit, up to one in this many connections is closed at once, because each search visits all connections.
 const CLOSED_ONE_IN: usize = 64;
-/// Only requests that have taken longer than this are ended for a new connection.
+/// To make room for a new connection, only requests that have taken longer than this are aborted.
 const LONG_REQUEST: Duration = Duration::from_millis(200);
 /// Failures to accept connections are logged this often at most.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where clients connect.
 pub struct ClientListener {
     pub listener: TcpListener,
     pub certificate: Option<Arc<Certificate>>,
@@ -59,8 +57,7 @@ pub struct ClientListener {
     pub idle_timeout: Option<Duration>,
 }
 
-/// Raises the process's limit of open files as far as allowed, and returns how many connections of clients
-/// fit: half of the limit.
+/// Raises the process's limit of open files as far as allowed. Returns half of it, as the limit of client connections.
 pub fn max_connections() -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -99,7 +96,7 @@ impl ClientListener {
         loop {
             let accepted = tokio::select! {
                 accepted = self.listener.accept() => accepted,
-                true = connections.ended() => continue,
+                true = connections.join_next() => continue,
                 _ = idle_check.tick() => {
                     if let Some(limit) = self.idle_timeout {
                         connections.close_idle(limit);
@@ -116,13 +113,13 @@ impl ClientListener {
                     continue;
                 }
             };
-            // At the limit, the new connection replaces others, or is rejected if none can be closed.
+            // At the limit, close other connections. If none can be closed, reject the new connection.
             if connections.open.len() >= self.max_connections && !connections.make_room() {
                 let why = format!("all {} are in use", self.max_connections);
                 log("rejected a client's connection", &why);
                 continue;
             }
-            // Serve it in a task of its own, with the TLS handshake.
+            // Do the TLS handshake and serve the connection in a separate task.
             let activity = Arc::new(Activity::new());
             let opening = open(stream, self.certificate.clone());
             let (serve, active) = (serve.clone(), activity.clone());
@@ -137,9 +134,9 @@ impl ClientListener {
             });
             connections.open.insert(task.id(), (activity, task));
         }
-        // Accept no more, and let the requests in progress finish.
+        // Stop accepting connections, and let the requests in progress finish.
         drop(self.listener);
-        while connections.ended().await {}
+        while connections.join_next().await {}
     }
 }
 
@@ -150,8 +147,8 @@ struct Connections {
 }
 
 impl Connections {
-    /// Waits until one ends. Returns `false` if there is none. Cancellation safe.
-    async fn ended(&mut self) -> bool {
+    /// Waits until a connection ends. Returns `false` if there are no connections. Cancellation safe.
+    async fn join_next(&mut self) -> bool {
         let Some(ended) = self.tasks.join_next_with_id().await else {
             return false;
         };
@@ -170,8 +167,9 @@ impl Connections {
         });
     }
 
-    /// Closes connections of the user who has the most, or more than half as many: those that have been idle for the
-    /// longest time or, if there are none, those with the longest requests. Returns whether there were any.
+    /// Closes some connections, and returns whether it closed any. It prefers the user with the most connections, and
+    /// spares users with at most half as many. It closes the connections that have been idle for the longest time. If
+    /// the user has no idle connection, it closes the connections with the longest requests.
     fn make_room(&mut self) -> bool {
         let mut of_user: HashMap<u64, usize> = HashMap::new();
         let users = self.open.values().map(|(activity, _)| activity.user());
@@ -202,7 +200,7 @@ impl Connections {
     }
 }
 
-/// A TCP or TLS stream. Boxed, so that protocols are compiled once for both.
+/// A TCP or TLS stream. It is boxed, so that the code of each protocol is compiled only once.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -239,7 +237,7 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// Whether one connection has a request in progress, and whose it is. Its task and the listener share it.
+/// The state and the user of one connection. The connection's task and the listener share this.
 pub struct Activity {
     state: Mutex<State>,
     /// A hash of the user's name; 0 while nobody has authenticated.
@@ -249,9 +247,9 @@ pub struct Activity {
 /// What a connection does, and since when.
 #[derive(Clone, Copy)]
 enum State {
-    /// It never had a request.
+    /// The connection has had no request yet.
     New(Instant),
-    /// It is between two requests.
+    /// The connection is between two requests.
     Idle(Instant),
     Busy(Instant),
     /// No request may begin.
@@ -266,7 +264,7 @@ impl Activity {
         }
     }
 
-    /// Whether the connection is without a request, and for how long it has been so or had one.
+    /// Returns whether the connection is idle, and for how long it has been in its current state.
     fn state(&self) -> (bool, Duration) {
         match *self.state.lock() {
             State::New(since) | State::Idle(since) => (true, since.elapsed()),
@@ -283,27 +281,25 @@ impl Activity {
         }
     }
 
-    /// 0 while nobody has authenticated.
     pub fn user(&self) -> u64 {
         self.user.load(Ordering::Relaxed)
     }
 
-    /// Records who has authenticated. At the limit, the connections of each user are counted.
+    /// Records who has authenticated, so that the listener can count the connections of each user.
     pub fn set_user(&self, user: &str) {
         let mut hash = DefaultHasher::new();
         user.hash(&mut hash);
         self.user.store(hash.finish().max(1), Ordering::Relaxed);
     }
 
-    /// Records that data was sent. After a request, this is the rest of a response that a client
-    /// reads slowly.
+    /// Restarts the idle time after data was sent. An idle connection still sends data if its client reads slowly.
     pub fn sent(&self) {
         if let State::Idle(since) = &mut *self.state.lock() {
             *since = Instant::now();
         }
     }
 
-    /// Returns `false` during a request. Otherwise no other request begins.
+    /// Marks an idle connection as closed, so that no request can begin. Returns `false` if the connection is not idle.
     fn close(&self) -> bool {
         let mut state = self.state.lock();
         let is_idle = matches!(*state, State::New(_) | State::Idle(_));
@@ -313,7 +309,7 @@ impl Activity {
         is_idle
     }
 
-    /// The connection is not idle until the result is dropped. `None` if it is being closed.
+    /// Marks the connection as busy until the result is dropped. Returns `None` if the connection is being closed.
     pub fn begin_request(self: &Arc<Self>) -> Option<InProgress> {
         let mut state = self.state.lock();
         if matches!(*state, State::Closed) {
@@ -324,7 +320,6 @@ impl Activity {
     }
 }
 
-/// Marks the connection as idle when dropped.
 pub struct InProgress(Arc<Activity>);
 
 impl Drop for InProgress {

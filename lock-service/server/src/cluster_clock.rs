@@ -1,9 +1,9 @@
-//! Measures cluster time, by which leases and waits end. No other module reads a clock for the state machine.
+//! Measures cluster time, which decides when leases and waits end. No other module reads a clock for the state machine.
 //!
-//! Cluster time is a logical clock in milliseconds. The leader stamps each entry with the applied time at
-//! the beginning of its leadership plus the monotonic time since then. It stands still while nothing can
-//! be committed. The wall clock is only used for the first fencing token of a new cluster (see [`token_floor`]), and to
-//! date backups.
+//! Cluster time is a logical clock in milliseconds. A new leader starts from the cluster time that it has applied. It
+//! stamps each entry with this time plus the monotonic time since its leadership began. Cluster time stops while
+//! nothing can be committed. The wall clock gives the first fencing token of a new cluster (see [`token_floor`]) and
+//! the dates of backups.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,35 +12,46 @@ use lock_model::{Timestamp, Token};
 use parking_lot::Mutex;
 use raft_core::Stamper;
 
-/// The cluster time of the applied state, and when the last entry was applied.
+/// The cluster time of the last applied entry, and when this node applied the entry.
 #[derive(Clone, Debug)]
-pub struct AppliedClock(Arc<Mutex<(Timestamp, Instant)>>);
+pub struct AppliedClock {
+    last: Arc<Mutex<LastApplied>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastApplied {
+    cluster_time: Timestamp,
+    at: Instant,
+}
 
 impl Default for AppliedClock {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new((Timestamp(0), Instant::now()))))
+        let (cluster_time, at) = (Timestamp(0), Instant::now());
+        let last = Arc::new(Mutex::new(LastApplied { cluster_time, at }));
+        Self { last }
     }
 }
 
 impl AppliedClock {
-    /// Records that an entry was applied, which moved cluster time to `clock`.
-    pub fn record_applied(&self, clock: Timestamp) {
-        *self.0.lock() = (clock, Instant::now());
+    /// Records that an entry was applied just now, and that the entry advanced the clock to `cluster_time`.
+    pub fn record_applied(&self, cluster_time: Timestamp) {
+        let at = Instant::now();
+        *self.last.lock() = LastApplied { cluster_time, at };
     }
 
     fn applied_time(&self) -> Timestamp {
-        self.0.lock().0
+        self.last.lock().cluster_time
     }
 
-    /// Estimates the stamp that an entry would get now. It can be slightly low, and is only used to decide when to
+    /// Estimates the stamp that an entry would get now. The estimate can be slightly too low. It only decides when to
     /// propose a tick.
     pub fn estimate(&self) -> Timestamp {
-        let (clock, at) = *self.0.lock();
-        clock.plus_ms(whole_ms(at.elapsed()))
+        let LastApplied { cluster_time, at } = *self.last.lock();
+        cluster_time.plus_ms(whole_ms(at.elapsed()))
     }
 
     pub fn last_applied_at(&self) -> Instant {
-        self.0.lock().1
+        self.last.lock().at
     }
 }
 
@@ -52,7 +63,7 @@ pub struct ClusterClock {
 }
 
 impl ClusterClock {
-    /// Starts from the applied cluster time. Each [`Stamper::rebase`] does so again.
+    /// Starts the clock at the applied cluster time. Each [`Stamper::rebase`] resets the clock to the applied time.
     pub fn new(applied: AppliedClock) -> Self {
         Self {
             base: applied.applied_time(),
@@ -73,7 +84,7 @@ impl Stamper for ClusterClock {
     }
 }
 
-/// The wall clock in milliseconds since 1970; 0 before that.
+/// Returns the wall clock in milliseconds since 1970, or 0 if the clock shows an earlier date.
 pub fn unix_ms() -> u64 {
     whole_ms(since_1970())
 }
@@ -92,9 +103,9 @@ pub fn whole_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A floor for the fencing tokens of a new or restored cluster that is above all fencing tokens issued before: 2^20
-/// fencing tokens for each second since 1970. It has the resolution of microseconds, so that it also rises when a
-/// cluster is restored in the second in which it was created.
+/// Returns the lower limit for the fencing tokens of a new or restored cluster. The limit grows by 2^20 for each second
+/// since 1970, so it is above all earlier fencing tokens. It is computed from microseconds, so that it also rises if a
+/// cluster is created and restored within the same second.
 pub fn token_floor() -> Token {
     let floor = (since_1970().as_micros() << 20) / 1_000_000;
     let floor = u64::try_from(floor).unwrap_or(u64::MAX);

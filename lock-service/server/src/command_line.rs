@@ -35,7 +35,7 @@ const FAILED: u8 = 1;
 const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// openraft warns about every failed heartbeat, so its warnings are off by default.
 const DEFAULT_LOG: &str = "info,openraft=error";
-/// Log target of what must be seen with every filter, above all why the process ends.
+/// The log target for messages that every filter lets through, such as the reason why the process ends.
 const ALWAYS: &str = "palisaded";
 
 /// The version of this build, and its commit if it is a release.
@@ -65,21 +65,21 @@ enum Command {
     /// is damaged, 2 if it cannot be checked
     #[command(alias = "inspect")]
     Verify(VerifyArgs),
-    /// Write a backup from the data directory of a stopped node, if the cluster has lost its majority for good.
-    /// `restore` makes a new cluster of it. While a majority runs, use `palisade backup`
+    /// Write a backup from the data directory of a stopped node, if the cluster has permanently lost its majority.
+    /// `restore` creates a new cluster from this backup. While a majority runs, use `palisade backup`
     Backup(BackUpArgs),
     /// Create the first node of a new cluster from a backup; `serve` then runs it, and other nodes can join
     Restore(RestoreArgs),
-    /// Write certificates, settings and an administrator's access token for a secured cluster: a folder for each node, and one
-    /// for you
+    /// Write certificates, settings and an administrator's access token for a secured cluster: a folder for each node,
+    /// and a folder for you
     Setup(SetupArgs),
     /// Check the settings of a node before its start: files, permissions, certificates, ports, addresses and clocks.
     /// Exit status: 0 if it can start, 1 if not. Takes the options of `serve`
     Check(Box<ServeArgs>),
     /// Issue new certificates for a node of `palisaded setup`
     Renew(RenewArgs),
-    /// Create an access token for clients. Prints its entry for --auth-file, and the access token on standard error
-    /// unless --token-file is given
+    /// Create an access token for clients. Prints the entry for --auth-file on standard output. Prints the access token
+    /// on standard error, unless --token-file is given
     Token(TokenArgs),
     /// Let the service's user read its settings, certificates and access tokens; for packages
     #[command(hide = true)]
@@ -91,7 +91,7 @@ enum Command {
     /// Write the manual pages into a folder; for packages
     #[command(hide = true)]
     Man {
-        /// The folder, which exists
+        /// An existing folder
         folder: PathBuf,
     },
 }
@@ -120,7 +120,7 @@ struct TokenArgs {
     token_file: Option<PathBuf>,
 }
 
-/// Without the spaces that people write after commas, and the `*` that they write after a prefix.
+/// Parses a prefix. Removes spaces around it and `*` at its end, because people often type these.
 fn parse_prefix(text: &str) -> Result<String, &'static str> {
     match text.trim() {
         "" => Err("a prefix is empty; omit --prefixes to allow all names"),
@@ -176,7 +176,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Standard output. If its reader has gone (`| head`), the rest is dropped, and the exit status stays what it is.
+/// Standard output that ignores a closed pipe (`| head`): the remaining text is dropped, and the command does not fail.
 struct Output;
 
 impl Write for Output {
@@ -210,13 +210,12 @@ fn block_on(work: impl Future<Output = ExitCode>) -> ExitCode {
     status
 }
 
-/// Half of the cores, because the log's writer and RocksDB need some too, and more workers cause more
-/// wake-ups per request. See docs/internals/decisions.md.
+/// Returns half the number of cores. The log's writer and RocksDB also need cores, and more workers cause more wake-ups
+/// per request. See docs/internals/decisions.md.
 fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1))
 }
 
-/// Prints what a command returns for its user.
 fn print(result: Result<String, String>) -> ExitCode {
     match result {
         Ok(text) => exit_status(FAILED, Output.write_all(text.as_bytes())),
@@ -224,7 +223,6 @@ fn print(result: Result<String, String>) -> ExitCode {
     }
 }
 
-/// Ends with success, or with this status.
 fn exit_status(failed: u8, result: Result<(), impl std::fmt::Display>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -276,7 +274,7 @@ fn end_node(result: Result<(), ServeError>, data_dir: &Path) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ ServeError::Settings(_)) => fail(USAGE, &error),
-        // RocksDB only says it in words.
+        // RocksDB reports a denied permission only in the text of its error.
         Err(ServeError::Start(error)) if error.to_string().contains("ermission denied") => {
             let advice = file_owner::advice(data_dir);
             fail(FAILED, &format_args!("{error}; {advice}"))
@@ -301,14 +299,13 @@ fn fail(status: u8, error: &dyn std::fmt::Display) -> ExitCode {
     ExitCode::from(status)
 }
 
-/// Invalid input means invalid settings.
 fn fail_io(error: io::Error) -> ExitCode {
     let is_usage = error.kind() == io::ErrorKind::InvalidInput;
     fail(if is_usage { USAGE } else { FAILED }, &error)
 }
 
-/// Logs to standard error: as text on a terminal, as JSON otherwise. `PALISADE_LOG` sets the filter.
-/// Returns what records the spans of traces.
+/// Starts logging to standard error: as text on a terminal, as JSON otherwise. `PALISADE_LOG` sets the filter. Returns
+/// the recorder for the spans of traces.
 fn init_logging() -> SpanRecorder {
     let wanted = std::env::var("PALISADE_LOG").unwrap_or_default();
     let (filter, problem) = log_filter(&wanted);
@@ -320,7 +317,7 @@ fn init_logging() -> SpanRecorder {
         output.json().flatten_event(true).boxed()
     };
     let recorder = SpanRecorder::default();
-    let is_logged = filter_fn(|metadata| !traces::is_ours(metadata));
+    let is_logged = filter_fn(|metadata| !traces::is_our_span(metadata));
     tracing_subscriber::registry()
         .with(output.with_filter(filter.and(is_logged)))
         .with(recorder.layer())
@@ -331,8 +328,8 @@ fn init_logging() -> SpanRecorder {
     recorder
 }
 
-/// Writes log lines without hidden characters of users' names. Escape characters stay: they are the log's own colours, because
-/// `tracing_subscriber` replaces those in values.
+/// Writes log lines to a terminal, without the invisible characters that names from users may contain. Escape
+/// characters stay, because only the log's own colours use them: `tracing_subscriber` replaces them in values.
 struct TerminalLog;
 
 impl Write for TerminalLog {
@@ -348,7 +345,7 @@ impl Write for TerminalLog {
     }
 }
 
-/// Reads a filter, and says what is probably wrong with it.
+/// Parses a log filter. Also returns a warning if the filter probably has a mistake.
 fn log_filter(wanted: &str) -> (Targets, Option<String>) {
     let wanted = match unquote(wanted) {
         "" => DEFAULT_LOG,
@@ -385,7 +382,7 @@ fn log_filter(wanted: &str) -> (Targets, Option<String>) {
     (filter.with_target(ALWAYS, LevelFilter::WARN), problem)
 }
 
-/// The name of a level that other programs call differently.
+/// Translates the names that other programs use for log levels.
 fn level_name(level: &str) -> &str {
     match level.to_ascii_lowercase().as_str() {
         "warning" => "warn",
@@ -409,7 +406,7 @@ async fn terminated() {
     }
 }
 
-/// Reads on its own thread, because a thread of the runtime would delay the process's exit.
+/// Waits until standard input is closed. Reads on a separate thread, because a runtime thread would delay the exit.
 async fn stdin_ended() {
     let (ended, end) = tokio::sync::oneshot::channel::<()>();
     std::thread::spawn(move || {

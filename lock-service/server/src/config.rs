@@ -1,5 +1,5 @@
-//! Settings of one node, from flags, `PALISADE_*` variables, a file, and defaults, in this order. None of
-//! them can change what the lock table answers.
+//! Reads and validates the settings of one node. Flags override `PALISADE_*` variables, variables override the file,
+//! and the file overrides the defaults. No setting can change what the lock table answers.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -25,7 +25,7 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_CONFIG", value_name = "FILE", value_parser = values::path())]
     pub config: Option<PathBuf>,
 
-    /// Name of this node, for people [default: the advertised peer address]
+    /// Name of this node, which is shown to people [default: the advertised peer address]
     #[arg(long, env = "PALISADE_NAME", value_parser = values::text)]
     pub name: Option<String>,
 
@@ -37,7 +37,7 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_LISTEN_HTTP", value_name = "ADDR:PORT", value_parser = values::listen_address)]
     pub listen_http: Option<SocketAddr>,
 
-    /// Address to serve peers on [default: 127.0.0.1:7201]
+    /// Address on which this node listens for the other nodes (its peers) [default: 127.0.0.1:7201]
     #[arg(long, env = "PALISADE_LISTEN_PEER", value_name = "ADDR:PORT", value_parser = values::listen_address)]
     pub listen_peer: Option<SocketAddr>,
 
@@ -46,15 +46,15 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_LISTEN_REDIS", value_name = "ADDR:PORT", value_parser = values::listen_address)]
     pub listen_redis: Option<SocketAddr>,
 
-    /// With --listen-redis: reject locks that never expire. If their holder crashes, they stay held until an
-    /// administrator releases them
+    /// With --listen-redis: reject requests for locks that never expire. If the holder of such a lock crashes, the lock
+    /// stays held until an administrator releases it
     #[arg(
         long,
         env = "PALISADE_REDIS_MUST_EXPIRE",
         num_args = 0..=1,
         default_missing_value = "true",
         value_name = "BOOL",
-        value_parser = values::switch
+        value_parser = values::boolean
     )]
     pub redis_must_expire: Option<bool>,
 
@@ -66,8 +66,8 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_ADVERTISE_PEER", value_name = "HOST:PORT")]
     pub advertise_peer: Option<String>,
 
-    /// Bootstrap a new cluster of these nodes: the peer addresses of all, in the same order on every
-    /// node. Once the cluster exists, an empty node joins it
+    /// Peer addresses of all nodes of a new cluster, including this node. Use the same list, in the same order, on
+    /// every node. If the cluster exists already, a node without data joins the cluster
     #[arg(
         long,
         env = "PALISADE_INITIAL_PEERS",
@@ -76,13 +76,14 @@ pub struct ServeArgs {
     )]
     pub initial_peers: Option<Vec<String>>,
 
-    /// With --initial-peers: begin a new cluster only until this time, for example 2027-01-31T08:00:00Z. Later, nodes
-    /// without data wait for their disks or for a restored backup [default: a node begins at most one cluster]
+    /// With --initial-peers: the latest time at which nodes without data may create a new cluster, for example
+    /// 2027-01-31T08:00:00Z. After this time, such nodes wait until you mount their disks or restore a backup [default:
+    /// no time limit, but a node that has belonged to a cluster creates no second cluster]
     #[arg(long, env = "PALISADE_BOOTSTRAP_UNTIL", value_name = "TIME", value_parser = values::time_limit)]
     pub bootstrap_until: Option<SystemTime>,
 
-    /// Join a running cluster: the peer address of one or more of its members. Ignored once the node has
-    /// joined
+    /// Peer addresses of one or more members of a running cluster. This node joins that cluster. After the node has
+    /// joined, it ignores this setting
     #[arg(
         long,
         env = "PALISADE_JOIN",
@@ -98,12 +99,12 @@ pub struct ServeArgs {
         num_args = 0..=1,
         default_missing_value = "true",
         value_name = "BOOL",
-        value_parser = values::switch
+        value_parser = values::boolean
     )]
     pub learner: Option<bool>,
 
-    /// Certificate of this node for connections between peers, with intermediate certificates, in PEM
-    /// format. Requires --peer-key and --peer-ca. Read again for each new connection
+    /// Certificate of this node for connections between peers, in PEM format, with any intermediate certificates.
+    /// Requires --peer-key and --peer-ca. The node reads the file again for each new connection
     #[arg(long, env = "PALISADE_PEER_CERT", value_name = "FILE", value_parser = values::path())]
     pub peer_cert: Option<PathBuf>,
 
@@ -115,8 +116,8 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_PEER_CA", value_name = "FILE", value_parser = values::path())]
     pub peer_ca: Option<PathBuf>,
 
-    /// Serve the API over HTTPS with this certificate, with intermediate certificates, in PEM format.
-    /// Requires --http-key. SIGHUP reloads it
+    /// Serve the API over HTTPS with this certificate, in PEM format, with any intermediate certificates. Requires
+    /// --http-key. SIGHUP reloads the certificate
     #[arg(long, env = "PALISADE_HTTP_CERT", value_name = "FILE", value_parser = values::path())]
     pub http_cert: Option<PathBuf>,
 
@@ -124,58 +125,58 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_HTTP_KEY", value_name = "FILE", value_parser = values::path())]
     pub http_key: Option<PathBuf>,
 
-    /// Require access tokens from clients: a file with their hashes and roles, whose entries `palisaded token` creates.
-    /// SIGHUP reloads it
+    /// File with the hashes and roles of access tokens. With this setting, clients must send an access token.
+    /// `palisaded token` creates entries for the file. SIGHUP reloads the file
     #[arg(long, env = "PALISADE_AUTH_FILE", value_name = "FILE", value_parser = values::path())]
     pub auth_file: Option<PathBuf>,
 
-    /// Require access tokens from clients, and give a new cluster an administrator with the name `admin`: the SHA-256
-    /// of an access token. Later, `palisade token` changes it
+    /// SHA-256 hash of the first administrator's access token. A new cluster stores this access token under the name
+    /// `admin`, and `palisade token` can change it later. With this setting, clients must send an access token
     #[arg(long, env = "PALISADE_INITIAL_ADMIN", value_name = "SHA256", value_parser = values::token_hash)]
     pub initial_admin: Option<TokenHash>,
 
-    /// Allow addresses other than loopback without --http-cert and --auth-file, or without --peer-cert.
-    /// Anyone who can reach the node can then read and change everything
+    /// Allow addresses other than loopback even if --http-cert, --auth-file or --peer-cert is missing. Anyone who can
+    /// reach the node can then read and change everything
     #[arg(
         long,
         env = "PALISADE_INSECURE",
         num_args = 0..=1,
         default_missing_value = "true",
         value_name = "BOOL",
-        value_parser = values::switch
+        value_parser = values::boolean
     )]
     pub insecure: Option<bool>,
 
     /// Take a snapshot after this many log entries [default: 50000]
-    #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_ENTRIES", value_name = "N", value_parser = values::whole::<u64>)]
+    #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_ENTRIES", value_name = "N", value_parser = values::whole_number::<u64>)]
     pub snapshot_after_entries: Option<u64>,
 
     /// Also take a snapshot after this many bytes of log entries [default: 268435456]
-    #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_BYTES", value_name = "BYTES", value_parser = values::whole::<u64>)]
+    #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_BYTES", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub snapshot_after_bytes: Option<u64>,
 
-    /// Start an election after one to two times this long without a heartbeat from the leader, 50 to
-    /// 60000. Use the same value on every node. Increase it if slow disks or networks prevent elections
-    /// from succeeding [default: 200]
-    #[arg(long, env = "PALISADE_ELECTION_TIMEOUT_MS", value_name = "MS", value_parser = values::whole::<u64>)]
+    /// If a node gets no heartbeat from the leader, it starts an election after a random time between this value and
+    /// twice this value. Allowed values are 50 to 60000. Use the same value on every node. Increase the value if
+    /// elections fail because disks or networks are slow [default: 200]
+    #[arg(long, env = "PALISADE_ELECTION_TIMEOUT_MS", value_name = "MS", value_parser = values::whole_number::<u64>)]
     pub election_timeout_ms: Option<u64>,
 
-    /// Log entries to keep after a snapshot that contains them [default: 10000]
-    #[arg(long, env = "PALISADE_KEEP_ENTRIES", value_name = "N", value_parser = values::whole::<u64>)]
+    /// Number of log entries that the node keeps although a snapshot already contains them [default: 10000]
+    #[arg(long, env = "PALISADE_KEEP_ENTRIES", value_name = "N", value_parser = values::whole_number::<u64>)]
     pub keep_entries: Option<u64>,
 
-    /// Maximum number of requests in flight. Above it, requests fail with 503 `overloaded`. Renewals have a
-    /// reserve [default: 4096]
-    #[arg(long, env = "PALISADE_MAX_IN_FLIGHT_PROPOSALS", value_name = "N", value_parser = values::whole::<usize>)]
+    /// Maximum number of write requests in progress on this node. Further requests fail with 503 `overloaded`. Acquires
+    /// may use only 75% of this limit, so that renewals and releases still work under overload [default: 4096]
+    #[arg(long, env = "PALISADE_MAX_IN_FLIGHT_PROPOSALS", value_name = "N", value_parser = values::whole_number::<usize>)]
     pub max_in_flight_proposals: Option<usize>,
 
-    /// Maximum size of all requests in flight, encoded, in bytes [default: 16777216]
-    #[arg(long, env = "PALISADE_MAX_IN_FLIGHT_BYTES", value_name = "BYTES", value_parser = values::whole::<usize>)]
+    /// Maximum total size of the encoded write requests in progress, in bytes [default: 16777216]
+    #[arg(long, env = "PALISADE_MAX_IN_FLIGHT_BYTES", value_name = "BYTES", value_parser = values::whole_number::<usize>)]
     pub max_in_flight_bytes: Option<usize>,
 
-    /// Disk space that must be free for this node to lead and accept new requests, in bytes; 0 disables
-    /// the check [default: 268435456]
-    #[arg(long, env = "PALISADE_FREE_SPACE_FLOOR", value_name = "BYTES", value_parser = values::whole::<u64>)]
+    /// Minimum free disk space, in bytes. A leader with less space hands over to a voter that has enough. If there is
+    /// no such voter, the leader rejects requests for new locks. 0 disables the check [default: 268435456]
+    #[arg(long, env = "PALISADE_FREE_SPACE_FLOOR", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub free_space_floor: Option<u64>,
 
     /// Send traces of requests to this OpenTelemetry collector, as OTLP over HTTP, for example to
@@ -187,8 +188,8 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_OTLP_SERVICE_NAME", value_name = "NAME", value_parser = values::text)]
     pub otlp_service_name: Option<String>,
 
-    /// With --otlp-endpoint: the share of changes that are traced although their sender sent no trace context,
-    /// from 0 to 1 [default: 1]
+    /// With --otlp-endpoint: the fraction of POST requests to trace, from 0 to 1. It applies only to requests without a
+    /// `traceparent` header. If a request has this header, the header decides [default: 1]
     #[arg(long, env = "PALISADE_TRACE_RATIO", value_name = "RATIO", value_parser = values::ratio)]
     pub trace_ratio: Option<f64>,
 
@@ -199,7 +200,7 @@ pub struct ServeArgs {
         hide = true,
         num_args = 0..=1,
         default_missing_value = "true",
-        value_parser = values::switch
+        value_parser = values::boolean
     )]
     pub check_invariants: Option<bool>,
 
@@ -217,7 +218,6 @@ pub struct ServeArgs {
     pub record_applied: Option<PathBuf>,
 }
 
-/// Validated settings.
 #[derive(Clone, Debug)]
 pub struct ServeConfig {
     /// Settings of the node itself, with its name and its advertised addresses.
@@ -230,7 +230,7 @@ pub struct ServeConfig {
     pub http_certificate: Option<(PathBuf, PathBuf)>,
     pub auth_file: Option<PathBuf>,
     pub initial_admin: Option<TokenHash>,
-    /// Where to send traces, and of what; `None` if nothing is traced.
+    /// Where to send traces, and how many requests to trace. `None` if nothing is traced.
     pub traces: Option<TraceConfig>,
     pub check_invariants: bool,
     pub stop_with_stdin: bool,
@@ -238,7 +238,7 @@ pub struct ServeConfig {
 }
 
 impl ServeConfig {
-    /// Settings that are usually the same on all nodes, as in the TOML file.
+    /// Returns the settings that are usually the same on all nodes. The keys are those of the TOML file.
     pub fn common_settings(&self) -> BTreeMap<String, String> {
         let node = &self.node;
         let settings: [(&str, &dyn Display); 11] = [
@@ -260,7 +260,7 @@ impl ServeConfig {
 }
 
 impl ServeArgs {
-    /// Reads the settings in a TOML file as if they were flags, so that both accept the same values.
+    /// Reads the settings in a TOML file as if they were flags, so that the file accepts the same values as the flags.
     fn from_file(path: &Path) -> Result<Self, String> {
         let failed = |why: &dyn Display| format!("--config {}: {why}", path.display());
         let table: toml::Table = toml_file::read(path).map_err(|error| failed(&error))?;
@@ -268,7 +268,7 @@ impl ServeArgs {
         let mut flags = Vec::new();
         for (key, value) in table {
             let name = key.replace('_', "-");
-            // Flags without a variable are not settings.
+            // A flag that has no environment variable is not allowed in the file.
             let is_setting = |arg: &&clap::Arg| {
                 arg.get_long() == Some(name.as_str()) && arg.get_env().is_some() && name != "config"
             };
@@ -311,7 +311,7 @@ impl ServeArgs {
             None => Self::default(),
             Some(path) => Self::from_file(path)?,
         };
-        let settings = self.or_from(file);
+        let settings = self.merge_with_file(file);
         let on_loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let listen_http = settings.listen_http;
         let listen_http = listen_http.unwrap_or_else(|| on_loopback(DEFAULT_HTTP_PORT));
@@ -377,8 +377,8 @@ impl ServeArgs {
         })
     }
 
-    /// Takes from the file what no flag sets.
-    fn or_from(mut self, file: Self) -> Self {
+    /// Takes each setting from the file, unless a flag or an environment variable has set it.
+    fn merge_with_file(mut self, file: Self) -> Self {
         macro_rules! merge {
             ($($setting:ident)*) => { $(self.$setting = self.$setting.or(file.$setting);)* };
         }
@@ -436,7 +436,7 @@ impl ServeArgs {
         listen_peer: SocketAddr,
         initial_peers: Option<&[String]>,
     ) -> Result<Member, String> {
-        // The other nodes may list this one by that name.
+        // If `initial_peers` lists this node as `localhost`, the node must advertise the same name.
         let as_localhost = format!("localhost:{}", listen_peer.port());
         let listed_as_localhost = listen_peer.ip().is_loopback()
             && initial_peers.is_some_and(|peers| peers.contains(&as_localhost));
@@ -531,7 +531,7 @@ fn as_text(value: toml::Value) -> Option<String> {
     }
 }
 
-/// The data directory from a flag or variable, else from the file, else the default.
+/// Returns the data directory: `given` (a flag or variable), else the one in the file `config`, else the default.
 pub(crate) fn data_directory(
     given: Option<&Path>,
     config: Option<&Path>,
@@ -615,7 +615,7 @@ mod tests {
         }
     }
 
-    /// The settings as people write them, as keys of the file, and what they mean. `&` begins a new line.
+    /// Each row has settings as people type them, and then the same settings in plain form. `&` begins a new line.
     const TYPED: &str = r#"
         name = '"a"'                                  | name = 'a'
         data-dir = '"/no/such"'                       | data_dir = '/no/such'

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-/// Prints a line. The cluster goes on if nobody reads it any more, as with `| head`.
+/// Prints a line, and ignores errors. So the cluster keeps running if standard output is closed, as with `| head`.
 macro_rules! say {
     ($($text:tt)*) => {{
         let _ = writeln!(io::stdout(), $($text)*);
@@ -32,12 +32,12 @@ macro_rules! say {
 
 /// Nodes that do not stop within this time are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A cluster that takes longer to start is reported.
+/// If the cluster is not ready within this time, a message says so.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_PAUSE: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Settings of a node in a real cluster, which contradict those of this one.
+/// The nodes do not inherit these variables, because they conflict with the settings of a development cluster.
 const CONFLICTING_VARIABLES: [&str; 5] = [
     "PALISADE_INITIAL_PEERS",
     "PALISADE_JOIN",
@@ -46,15 +46,14 @@ const CONFLICTING_VARIABLES: [&str; 5] = [
     "PALISADE_ADVERTISE_PEER",
 ];
 
-/// Flags of `palisaded dev`.
 #[derive(Args, Clone, Debug)]
 pub struct DevArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
 
-    /// Directory for the nodes' data and logs. An existing cluster is continued, with the same number of
-    /// nodes and the same peer ports
+    /// Directory for the nodes' data and logs. If it contains a cluster, that cluster starts again. The number of nodes
+    /// and the peer ports must then be the same as before
     #[arg(long, value_name = "DIR", default_value = "./palisade-data")]
     pub data: PathBuf,
 
@@ -112,7 +111,7 @@ pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Resul
         inputs.push(node.stdin.take());
         running.push(async move { (name, node.wait().await) });
     }
-    // Report what happens to them, until somebody stops the cluster or all have ended.
+    // Report what happens to the nodes, until somebody stops the cluster or all nodes have ended.
     tokio::pin!(shutdown);
     let ready = timeout(READY_TIMEOUT, wait_until_ready(&http));
     tokio::pin!(ready);
@@ -138,7 +137,7 @@ pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Resul
         }
     }
     say!("stopping");
-    // Stop the nodes, by closing their standard input. Those that take too long are killed when they are dropped.
+    // Stop the nodes by closing their standard input. Nodes that take too long are killed when `running` is dropped.
     drop(inputs);
     let all_ended = async { while running.next().await.is_some() {} };
     if timeout(STOP_TIMEOUT, all_ended).await.is_err() {
@@ -147,13 +146,13 @@ pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Resul
     Ok(())
 }
 
-/// The settings contradict each other or the existing data.
+/// Makes the error for settings that contradict each other or the existing data.
 fn invalid(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, why.into())
 }
 
 impl DevArgs {
-    /// The addresses of all nodes, given the port of the first.
+    /// Returns the addresses of all nodes. `first` is the port of the first node.
     fn addresses(&self, first: u16) -> io::Result<Vec<SocketAddr>> {
         let ports = (0..self.nodes).map(|number| first.checked_add(number));
         let addresses = ports.map(|port| Some(SocketAddr::from(([127, 0, 0, 1], port?))));
@@ -209,7 +208,7 @@ fn lock_data_dir(args: &DevArgs) -> io::Result<File> {
                  with --nodes {nodes} --peer-port {peer_port}, or use another --data"
             )))
         }
-        // Written by an older version, or incomplete.
+        // The file is incomplete, or an older version wrote it.
         Err(_) if has_run => Ok(file),
         _ => {
             let text = serde_json::to_vec(&requested)?;
@@ -220,7 +219,7 @@ fn lock_data_dir(args: &DevArgs) -> io::Result<File> {
     }
 }
 
-/// Fails if other processes already listen on the addresses. They would be mistaken for these nodes.
+/// Fails if other processes already listen on the addresses. These processes would be mistaken for our nodes.
 fn check_ports_are_free<'a>(
     args: &DevArgs,
     addresses: impl Iterator<Item = &'a SocketAddr>,

@@ -1,5 +1,5 @@
-//! Creates the lock table of a new cluster and its first access token, and commits ticks so that deadlines are noticed
-//! on time.
+//! Proposes ticks, which are entries that only advance cluster time, so that leases and waits end on time. Also creates
+//! the lock table and the first access token of a new cluster.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,9 +17,9 @@ use crate::node_context::DeadlineTimer;
 /// While a deadline is pending, the leader commits at least this often. A failover extends leases by at
 /// most this time plus the time without a leader.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(400);
-/// Every entry ends what is due, so a tick is only proposed if there was no entry for this long.
+/// Every entry expires the leases and waits that are due. So a tick is needed only after this long without an entry.
 const QUIET_INTERVAL: Duration = Duration::from_millis(10);
-/// How often a node checks again if it does not lead or has no pending deadline.
+/// How often the ticker runs if this node is not the leader, or if no deadline is pending.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a new cluster's nodes check whether to create the lock table. Until then, all requests fail.
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(20);
@@ -47,7 +47,7 @@ impl Ticker {
                 _ if more_due => Command::Tick,
                 Action::Propose(command) => command,
                 Action::Wait(pause) => {
-                    // Whichever comes first: decide again what to do next.
+                    // After the pause, or when an earlier deadline appears, decide again.
                     let _ = tokio::time::timeout(pause, self.deadline_timer.fired()).await;
                     continue;
                 }

@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 use rustix::process::{getegid, geteuid};
 
-/// The owner of a data directory before a command changes it. When this is dropped, the owner gets the new files.
+/// Remembers the owner of a data directory. When this value is dropped, it gives root's new files to that owner.
 pub struct FileOwner {
-    /// The directory, or its topmost parent that does not exist yet.
+    /// The data directory. If parents of it do not exist yet, the topmost missing parent.
     top: PathBuf,
     user: u32,
     group: u32,
 }
 
 impl FileOwner {
-    /// Who owns the directory, or will own it like the folder in which it is created. `None` unless this process
-    /// runs as root for somebody else.
+    /// Finds the owner of the directory, or of its nearest existing parent. Returns `None` unless this process runs as
+    /// root and the owner is another user.
     pub fn of(directory: &Path) -> Option<Self> {
         let directory = std::path::absolute(directory).ok()?;
         let parent = existing_part(&directory)?;
@@ -42,7 +42,7 @@ impl FileOwner {
         if !metadata.is_dir() && !metadata.is_file() {
             return Ok(());
         }
-        // The owner could replace a file by a link to a file of root.
+        // Follow no links: the owner could replace a file by a link to one of root's files, and so get that file.
         let file = open_unless_link(path)?;
         let opened = file.metadata()?;
         if opened.uid() == 0 && (opened.is_dir() || opened.nlink() == 1) {
@@ -81,7 +81,7 @@ pub fn existing_part(directory: &Path) -> Option<&Path> {
     directory.ancestors().find(|folder| folder.exists())
 }
 
-/// How to make a data directory usable for this process, whose user may not read its files.
+/// Returns advice for the case that the user of this process may not read the files in the data directory.
 pub fn advice(directory: &Path) -> String {
     let (user, group) = (geteuid().as_raw(), getegid().as_raw());
     format!(

@@ -1,4 +1,4 @@
-//! Serves the HTTP API to clients, and limits the memory of responses that they do not read.
+//! Serves the HTTP API, and limits the memory for responses that clients have not read yet.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -26,14 +26,14 @@ use tower::ServiceExt;
 use crate::client_connections::{Activity, ClientListener, Stream};
 use crate::problem::unavailable;
 
-/// The largest request head, and the response data that waits for a slow reader. There may be thousands of slow
-/// watchers, and of clients that never finish a head. The API needs 4 KiB: a name, a prefix and a cursor of 512 escaped
-/// bytes each, and an access token.
+/// The buffer size of a connection. It limits the request head, and the response data that waits for a slow reader. It
+/// is small, because thousands of clients may read events slowly or never finish their request head. The API needs 4
+/// KiB: a name, a prefix and a cursor of 512 escaped bytes each, and an access token.
 const MAX_BUFFER: usize = 16 << 10;
-/// Larger responses count as unsent until the client has read most of them.
-const LARGE: usize = 64 << 10;
-/// The most bytes of unsent responses of one user. All users together can have twice as many.
-const MAX_UNSENT: usize = 128 << 20;
+/// A response above this size counts against [`MAX_UNSENT_BYTES`] until the client has read most of it.
+const LARGE_RESPONSE_BYTES: usize = 64 << 10;
+/// The limit for the unsent responses of one user. The limit for all users together is twice as high.
+const MAX_UNSENT_BYTES: usize = 128 << 20;
 
 /// Serves until `stop` is cancelled, then finishes the requests in progress.
 pub async fn run(listener: ClientListener, router: Router, stop: CancellationToken) {
@@ -55,7 +55,7 @@ async fn serve(
 ) -> io::Result<()> {
     let answer = async |mut request: Request<Incoming>| {
         let Some(in_progress) = activity.begin_request() else {
-            // The listener ends this task.
+            // The listener is closing this connection, and will abort this task.
             return pending().await;
         };
         if activity.user() == 0 {
@@ -63,13 +63,13 @@ async fn serve(
         }
         let Ok(mut response) = router.clone().oneshot(request).await;
         let size = HttpBody::size_hint(response.body());
-        // hyper takes a small body at once. This shortcut and one layer less for acquires and releases give 64 clients
-        // 1.05 times as many cycles.
+        // hyper takes a small body at once, so it is not split. With this shortcut, and one middleware layer less for
+        // acquires and releases, 64 clients complete 1.05 times as many lock cycles.
         if size.upper().is_some_and(|size| size <= MAX_BUFFER as u64) {
             return Ok(response);
         }
         let size = size.lower() as usize;
-        let reserved = if size <= LARGE {
+        let reserved = if size <= LARGE_RESPONSE_BYTES {
             None
         } else {
             unsent.reserve(activity.user(), size).or_else(|| {
@@ -104,27 +104,27 @@ struct Unsent {
 impl Default for Unsent {
     fn default() -> Self {
         Self {
-            of_all: Arc::new(Semaphore::new(2 * MAX_UNSENT)),
+            of_all: Arc::new(Semaphore::new(2 * MAX_UNSENT_BYTES)),
             of_user: Mutex::default(),
         }
     }
 }
 
 impl Unsent {
-    /// A place for an unsent response, until dropped. `None` if there are too many.
+    /// Reserves `bytes` for an unsent response, until the result is dropped. Returns `None` if a limit is reached.
     fn reserve(&self, user: u64, bytes: usize) -> Option<[OwnedSemaphorePermit; 2]> {
         let bytes = u32::try_from(bytes).ok()?;
         let mut users = self.of_user.lock();
         let of_user = users
             .entry(user)
-            .or_insert_with(|| Arc::new(Semaphore::new(MAX_UNSENT)));
+            .or_insert_with(|| Arc::new(Semaphore::new(MAX_UNSENT_BYTES)));
         let of_user = of_user.clone().try_acquire_many_owned(bytes).ok()?;
         let of_all = self.of_all.clone().try_acquire_many_owned(bytes).ok()?;
         Some([of_user, of_all])
     }
 }
 
-/// Gives hyper a body in small pieces, as it sends them. `kept` is dropped when it has the last one.
+/// Splits a body into small pieces, which hyper takes one by one. `kept` is dropped after the last piece.
 fn split_body<T: Send + 'static>(body: Body, kept: T) -> Body {
     let state = (body.into_data_stream(), Bytes::new(), kept);
     Body::from_stream(stream::try_unfold(
@@ -190,7 +190,7 @@ mod tests {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
         let mut response = String::new();
-        // Fails if the connection is closed for another.
+        // The write fails if the server has closed this connection to make room for a new connection.
         if stream.write_all(request.as_bytes()).await.is_ok() {
             let _ = stream.read_to_string(&mut response).await;
         }
@@ -235,9 +235,9 @@ mod tests {
     #[test]
     fn reserve_limits_the_unsent_responses_of_one_user() {
         let unsent = Unsent::default();
-        let first = unsent.reserve(1, MAX_UNSENT);
+        let first = unsent.reserve(1, MAX_UNSENT_BYTES);
         assert!(first.is_some() && unsent.reserve(1, 1).is_none());
-        let second = unsent.reserve(2, MAX_UNSENT);
+        let second = unsent.reserve(2, MAX_UNSENT_BYTES);
         assert!(second.is_some() && unsent.reserve(3, 1).is_none());
         drop(first);
         assert!(unsent.reserve(1, 1).is_some());

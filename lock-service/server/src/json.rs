@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use lock_api::{JSON_CONTENT_TYPE, POSITION_HEADER, Position, ResponseBody};
 
-/// A response with the JSON of a `T`, encoded where it was made. The type describes it in the OpenAPI document.
+/// A response whose body is an already encoded `T`. The type `T` describes the body in the OpenAPI document.
 pub struct Json<T>(Response, PhantomData<fn() -> T>);
 
 impl<T: ResponseBody> Json<T> {
@@ -14,14 +14,14 @@ impl<T: ResponseBody> Json<T> {
         Self(encoded(body.to_json()), PhantomData)
     }
 
-    /// Also tells the position at which the body is true in a header.
+    /// Like [`Json::new`], and adds a header with the log position that the body describes.
     pub fn at(position: Position, body: &T) -> Self {
         let mut response = Self::new(body);
         set_position(&mut response.0, position);
         response
     }
 
-    /// The same response, as one of several that a route can give.
+    /// Changes only the documented type, for a route that has several kinds of response.
     pub fn into_one_of<U>(self) -> Json<U> {
         Json(self.0, PhantomData)
     }
@@ -33,14 +33,14 @@ impl<T> IntoResponse for Json<T> {
     }
 }
 
-/// Tells the position at which a response is true.
+/// Adds a header with the log position that the response describes.
 pub fn set_position(response: &mut Response, position: impl ToString) {
     if let Ok(value) = HeaderValue::from_str(&position.to_string()) {
         response.headers_mut().insert(POSITION_HEADER, value);
     }
 }
 
-/// A response with JSON that another crate has encoded, so that this one does not compile the encoder.
+/// Makes a response from JSON that another crate has encoded, so that this crate need not compile the encoder.
 pub fn encoded(text: serde_json::Result<String>) -> Response {
     match text {
         Ok(text) => ([(header::CONTENT_TYPE, JSON_CONTENT_TYPE)], text).into_response(),

@@ -1,4 +1,4 @@
-//! Records the last hour of this node for the console: its requests, how long writes took, and who led.
+//! Records statistics of the last hour for the console: the number of requests, the duration of writes, and the leader.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,30 +14,31 @@ use crate::machine::LockMachine;
 use crate::metrics::{Exposition, HTTP_REQUEST_SECONDS, REDIS_COMMAND_SECONDS, SECONDS};
 
 const INTERVAL: Duration = Duration::from_secs(10);
-const SAMPLES: usize = 360;
+const MAX_SAMPLES: usize = 360;
 
-/// What clients that lock have requested since this node started.
+/// Counts of the lock requests that this node has served since it started.
 #[derive(Debug, Default, PartialEq)]
 struct Requests {
     all: u64,
     writes: u64,
-    /// Writes that took no longer than each of [`SECONDS`]. Writes never wait for a lock.
+    /// For each bound in [`SECONDS`], the number of writes that took at most this long. HTTP acquires do not count as
+    /// writes, because their duration includes the wait for the lock.
     writes_within: [u64; SECONDS.len()],
 }
 
 impl Requests {
-    /// Reads the metrics of this node, in Prometheus's text format.
+    /// Reads the counts from the metrics of this node, which are in Prometheus's text format.
     fn read(metrics: &str) -> Self {
         let mut requests = Self::default();
         for line in metrics.lines() {
-            requests.add(line);
+            requests.add_line(line);
         }
         requests
     }
 
-    /// Adds a line such as `palisade_http_request_seconds_bucket{route="/v1/renew",le="0.005"} 17`. Others count
-    /// nothing.
-    fn add(&mut self, line: &str) -> Option<()> {
+    /// Adds the count in a line such as `palisade_http_request_seconds_bucket{route="/v1/renew",le="0.005"} 17`.
+    /// Ignores lines about other metrics or other requests.
+    fn add_line(&mut self, line: &str) -> Option<()> {
         let metric = line
             .strip_prefix(HTTP_REQUEST_SECONDS)
             .or_else(|| line.strip_prefix(REDIS_COMMAND_SECONDS))?;
@@ -55,19 +56,20 @@ impl Requests {
             self.writes += if is_write { count } else { 0 };
         } else if is_write && labels.starts_with("_bucket") {
             let bound: f64 = labels.rsplit('"').nth(1)?.parse().ok()?;
-            let within = SECONDS.iter().position(|seconds| *seconds == bound)?;
-            self.writes_within[within] += count;
+            let bucket = SECONDS.iter().position(|seconds| *seconds == bound)?;
+            self.writes_within[bucket] += count;
         }
         Some(())
     }
 
-    /// The 99th percentile of the writes after `earlier`, within the width of a bucket; `None` if there are none.
+    /// Returns the 99th percentile of the durations of the writes since `earlier`, rounded up to the bound of its
+    /// bucket. Returns `None` if there were no writes.
     fn write_p99_seconds(&self, earlier: &Self) -> Option<f64> {
         let writes = self.writes - earlier.writes;
         let within = self.writes_within.iter().zip(earlier.writes_within);
         let mut within = within.map(|(now, before)| now - before);
-        let found = within.position(|within| within * 100 >= writes * 99);
-        (writes > 0).then(|| SECONDS[found.unwrap_or(SECONDS.len() - 1)])
+        let bucket = within.position(|within| within * 100 >= writes * 99);
+        (writes > 0).then(|| SECONDS[bucket.unwrap_or(SECONDS.len() - 1)])
     }
 }
 
@@ -77,12 +79,12 @@ pub struct LastHour(Arc<Mutex<VecDeque<Sample>>>);
 struct Sample {
     requests: u64,
     write_p99_seconds: Option<f64>,
-    /// The leader that this node knew.
+    /// The name of the leader at the end of the interval, if this node knew it.
     leader: Option<String>,
 }
 
 impl LastHour {
-    /// One value for each interval, oldest first.
+    /// Returns the samples as JSON. Each list has one value for each interval, oldest first.
     pub fn view(&self) -> Value {
         let samples = self.0.lock();
         json!({
@@ -110,7 +112,7 @@ impl LastHour {
             };
             earlier = requests;
             let mut samples = self.0.lock();
-            if samples.len() == SAMPLES {
+            if samples.len() == MAX_SAMPLES {
                 samples.pop_front();
             }
             samples.push_back(sample);

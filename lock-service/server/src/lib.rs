@@ -1,14 +1,14 @@
 //! Runs a node of Palisade, the lock service. The binary is `palisaded`.
 //!
 //! This crate connects the HTTP API with the Raft group (`raft-core`) and the rules of locks (`lock-model`). A request
-//! takes this way:
+//! passes through these parts:
 //!
 //! ```text
 //! routes -> service -> Node::propose -> (Raft) -> LockMachine::apply -> EntryOutcome -> service -> routes
 //! ```
 //!
-//! If a request is queued for a lock, it waits in `waiters` for its grant. Clients of Redis use another port, `redis`,
-//! with the same service.
+//! If a request is queued for a lock, it waits in `waiters` for its grant. Redis clients connect to a separate port.
+//! The module `redis` serves them, and uses the same `service`.
 //!
 //! Where to find what:
 //!

@@ -33,7 +33,7 @@ impl LockMachine {
     }
 }
 
-/// The time at which an entry is applied: its stamp, unless a bug is planted.
+/// Returns the cluster time of an entry. This is the entry's stamp, unless a bug is planted.
 fn now(stamp: u64) -> Timestamp {
     if is_planted(ServiceBug::WallClockInApply) {
         Timestamp(stamp.max(unix_ms()))
@@ -71,15 +71,17 @@ impl StateMachine for LockMachine {
         self.context
             .deadline_timer
             .update(self.table.next_deadline());
-        // Before anybody learns that the access tokens have changed.
+        // Update the access tokens now, before any client learns that they have changed.
         self.context.auth.update_from(&self.table);
         if std::mem::take(&mut self.is_restored) {
-            // Not in `restore`: proposals that are made before the new table is in use get no response.
+            // `restore` is too early for this: waiters would propose before the new table is in use, and get no
+            // response.
             self.context.waiters.notify_state_replaced();
         }
         self.context.waiters.notify(&outcome.events);
         if let Command::ReportAttempts { attempts, .. } = &command {
-            // The client may have an earlier attempt on this node, or this node was thought to be lost.
+            // If the lock table believes that a client is away while it still waits on this node, propose its request
+            // again. The client may have an earlier attempt here, or this node was wrongly reported as lost.
             for attempt in attempts {
                 if self.table.is_client_away(attempt.lease, attempt.request) {
                     let waiters = &self.context.waiters;
@@ -121,8 +123,7 @@ impl StateMachine for LockMachine {
         }
     }
 
-    /// Moves cluster time forward before a handover, which otherwise extends leases by more than its own
-    /// duration.
+    /// Advances cluster time before a handover. Otherwise, leases would be extended by more than the handover takes.
     fn before_handover(&self) -> Option<Command> {
         self.table.next_deadline().map(|_| Command::Tick)
     }

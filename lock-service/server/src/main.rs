@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-/// The system's allocator returns a large table's memory in pauses of up to 36 ms, in line with apply.
+/// With the system's allocator, freeing a large lock table delays the next applied entry by up to 36 ms.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

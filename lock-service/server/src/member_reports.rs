@@ -1,5 +1,5 @@
-//! Collects what the members of the cluster report about themselves. One task asks for it all the time, so that `GET
-//! /v1/cluster` answers without asking anybody.
+//! Collects what the members of the cluster report about themselves. One task polls the members, so that
+//! `GET /v1/cluster` can answer without asking them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::machine::LockMachine;
 
-/// Pause between two rounds of questions.
+/// The pause after all members were polled.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A member that does not answer within this time is unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
@@ -28,7 +28,7 @@ pub struct Report {
 pub struct MemberReports(Arc<Mutex<BTreeMap<NodeId, Report>>>);
 
 impl MemberReports {
-    /// `None` if the member did not answer the last question.
+    /// Returns the member's report, or `None` if the member did not answer the last poll.
     pub fn of(&self, member: NodeId) -> Option<Report> {
         self.0.lock().get(&member).cloned()
     }
@@ -46,7 +46,7 @@ impl MemberReports {
         }
     }
 
-    /// Returns the member if it answers.
+    /// Asks one member and stores its report. Returns the member's id if it answered.
     async fn ask(&self, node: &Node<LockMachine>, member: NodeId) -> Option<NodeId> {
         let progress = node.progress_of(member, ANSWER_TIMEOUT).await?;
         let at = Instant::now();

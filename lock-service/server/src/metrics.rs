@@ -1,4 +1,4 @@
-//! Metrics of the lock service, and their output for Prometheus together with those of `raft_core`.
+//! Defines the metrics of the lock service, and renders them for Prometheus together with the metrics of `raft_core`.
 //!
 //! Labels are routes, statuses and error codes, never lock names, owners or secrets.
 
@@ -120,7 +120,7 @@ impl Exposition {
         Ok(exposition)
     }
 
-    /// A recorder that gets no metrics, because a process can only have one.
+    /// Creates a recorder that is not installed and gets no metrics. A process can install only one recorder.
     #[cfg(test)]
     pub fn unused() -> Self {
         Self {
@@ -144,7 +144,7 @@ impl Exposition {
     }
 }
 
-/// Sets the gauges that show the lock table. Which access token uses most of a quota: `GET /v1/cluster/quota`.
+/// Sets the gauges of the lock table. They name no access token: `GET /v1/cluster/quota` shows who uses a quota.
 #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
 pub(crate) fn set_table_gauges(table: &LockTable, quota: &QuotaResponse, oldest_lock_ms: u64) {
     let counts = table.counts();
@@ -191,8 +191,8 @@ pub(crate) fn set_request_gauges(waiting_requests: usize, watches: usize) {
     gauge!(WATCHES).set(watches as f64);
 }
 
-/// This node accepts the access tokens of a file with this hash; zeros without one. A gauge holds 6 bytes of it
-/// exactly.
+/// Publishes the first 6 bytes of the --auth-file's hash, which fit into a gauge exactly. `hash` is zero without a
+/// file.
 #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
 pub(crate) fn auth_file_loaded(hash: [u8; 32]) {
     let first = hash.iter().take(6);
@@ -200,12 +200,12 @@ pub(crate) fn auth_file_loaded(hash: [u8; 32]) {
     gauge!(AUTH_FILE_HASH).set(number as f64);
 }
 
-/// Counts events as they are applied.
 #[derive(Clone, Debug)]
 pub(crate) struct EventCounters {
     granted: Counter,
     expired: Counter,
-    /// Of clients that speak Redis. They often let locks expire on purpose.
+    /// Expired locks of Redis clients. They are counted separately, because these clients often let locks expire on
+    /// purpose.
     redis_expired: Counter,
     forced: Counter,
 }
@@ -245,7 +245,7 @@ pub fn measure_redis(command: &str, began: Instant, failed: bool) {
         .record(began.elapsed());
 }
 
-/// The error code of a response.
+/// Carries the error code of a response to the metrics and traces, as an extension of the response.
 #[derive(Clone)]
 pub struct AnsweredCode(pub Arc<ErrorCode>);
 

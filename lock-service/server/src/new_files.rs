@@ -1,4 +1,4 @@
-//! Writes files and folders that appear whole or not at all.
+//! Writes files and folders atomically: they appear complete, or not at all.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write};
@@ -7,11 +7,11 @@ use std::path::Path;
 
 use tempfile::{NamedTempFile, TempDir};
 
-/// A folder that is being written under a temporary name. It is removed when this is dropped.
+/// A folder that is being written under a temporary name. If it is dropped before it is finished, it is removed.
 pub struct NewFolder(TempDir);
 
 impl NewFolder {
-    /// Begins a folder that will be `path`.
+    /// Creates a temporary folder beside `path`. [`NewFolder::finish`] renames it.
     pub fn create(path: &Path) -> Result<Self, String> {
         if path.file_name().is_none() {
             let path = path.display();
@@ -23,7 +23,7 @@ impl NewFolder {
         partial.map_err(|error| cannot("create", path, &error))
     }
 
-    /// As [`NewFolder::create`], if nothing has that name yet.
+    /// Like [`NewFolder::create`], but fails if `path` exists.
     pub fn create_new(path: &Path) -> Result<Self, String> {
         if path.exists() {
             let path = path.display();
@@ -36,7 +36,7 @@ impl NewFolder {
         self.0.path()
     }
 
-    /// Gives the folder its name. Never replaces anything but an empty folder.
+    /// Renames the folder to `path`. Fails if `path` exists, unless it is an empty folder.
     pub fn finish(self, path: &Path, mode: u32) -> Result<(), String> {
         let finish = || {
             fs::set_permissions(self.path(), Permissions::from_mode(mode))?;
@@ -58,7 +58,7 @@ pub fn create_folder(path: &Path, mode: u32) -> Result<(), String> {
 pub fn write_file(path: &Path, mode: u32, text: &str) -> Result<(), String> {
     write_partial(path, mode, text)
         .and_then(|partial| {
-            // Reserves the name, because not every file system can rename a file without replacing another.
+            // Fail if the name is taken. Not every file system has a rename that refuses to replace a file.
             File::create_new(path)?;
             Ok(partial.persist(path)?)
         })
@@ -66,7 +66,7 @@ pub fn write_file(path: &Path, mode: u32, text: &str) -> Result<(), String> {
         .map_err(|error| cannot("write", path, &error))
 }
 
-/// Replaces a file, or changes nothing.
+/// Replaces a file atomically.
 pub fn replace_file(path: &Path, mode: u32, text: &str) -> Result<(), String> {
     write_partial(path, mode, text)
         .and_then(|partial| Ok(partial.persist(path)?))

@@ -1,4 +1,4 @@
-//! Holds what the lock table of a node shares with the node's tasks. It stays when a snapshot replaces the table.
+//! Holds what the state machine shares with the node's tasks. The context survives when a snapshot replaces the table.
 
 use std::sync::Arc;
 
@@ -19,14 +19,13 @@ pub struct NodeContext {
     pub auth: Arc<Auth>,
     /// Notified when the table has new events.
     pub new_events: Arc<Notify>,
-    /// Check the model's invariants after every entry, and stop this node if one is broken. Slow: for
-    /// tests.
+    /// Whether to check the model's invariants after every entry, and to stop if one is broken. Slow, only for tests.
     pub check_invariants: bool,
     /// Where to record each entry and its outcome, before anybody sees the outcome.
     pub record: Option<AppliedRecord>,
 }
 
-/// Wakes the ticker if a deadline appears that is earlier than the one it waits for.
+/// Wakes the ticker if a new deadline is earlier than the deadline that the ticker waits for.
 #[derive(Clone, Debug, Default)]
 pub struct DeadlineTimer {
     waits_for: Arc<Mutex<Option<Timestamp>>>,
@@ -34,12 +33,12 @@ pub struct DeadlineTimer {
 }
 
 impl DeadlineTimer {
-    /// The ticker will wake up at `at` by itself.
+    /// Records that the ticker will wake up at `at` by itself.
     pub fn set(&self, at: Timestamp) {
         *self.waits_for.lock() = Some(at);
     }
 
-    /// Waits for a deadline before the one that was [set](Self::set). Cancellation safe.
+    /// Waits until a deadline appears that is earlier than the time given to [`Self::set`]. Cancellation safe.
     pub async fn fired(&self) {
         self.earlier.notified().await;
     }

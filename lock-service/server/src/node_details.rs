@@ -34,7 +34,7 @@ impl NodeDetails {
         }
     }
 
-    /// Reads the certificate for peers, as each new connection does. Blocking.
+    /// Returns the details. Reads the certificate for peers from disk, as each new peer connection does. Blocking.
     pub fn read(&self, node_id: NodeId, auth: &Auth) -> NodeResponse {
         NodeResponse {
             node_id,
@@ -44,15 +44,15 @@ impl NodeDetails {
                 .http_certificate
                 .as_ref()
                 .map(|certificate| certificate.expires_at().as_secs()),
-            peer_certificate_expires: self.peer_tls.as_ref().and_then(certificate_end),
+            peer_certificate_expires: self.peer_tls.as_ref().and_then(certificate_expiry),
             auth_file_hash: auth.file_fingerprint(),
             settings: self.settings.clone(),
         }
     }
 }
 
-/// When the certificate for peers ends, in Unix time; `None` if its files cannot be used.
-fn certificate_end(tls: &MutualTls) -> Option<u64> {
+/// Returns when the certificate for peers expires, in Unix time, or `None` if its files cannot be used.
+fn certificate_expiry(tls: &MutualTls) -> Option<u64> {
     let read = |pem: &Pem| match pem {
         Pem::Text(text) => Some(text.clone()),
         Pem::File(path) => read_certificate_file("", path).ok(),

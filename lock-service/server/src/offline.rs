@@ -15,10 +15,9 @@ use crate::machine::LockMachine;
 use crate::node_context::NodeContext;
 use crate::setting_values as values;
 
-/// Flags of `palisaded verify`.
 #[derive(Args, Clone, Debug)]
 pub struct VerifyArgs {
-    /// Data directory of a stopped node [default: that in --config, or ./palisade-data]
+    /// Data directory of a stopped node [default: `data_dir` in --config, or ./palisade-data]
     #[arg(long, env = "PALISADE_DATA_DIR", value_name = "DIR", value_parser = values::path())]
     data_dir: Option<PathBuf>,
 
@@ -49,10 +48,9 @@ pub enum Verdict {
     Unknown = 2,
 }
 
-/// Checks a data directory or a backup and prints the result: checksums, the order of the log, the synced
-/// mark, and whether this build can read all commands and the snapshot. Unless the output is JSON, problems go to
-/// standard error. Blocking.
-/// Fails with [`io::ErrorKind::InvalidInput`] if --config cannot be used.
+/// Checks a data directory or a backup, and prints the result. It checks the checksums, the order of the log, the
+/// synced mark, and whether this build can read all commands and the snapshot. Unless the output is JSON, problems go
+/// to standard error. Fails with [`io::ErrorKind::InvalidInput`] if --config cannot be used. Blocking.
 pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
     let machine = LockMachine::new(NodeContext::default());
     let (kind, path, seen) = match &args.backup {
@@ -102,14 +100,14 @@ pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
         writeln!(out, "{name:12}{value}")?;
     }
     for problem in seen.problems {
-        // Scripts discard the output, and cron mails the errors.
+        // Use standard error, because scripts often discard standard output, and cron mails standard error.
         let _ = writeln!(io::stderr(), "problem     {problem}");
     }
     writeln!(out, "{verdict}")?;
     Ok(verdict)
 }
 
-/// What was checked, for programs and for people.
+/// The result of a check, as JSON for programs and as lines for people.
 struct Description {
     json: Value,
     lines: Vec<(&'static str, String)>,
@@ -194,7 +192,7 @@ fn describe(seen: Inspection) -> Description {
             lines.push(("member", line));
         }
     }
-    // Then what it has stored: the log, the synced mark and the snapshot.
+    // Then what the node has stored: the log, the synced mark and the snapshot.
     let json = |at: Option<LogPosition>| at.map(|at| json!({"term": at.term, "index": at.index}));
     let text = |at: Option<LogPosition>| {
         or_none(at.map(|at| format!("index {} (term {})", at.index, at.term)))

@@ -1,8 +1,8 @@
 //! Finds out how long the oldest lock has been held, for metrics.
 //!
-//! The lock table has no index of that. Going through all leases for each scrape would be slow, so the
-//! oldest holds are remembered: later grants are younger, and the next walk is due when all of these have
-//! ended. The walk reads a copy of the table on a thread of its own.
+//! The lock table has no index by age, and a scan of all leases for each scrape would be slow. So this module remembers
+//! the oldest holds that a scan has found. All later grants are younger, so the next scan is needed only when all
+//! remembered holds have ended. The scan reads a copy of the table on a separate thread.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 
 use crate::machine::LockMachine;
 
-const REMEMBERED: usize = 64;
+const REMEMBERED_HOLDS: usize = 64;
 
 #[derive(Clone, Default)]
 pub struct OldestLock(Arc<Mutex<Vec<HeldSince>>>);
@@ -29,12 +29,12 @@ impl OldestLock {
             return held_ms;
         }
         let table = node.read(|machine| machine.table.clone());
-        let walked = tokio::task::spawn_blocking(move || {
-            let oldest = table.oldest_holds(REMEMBERED);
+        let scanned = tokio::task::spawn_blocking(move || {
+            let oldest = table.oldest_holds(REMEMBERED_HOLDS);
             let held_ms = oldest.first().and_then(|held| table.held_ms(held));
             (oldest, held_ms)
         });
-        let Ok((found, held_ms)) = walked.await else {
+        let Ok((found, held_ms)) = scanned.await else {
             return 0;
         };
         *oldest = found;

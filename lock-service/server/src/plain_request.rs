@@ -1,15 +1,15 @@
-//! Answers requests that use no TLS on a port that requires it, and says what is wrong. Otherwise, people would see an
-//! invalid response.
+//! Answers a request without TLS on a TLS port with an explanation. Otherwise, people would only see an invalid
+//! response.
 //!
-//! Requests of the API get that invalid response nevertheless: clients know what it means, and try the next node.
+//! API requests get no explanation: the client libraries recognise the invalid response, and try the next node.
 
 use std::io;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
 
-/// How much of a request is searched for the header `host`.
-const SEEN_BYTES: usize = 1_024;
+/// How many bytes of a request are searched for the header `host`.
+const PEEKED_BYTES: usize = 1_024;
 /// How much more of a request is read and discarded. Unread data would make the kernel reset the
 /// connection, and the client could miss the answer.
 const DISCARDED_BYTES: u64 = 8 << 10;
@@ -17,7 +17,7 @@ const DISCARDED_BYTES: u64 = 8 << 10;
 /// Answers a request that was sent without TLS, in HTTP or the Redis protocol. Returns `false`, and reads nothing, if
 /// the client begins a handshake or uses the API. `address` is where this node serves HTTPS.
 pub async fn answer_without_tls(stream: &mut TcpStream, address: &str) -> io::Result<bool> {
-    let mut begin = [0; SEEN_BYTES];
+    let mut begin = [0; PEEKED_BYTES];
     let bytes = stream.peek(&mut begin).await?;
     let Some(answer) = answer(&String::from_utf8_lossy(&begin[..bytes]), address) else {
         return Ok(false);

@@ -1,7 +1,7 @@
-//! Bugs that `palisade-jepsen self-test` must find, and planting one of them at start.
+//! Defines the bugs that `palisade-jepsen self-test` must find, and activates one of them when the node starts.
 //!
-//! Only builds with the cargo feature `planted-bugs` contain them, which `--version` says. In other builds,
-//! `is_planted` is always `false`, and the lock model is used as it is.
+//! Only builds with the cargo feature `planted-bugs` contain the bugs, and their `--version` says so. In other builds,
+//! `is_planted` is always `false`, and the lock model is used unchanged.
 
 #[cfg(not(feature = "planted-bugs"))]
 use lock_model::{Command, Entry, EntryOutcome, Frozen, LockTable};
@@ -10,11 +10,11 @@ use raft_core::SyncPolicy;
 /// A bug outside of the lock model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServiceBug {
-    /// A linearizable read reads what this node happens to have applied.
+    /// A linearizable read returns this node's applied state, which can be outdated.
     ReadsWithoutReadIndex,
     /// A renewal is answered before it is committed.
     RenewalBeforeCommit,
-    /// An entry is applied at each node's own wall clock.
+    /// Each node applies entries with the time of its own wall clock.
     WallClockInApply,
     /// A vote is kept in memory only.
     #[cfg(feature = "planted-bugs")]
@@ -45,7 +45,7 @@ pub const WARNING: &str = if cfg!(feature = "planted-bugs") {
     ""
 };
 
-/// How the log is synced, if that is the planted bug.
+/// Returns the faulty sync policy, if the planted bug is about syncing.
 pub(crate) fn sync_policy() -> Option<SyncPolicy> {
     if is_planted(ServiceBug::LogNotSynced) {
         return Some(SyncPolicy::Never);

@@ -1,4 +1,4 @@
-//! Turns refusals and failures into the errors that clients see, in `application/problem+json`. Each says what
+//! Turns refusals and failures into the errors that clients see, in `application/problem+json`. Each error says what
 //! happened, what that means for the request, and what to do.
 
 use axum::http::{HeaderValue, StatusCode, header};
@@ -136,7 +136,7 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
         Refusal::MinimumHoldTooLong { .. } | Refusal::MinimumHoldNotExclusive { .. } => {
             invalid("minimum_hold_ms", "")
         }
-        // Clients that speak Redis get the last two, and see no error code.
+        // Only Redis clients get `LockDiffers` and `SecretNeeded`, and they do not see the error code.
         Refusal::NeedsModelVersion { .. }
         | Refusal::LockDiffers { .. }
         | Refusal::SecretNeeded { .. } => plain(ErrorCode::InvalidRequest, ""),
@@ -267,7 +267,7 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
     }
 }
 
-/// Names what keeps a lock from being granted.
+/// Adds to `problem` why the lock cannot be granted.
 pub fn blocked(problem: Problem, obstacle: Obstacle) -> Problem {
     Problem {
         lock: Some(obstacle.lock),
@@ -279,7 +279,7 @@ pub fn blocked(problem: Problem, obstacle: Obstacle) -> Problem {
     }
 }
 
-/// What keeps a lock from being granted. `detail` is a sentence that begins with its name.
+/// Describes why a lock cannot be granted. The field `detail` is a sentence that begins with the lock's name.
 pub fn obstacle(lock: &LockName, reason: &LockHeldReason) -> Obstacle {
     let mut holder = None;
     let (reason, remaining_ms, why) = match reason {

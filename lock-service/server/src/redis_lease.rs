@@ -2,15 +2,15 @@
 
 use lock_model::LeaseId;
 
-/// How these ids begin. The ids of other leases are hashes of secrets.
-const BEGIN: &[u8] = b"redis";
+/// The ids of Redis leases begin with these bytes. The ids of other leases are hashes of secrets.
+const ID_PREFIX: &[u8] = b"redis";
 
 pub fn new_redis_lease() -> LeaseId {
     let mut id: [u8; 16] = rand::random();
-    id[..BEGIN.len()].copy_from_slice(BEGIN);
+    id[..ID_PREFIX.len()].copy_from_slice(ID_PREFIX);
     LeaseId(id)
 }
 
 pub fn is_redis_lease(lease: LeaseId) -> bool {
-    lease.0.starts_with(BEGIN)
+    lease.0.starts_with(ID_PREFIX)
 }

@@ -1,8 +1,8 @@
 //! `palisaded restore`: creates the data directory of a new cluster's first node from a backup.
 //!
-//! It works offline. The restored state has `Command::Restore` applied: every lease has ended, fencing tokens
-//! are raised, and no lock is granted for a while. Access tokens end too, unless they are named, because the backup may
-//! have some that were removed later.
+//! The command works offline. It applies `Command::Restore` to the state in the backup: every lease ends, fencing
+//! tokens are raised, and no lock is granted for a while. Access tokens end too, unless --keep-tokens names them,
+//! because the backup may contain access tokens that were removed later.
 
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
@@ -21,17 +21,16 @@ use crate::node_context::NodeContext;
 use crate::restored_tokens::RestoredTokens;
 use crate::setting_values as values;
 
-/// Half of all fencing tokens: the default floor reaches it in the year 2106.
+/// Half of the highest fencing token. The default floor reaches this value in the year 2106.
 const HIGHEST_TOKEN_FLOOR: Token = Token(Token::MAX.0 / 2);
 
-/// Flags of `palisaded restore`.
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
     /// Backup file, from `palisade backup` or `GET /v1/cluster/backup`
     #[arg(long, value_name = "FILE")]
     pub backup: PathBuf,
 
-    /// Empty data directory for the first node of the new cluster [default: that in --config]
+    /// Empty data directory for the first node of the new cluster [default: `data_dir` in --config]
     #[arg(
         long,
         env = "PALISADE_DATA_DIR",
@@ -45,21 +44,21 @@ pub struct RestoreArgs {
     #[arg(long, env = "PALISADE_CONFIG", value_name = "FILE", value_parser = values::path())]
     pub config: Option<PathBuf>,
 
-    /// Issue only fencing tokens above this one. It can only raise the default, 2^20 for each second since 1970, which
-    /// is above all fencing tokens that the old cluster has issued
-    #[arg(long, value_name = "TOKEN", value_parser = values::whole::<u64>)]
+    /// Issue only fencing tokens above this number. It must not be lower than the default, which is 2^20 for each
+    /// second since 1970. The default is above all fencing tokens that the old cluster has issued
+    #[arg(long, value_name = "TOKEN", value_parser = values::whole_number::<u64>)]
     pub token_floor: Option<u64>,
 
     /// Grant no locks for this long, in milliseconds, because locks granted after the backup may still be
     /// held [default: the longest TTL that the backup's settings allow, or that one of its leases has]
-    #[arg(long, value_name = "MS", value_parser = values::whole::<u64>)]
+    #[arg(long, value_name = "MS", value_parser = values::whole_number::<u64>)]
     pub hold_ms: Option<u64>,
 
-    /// Keep these access tokens of the backup. The others end, because some may have been removed or replaced since
+    /// Keep these access tokens valid. All others end, because they may have been removed or replaced after the backup
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub keep_tokens: Vec<String>,
 
-    /// New file for the access token of an administrator, unless --keep-tokens names one
+    /// File to create for an administrator's new access token. Not used if --keep-tokens names an administrator
     #[arg(long, value_name = "FILE", default_value = "restored-admin.token")]
     pub admin_token: PathBuf,
 }
@@ -151,7 +150,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         );
     }
     if without_expiry > 0 {
-        // No time without grants is long enough for their holders.
+        // These holders never give up their locks, so no waiting time is long enough.
         tracing::warn!(
             "{without_expiry} locks of the backup never expire, and are free after that time: stop their old holders \
              first"
@@ -160,14 +159,14 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
     Ok(hold)
 }
 
-/// For how long old holders can believe in their locks, unless these never expire.
+/// Returns how long old holders may still believe that they hold their locks. Ignores leases that never expire.
 fn longest_ttl_ms(table: &LockTable) -> u64 {
     let ttls = table.leases(None).map(|lease| lease.ttl_ms);
     let longest = ttls.filter(|ttl_ms| *ttl_ms != NEVER_MS).max();
     longest.unwrap_or(0).max(table.settings().ttl_max_ms)
 }
 
-/// The fencing token floor is only above all old fencing tokens if this machine's clock is right.
+/// Fails if this machine's clock is behind the backup. The floor could then be lower than old fencing tokens.
 fn check_clock(backup: &BackupInfo) -> Result<(), String> {
     let now = unix_ms();
     if now >= backup.taken_unix_ms {
@@ -196,7 +195,7 @@ mod tests {
     async fn restore_hold_outlasts_the_longest_lease() {
         let folder = tempfile::tempdir().unwrap();
         let service = cluster(&folder.path().join("old"), ModelVersion::LATEST).await;
-        // Nobody may get a lock before this lease has ended, though new ones have to be shorter.
+        // Nobody may get a lock before this lease has ended, although the settings then allow only shorter leases.
         open_lease(&service, 1_800_000).await;
         let settings = Settings {
             ttl_max_ms: 20_000,

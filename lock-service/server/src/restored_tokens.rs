@@ -1,8 +1,8 @@
 //! Decides which access tokens stay valid in a restored cluster.
 //!
-//! A backup can have access tokens that were removed or replaced after it was made, perhaps because somebody else had
-//! them. So only those that the administrator names stay valid. If no administrator's access token is among them, one
-//! gets a new access token.
+//! A backup can contain access tokens that were removed or replaced later, perhaps because they were stolen. So only
+//! the access tokens in --keep-tokens stay valid. If none of these belongs to an administrator, one administrator gets
+//! a new access token.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use lock_model::{LockTable, Role, TokenChange};
 use crate::auth;
 use crate::new_files::write_file;
 
-/// What happens to the access tokens of a backup that has some.
+/// What the restore does with the access tokens of a backup.
 pub struct RestoredTokens {
     kept: Vec<Principal>,
     ended: Vec<Principal>,
@@ -83,12 +83,12 @@ impl RestoredTokens {
             fs::read_to_string(path).is_ok_and(|found| found.trim() == token)
         });
         if is_own {
-            // The error that is reported came first.
+            // Ignore a failure here: the caller reports the earlier error.
             let _ = fs::remove_file(path);
         }
     }
 
-    /// Logs which access tokens are valid, and how to go on.
+    /// Logs which access tokens are valid, and what to do next.
     pub fn explain(&self, path: &Path) {
         if let Some((name, _)) = &self.new {
             tracing::warn!(

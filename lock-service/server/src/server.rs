@@ -32,14 +32,14 @@ use crate::routes::{Shared, router};
 use crate::service::Service;
 use crate::traces::{Exporter, SpanRecorder};
 
-/// Connections on the Redis port that wait to be accepted.
+/// How many connections to the Redis port can wait to be accepted.
 const BACKLOG: u32 = 1_024;
 /// How long a node tries to catch up with the cluster before it serves requests.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// When the server stops, open requests have this long to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// HTTP connections are closed if they are without a request for this long. Load balancers that keep them for longer
-/// than that answer with 502 now and then; they keep them for a minute (nginx, AWS) to ten (Google Cloud).
+/// HTTP connections are closed after this long without a request. A load balancer that keeps idle connections for
+/// longer sometimes answers with 502. nginx and AWS keep them for one minute, Google Cloud for ten minutes.
 const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(620);
 
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +68,7 @@ async fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
     listener.map_err(|error| ServeError::Listen { address, error })
 }
 
-/// Binds an address, which rejects connections for now.
+/// Binds an address without listening on it. Connections are refused until the caller listens.
 fn bind(address: SocketAddr) -> Result<TcpSocket, ServeError> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()
@@ -93,10 +93,10 @@ pub async fn run(
 ) -> Result<(), ServeError> {
     let http_listener = listen(config.listen_http).await?;
     let peer_listener = listen(config.listen_peer).await?;
-    // Clients that speak the Redis protocol try another node until this one can serve them.
+    // Do not listen on the Redis port yet, so that its clients try another node until this node can serve them.
     let redis_socket = config.listen_redis.map(bind).transpose()?;
     let protection = Protection::open(&config)?;
-    // Start what needs no cluster. These tasks end with this function.
+    // Start the tasks that need no cluster. They end when this function returns.
     let mut background = JoinSet::new();
     background.spawn(protection.clone().reload_on_hangup());
     background.spawn(exposition.clone().upkeep());
@@ -108,7 +108,7 @@ pub async fn run(
     let app = Arc::new(Shared::new(exposition.clone(), auth, details));
     // Accept clients from now on. Until the node has started, they get 503.
     let stopping = CancellationToken::new();
-    // Both kinds of clients together.
+    // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
     let max_connections = max_connections() / if redis_socket.is_some() { 2 } else { 1 };
     let accept = |listener, idle_timeout| ClientListener {
         listener,
@@ -122,7 +122,7 @@ pub async fn run(
     clients.spawn(http_server::run(listener, router, stopping.clone()));
 
     tokio::pin!(shutdown);
-    // Start the node. That takes as long as its peers are missing.
+    // Start the node. This waits until the peers that it needs are available.
     let started = tokio::select! {
         started = start_node(&config, peer_listener, &protection.auth) => Some(started?),
         () = &mut shutdown => None,
@@ -147,12 +147,12 @@ pub async fn run(
             auth: context.auth,
         };
         let ticker = background.spawn(ticker.run());
-        // Catch up first, because access tokens may have ended while this node was down. Serve even if that fails:
-        // without a quorum, nobody can change anything, and people want to see why.
+        // Catch up first, because access tokens may have ended while this node was down. Serve even if catching up
+        // fails: without a majority, nobody can change anything, and people want to see why.
         let _ = node.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
         app.serve(service.clone());
         if let Some(socket) = redis_socket {
-            // Programs keep their connections to Redis.
+            // No idle timeout, because Redis clients keep their connections open.
             let listener = accept(socket.listen(BACKLOG)?, None);
             let (service, auth) = (service.clone(), protection.auth.clone());
             let (must_expire, stop) = (config.redis_must_expire, stopping.clone());
@@ -256,7 +256,7 @@ impl Protection {
     }
 }
 
-/// Waits for the servers of clients, which have been told to stop.
+/// Waits until the HTTP server and the Redis server have finished their requests. Both must have been told to stop.
 async fn drain_clients(mut clients: JoinSet<()>) -> Result<(), ServeError> {
     let ended = async {
         while let Some(ended) = clients.join_next().await {
@@ -279,7 +279,7 @@ async fn stop_node(node: &Node<LockMachine>) -> Result<(), ServeError> {
 /// Bootstraps a cluster of one node in an empty data directory; `run` then serves it.
 pub async fn init(config: &ServeConfig) -> Result<(), ServeError> {
     if let Start::InitialPeers(_) | Start::Join(_) = config.node.start {
-        // Each machine would have a cluster of its own, and all could hold the same lock.
+        // Otherwise, each machine would create its own cluster, and each cluster could grant the same lock.
         return Err(ServeError::Settings(
             "`init` makes a cluster of this node alone, but its settings name other nodes in `initial_peers` or `join`. \
              To make or join a cluster of several nodes, start `palisaded serve` on each of them, without `init`"

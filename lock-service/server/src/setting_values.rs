@@ -1,5 +1,5 @@
-//! Parses the values of settings as people type and save them. For example, `docker --env-file` keeps quotes, lists get
-//! a space after the comma, and addresses are copied with their `http://`.
+//! Parses the values of settings, and tolerates common variations: quotes around a value (`docker --env-file` does not
+//! remove them), a space after a comma in a list, and `http://` before an address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use user_input::{split_list, unquote};
 
 use crate::auth::FileRole;
 
-/// The largest integer up to which floating-point numbers are exact.
+/// An `f64` represents all integers up to this one exactly.
 pub(crate) const MAX_EXACT: f64 = FencingToken::MAX.0 as f64;
 
 pub(crate) fn text(text: &str) -> Result<String, String> {
@@ -33,8 +33,8 @@ pub(crate) fn role() -> impl TypedValueParser<Value = FileRole> {
     PossibleValuesParser::new(FileRole::all().map(FileRole::as_str)).try_map(FileRole::try_from)
 }
 
-/// Parses a whole number. Helm writes large ones as `2.68435456e+08`.
-pub(crate) fn whole<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
+/// Parses a whole number. Accepts an exponent, because Helm writes large numbers like `2.68435456e+08`.
+pub(crate) fn whole_number<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
     let text = unquote(text);
     let with_exponent = || {
         let number: f64 = text.parse().ok()?;
@@ -45,7 +45,7 @@ pub(crate) fn whole<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, &'static
     text.parse().ok().or_else(with_exponent).ok_or(expected)
 }
 
-/// Parses a date with a time, in UTC unless it has an offset. A date alone means the end of that day.
+/// Parses a date and time. Without an offset, the time is in UTC. A date without a time means the end of that day.
 pub(crate) fn time_limit(text: &str) -> Result<SystemTime, &'static str> {
     let expected = "expected a date with a time, for example 2027-01-31T08:00:00Z";
     let parsed: Datetime = unquote(text).parse().map_err(|_| expected)?;
@@ -59,12 +59,12 @@ pub(crate) fn time_limit(text: &str) -> Result<SystemTime, &'static str> {
     let seconds = Duration::from_secs(time.second.unwrap_or_default().into());
     let local =
         start_of_day + minutes(60 * u64::from(time.hour) + u64::from(time.minute)) + seconds;
-    let ahead = match parsed.offset {
+    let offset_minutes = match parsed.offset {
         Some(Offset::Custom { minutes }) => minutes,
         Some(Offset::Z) | None => 0,
     };
-    let difference = minutes(ahead.unsigned_abs().into());
-    let utc = if ahead > 0 {
+    let difference = minutes(offset_minutes.unsigned_abs().into());
+    let utc = if offset_minutes > 0 {
         local.checked_sub(difference)
     } else {
         local.checked_add(difference)
@@ -77,7 +77,7 @@ pub(crate) fn ratio(text: &str) -> Result<f64, &'static str> {
     unquote(text).parse().map_err(|_| expected)
 }
 
-pub(crate) fn switch(text: &str) -> Result<bool, &'static str> {
+pub(crate) fn boolean(text: &str) -> Result<bool, &'static str> {
     match unquote(text).to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -85,7 +85,8 @@ pub(crate) fn switch(text: &str) -> Result<bool, &'static str> {
     }
 }
 
-/// Parses an address to listen on. `localhost` is the only name with the same meaning on every machine.
+/// Parses an address to listen on. The host must be an IP address or `localhost`, because other host names can mean
+/// different addresses on different machines.
 pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     let address = remove_scheme(unquote(text));
     if let Ok(address) = address.parse() {
@@ -106,20 +107,18 @@ pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// Parses HOST:PORT, at which others reach a node.
+/// Parses the address at which clients or peers reach a node, in the form HOST:PORT.
 pub(crate) fn host_port(text: &str) -> Result<String, String> {
     let address = remove_scheme(unquote(text));
     let invalid = |example: &str| Err(format!("`{text}` is not HOST:PORT, for example {example}"));
     let is_forbidden = |c: char| c.is_whitespace() || "/,;@\"'".contains(c);
     match address.rsplit_once(':') {
-        // IPv6. The last part may be the port, or belong to the address.
+        // An IPv6 address without brackets is ambiguous: its last part may or may not be the port.
         Some((host, port)) if host.contains(':') && !host.starts_with('[') => {
             let is_address = host.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok();
             let host = if is_address { host } else { "::1" };
-            invalid(&format!(
-                "[{host}]:{}",
-                if is_address { port } else { "7201" }
-            ))
+            let port = if is_address { port } else { "7201" };
+            invalid(&format!("[{host}]:{port}"))
         }
         Some((host, port))
             if !host.is_empty() && !host.contains(is_forbidden) && port.parse::<u16>().is_ok() =>
@@ -130,14 +129,14 @@ pub(crate) fn host_port(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses a list of HOST:PORT. `None` if it is empty.
+/// Parses a list of HOST:PORT addresses. Returns `None` if the list is empty.
 pub(crate) fn host_ports(entries: &[String]) -> Result<Option<Vec<String>>, String> {
     let entries = entries.iter().flat_map(|entry| split_list(entry));
     let addresses: Result<Vec<_>, _> = entries.map(host_port).collect();
     addresses.map(|addresses| (!addresses.is_empty()).then_some(addresses))
 }
 
-/// The address without `http://` and a final slash. Whether a node speaks HTTPS depends on its certificate.
+/// Removes `http://` or `https://`, and a final slash. The certificate, not the scheme, decides if a node uses HTTPS.
 fn remove_scheme(address: &str) -> &str {
     let has_scheme = |scheme: &&str| {
         let start = address.get(..scheme.len());
@@ -150,7 +149,7 @@ fn remove_scheme(address: &str) -> &str {
     }
 }
 
-/// A command whose empty environment variables count as unset, as people write `VARIABLE=` to mean that.
+/// Makes `command` ignore empty environment variables, because people write `VARIABLE=` to unset a variable.
 pub(crate) fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |arg: &clap::Arg| {
         let value = arg.get_env().and_then(std::env::var_os);

@@ -1,5 +1,5 @@
-//! `palisaded backup`: saves what the last node of a lost cluster has stored, so that `palisaded restore` can make a
-//! new cluster of it.
+//! `palisaded backup`: writes a backup from the data directory of a stopped node, after the cluster has lost its
+//! majority. `palisaded restore` can create a new cluster from this backup.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -16,14 +16,13 @@ use crate::machine::LockMachine;
 use crate::node_context::NodeContext;
 use crate::setting_values as values;
 
-/// Flags of `palisaded backup`.
 #[derive(Args, Clone, Debug)]
 pub struct BackUpArgs {
     /// New file for the backup, which only you can read
     #[arg(value_name = "FILE")]
     backup: PathBuf,
 
-    /// Data directory of the stopped node [default: that in --config, or ./palisade-data]
+    /// Data directory of the stopped node [default: `data_dir` in --config, or ./palisade-data]
     #[arg(long, env = "PALISADE_DATA_DIR", value_name = "DIR", value_parser = values::path())]
     data_dir: Option<PathBuf>,
 
@@ -32,8 +31,7 @@ pub struct BackUpArgs {
     config: Option<PathBuf>,
 }
 
-/// Writes the backup, and prints what is in it and what to do next. Blocking.
-/// If it fails, no file is left.
+/// Writes the backup, and prints what it contains and what to do next. A failed backup leaves no file. Blocking.
 pub fn back_up(args: &BackUpArgs, out: &mut dyn Write) -> Result<(), StartError> {
     let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref());
     let data_dir = data_dir.map_err(StartError::Configuration)?;
@@ -55,7 +53,7 @@ pub fn back_up(args: &BackUpArgs, out: &mut dyn Write) -> Result<(), StartError>
     match synced {
         Ok((info, seen)) => Ok(explain(args, &data_dir, &info, &seen, out)?),
         Err(error) => {
-            // The error that is reported came first.
+            // Ignore a failure here, and report the earlier error.
             let _ = fs::remove_file(path);
             Err(error)
         }

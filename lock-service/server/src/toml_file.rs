@@ -5,17 +5,16 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use user_input::decode_text;
 
-/// Longer names of unknown fields are left out of errors, because they could be access tokens.
+/// An error does not show an unknown field whose name is longer than this, because the name could be an access token.
 const MAX_SHOWN_FIELD: usize = 32;
 
-/// Reads a file, as `user_input` decodes it. Blocking.
-/// Errors name the line and what was expected there, and quote no value: it could be a secret.
+/// Reads a file, decodes its text with [`decode_text`], and parses the text with [`parse`]. Blocking.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
     let content = std::fs::read(path).map_err(|error| error.to_string())?;
     parse(&decode_text(&content).map_err(|error| error.to_string())?)
 }
 
-/// As [`read`].
+/// Parses TOML. Errors name the line and what was expected there. They quote no value, because it could be a secret.
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start));
@@ -24,7 +23,7 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-/// The parser quotes what it found before it says what it expected.
+/// Removes quoted values from an error of the parser. Such an error has the form "FOUND, expected WANTED".
 fn remove_values(message: &str) -> &str {
     let is_harmless = match message.strip_prefix("unknown field `") {
         Some(field) => field

@@ -1,4 +1,4 @@
-//! HTTP requests that wait on this node until the lock table grants their locks or ends their wait.
+//! Tracks the HTTP requests that wait on this node until the lock table grants their locks or ends their wait.
 //!
 //! Every node applies every grant, so a request can wait on any node. A request registers before it is
 //! proposed, so that it cannot miss its grant.
@@ -13,19 +13,19 @@ use tokio::sync::oneshot;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitOutcome {
-    /// It was granted all its locks, in one entry; `position` is that of the first grant.
+    /// The request got all its locks in one entry. `position` is the position of the first grant.
     Granted {
         granted: Granted,
         position: Position,
     },
-    /// Its wait ended without a grant.
+    /// The wait ended without a grant.
     Ended { reason: WaitEnd, position: Position },
-    /// This node may have missed the decision, or the lock table believes that the client is away: propose again.
+    /// The request must be proposed again: this node may have missed the decision, or the client is marked as away.
     Missed,
 }
 
 type Key = (LeaseId, RequestId);
-/// More than one sender if a request was repeated.
+/// A key has more than one sender if the client repeated the request.
 type Senders = HashMap<Key, Vec<oneshot::Sender<WaitOutcome>>>;
 
 #[derive(Clone, Debug, Default)]
@@ -130,7 +130,7 @@ impl Waiters {
         self.0.lock().remove(&(lease, request));
     }
 
-    /// Tells all requests that a snapshot replaced the state.
+    /// Wakes all requests with [`WaitOutcome::Missed`], because a snapshot has replaced the lock table.
     pub fn notify_state_replaced(&self) {
         self.0.lock().clear();
     }

@@ -1,12 +1,11 @@
 //! Sends the events of locks to the clients that watch them on this node.
 //!
-//! One task encodes each new event once. Watches with the same filter share the encoded events, and each
-//! reads them when it has its turn. The turns of all watches together are limited, so that watches get
-//! their events later instead of taking CPU time from those who lock.
+//! One task encodes each new event once. Watches with the same filter share the encoded events. A watch may read and
+//! send events only when it gets a *turn*. The total rate of turns is limited. So under load, watches get their events
+//! later, and do not take CPU time from lock requests.
 //!
-//! A watch that is too far behind for the shared events continues with those that the lock table stores, and
-//! fails only if these do not reach back far enough either. A snapshot that replaces the table brings its
-//! events with it.
+//! If a watch is so far behind that the shared events are gone, it reads the events that the lock table stores. The
+//! watch fails only if the lock table no longer has its next event either. A snapshot includes the stored events.
 
 mod turns;
 mod watch;
@@ -29,13 +28,13 @@ pub use self::watch::{Update, Watch};
 use crate::bodies;
 use crate::machine::LockMachine;
 
-/// Events read while the lock table is locked once.
+/// The maximum number of events that are read while the mutex of the lock table is held.
 const BATCH: usize = 256;
-/// Encoded events that watches with the same filter share, for each of these watches.
+/// A topic keeps up to this many encoded events for each of its watches.
 const SHARED_EVENTS_PER_WATCH: usize = 256;
-/// The most encoded events that watches with the same filter share.
+/// A topic never keeps more encoded events than this.
 const MAX_SHARED_EVENTS: usize = 8_192;
-/// What a watch sends at most in one turn, unless a single event is larger.
+/// The maximum number of bytes that a watch sends in one turn, unless a single event is larger.
 const TURN_BYTES: usize = 16 << 10;
 /// How often the position of heartbeats advances while there are no events.
 const POSITION_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +61,7 @@ impl Filter {
     }
 }
 
-/// A server-sent event.
+/// Encodes a server-sent event.
 pub fn encode(name: &str, id: Option<&EventPosition>, body: &dyn ResponseBody) -> Bytes {
     // Every body can be written as JSON.
     let data = body.to_json().unwrap_or_else(|error| error.to_string());
@@ -70,7 +69,7 @@ pub fn encode(name: &str, id: Option<&EventPosition>, body: &dyn ResponseBody) -
     format!("event: {name}\ndata: {data}\n{id}\n").into()
 }
 
-/// An encoded event. Clones share the text.
+/// An encoded event. Cloning it does not copy the text.
 #[derive(Clone, Debug)]
 struct Encoded {
     position: Position,
@@ -91,7 +90,7 @@ impl Encoded {
     }
 }
 
-/// What the watches with the same filter share.
+/// The state that all watches with the same filter share.
 #[derive(Debug)]
 struct Topic {
     /// The last events, oldest first.
@@ -104,7 +103,7 @@ struct Topic {
 }
 
 impl Topic {
-    fn has_after(&self, seen: Position) -> bool {
+    fn has_events_after(&self, seen: Position) -> bool {
         seen < self.complete_after || self.events.back().is_some_and(|last| last.position > seen)
     }
 
@@ -119,15 +118,14 @@ impl Topic {
         due.extend(std::mem::take(&mut self.idle).into_values());
     }
 
-    /// Drops all events: watches continue with those of the lock table.
-    fn lose_events(&mut self, up_to: Position, due: &mut VecDeque<Weak<Notify>>) {
+    /// Drops all shared events. The watches then read the events in the lock table.
+    fn drop_all_events(&mut self, up_to: Position, due: &mut VecDeque<Weak<Notify>>) {
         self.events.clear();
         self.complete_after = up_to;
         due.extend(std::mem::take(&mut self.idle).into_values());
     }
 
-    /// Drops the events if every watch has read them.
-    fn drop_read(&mut self) {
+    fn drop_read_events(&mut self) {
         if self.idle.len() == self.watches
             && let Some(last) = self.events.back()
         {
@@ -149,7 +147,7 @@ struct Topics {
 }
 
 impl Topics {
-    /// The topics of this kind of filters.
+    /// Returns `by_lock` or `by_prefix`, depending on the filter.
     fn of_kind(&mut self, filter: &Filter) -> &mut BTreeMap<String, Topic> {
         match filter {
             Filter::Lock(_) => &mut self.by_lock,
@@ -173,7 +171,7 @@ impl Topics {
             topic.add(&encoded, &mut self.due);
         }
         for end in 0..=name.len() {
-            // `None` within a character.
+            // `None` if `end` is inside a UTF-8 character.
             let prefix = name.get(..end);
             if let Some(topic) = prefix.and_then(|prefix| self.by_prefix.get_mut(prefix)) {
                 topic.add(&encoded, &mut self.due);
@@ -181,10 +179,10 @@ impl Topics {
         }
     }
 
-    fn lose_events(&mut self, up_to: Position) {
+    fn drop_all_events(&mut self, up_to: Position) {
         let topics = self.by_lock.values_mut();
         for topic in topics.chain(self.by_prefix.values_mut()) {
-            topic.lose_events(up_to, &mut self.due);
+            topic.drop_all_events(up_to, &mut self.due);
         }
     }
 }
@@ -195,7 +193,7 @@ pub struct EventBroadcaster {
     topics: Arc<Mutex<Topics>>,
     /// Notified if there may be new events, or watches that wait for their turn.
     changed: Arc<Notify>,
-    /// Notified by the first watch. Until then, new events do not wake the task.
+    /// Notified when the first watch begins. While there are no watches, new events do not wake the task.
     first_watch: Arc<Notify>,
     cluster_id: Arc<str>,
 }
@@ -238,12 +236,12 @@ impl EventBroadcaster {
                 tokio::task::yield_now().await;
             }
             self.give_turns(&mut turns);
-            // A busy cluster has thousands of new events a second: a few at a time cost less.
+            // A busy cluster has thousands of events a second. The pause collects several, which costs less.
             sleep(turns::PAUSE).await;
         }
     }
 
-    /// Lets as many watches read as may now.
+    /// Gives turns to as many waiting watches as the rate limit allows now.
     fn give_turns(&self, turns: &mut Turns) {
         let now = Instant::now();
         let mut topics = self.topics.lock();
@@ -258,8 +256,8 @@ impl EventBroadcaster {
         }
     }
 
-    /// Adds the next events to the topics, and returns whether there are more. `read` gets the position of the
-    /// last event that was added, and whether anybody watches.
+    /// Adds the next events to the topics, and returns whether there may be more. The arguments of `read` are the
+    /// position of the last added event, and whether there are any watches.
     fn add_batch(&self, read: impl FnOnce(Position, bool) -> Batch) -> bool {
         let (from, is_watched) = {
             let topics = self.topics.lock();
@@ -273,7 +271,7 @@ impl EventBroadcaster {
                 let add = |event| topics.add(event, &self.cluster_id);
                 events.iter().for_each(add);
             }
-            None => topics.lose_events(up_to),
+            None => topics.drop_all_events(up_to),
         }
         events.is_some_and(|events| events.len() == BATCH)
     }
@@ -283,7 +281,7 @@ impl EventBroadcaster {
 struct Batch {
     /// `None` if nobody watches, or if the table no longer stores the next event.
     events: Option<Vec<Event>>,
-    /// There are no others up to this position.
+    /// The batch covers the lock table up to this position.
     up_to: Position,
 }
 

@@ -62,7 +62,7 @@ impl Node {
         while self.broadcaster.add_batch(read) {}
     }
 
-    /// A watch that has yielded its first heartbeat.
+    /// Starts a watch, and consumes its first heartbeat.
     async fn watch(&self, filter: Filter) -> Watch {
         let table = self.table.clone();
         let after = table.lock().last_position();
@@ -72,7 +72,7 @@ impl Node {
         watch
     }
 
-    /// The locks of the events that a watch yields until it has none left. It never waits for its turn.
+    /// Reads all pending events of a watch, and returns their lock names. The watch gets every turn that it asks for.
     async fn locks_seen_by(&self, watch: &mut Watch) -> Vec<String> {
         let (filter, number) = (watch.filter.clone(), watch.number);
         let mut locks = Vec::new();
@@ -159,7 +159,7 @@ async fn give_turns_limits_watches_with_the_same_filter() {
     for _ in 0..WATCHES {
         watches.push(node.watch(prefix("jobs/")).await);
     }
-    // They wait for events.
+    // Let all watches wait for events.
     for watch in &mut watches {
         assert!(futures::poll!(std::pin::pin!(watch.next())).is_pending());
     }

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 /// How long to wait for the next turns.
 pub const PAUSE: Duration = Duration::from_millis(2);
 
-/// The turns of all watches together.
+/// Limits the total rate of turns. In one turn, one watch reads and sends events.
 ///
-/// A turn with all its bytes takes up to 40 µs on one CPU, most of it in the kernel, and its reader as much. For
-/// some seconds, turns may take a tenth of the CPU time, so that watches learn of single events quickly. If
-/// there are always new events, they may take a fiftieth.
+/// A full turn takes up to 40 µs of CPU time, mostly in the kernel. The client needs as long to read the events. For
+/// some seconds, turns may use 10% of the CPU time, so that watches get occasional events quickly. If new events come
+/// all the time, turns may use 2%.
 #[derive(Debug)]
 pub struct Turns([Rate; 2]);
 
@@ -26,7 +26,7 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// Takes one turn, if there may be one at `now`.
+    /// Takes one turn if both rates allow it at `now`. Returns whether they did.
     pub fn take(&mut self, now: Instant) -> bool {
         let may = self.0.iter().all(|rate| rate.next(now) <= now);
         if may {
@@ -42,7 +42,7 @@ impl Turns {
 struct Rate {
     /// The time between two turns.
     interval: Duration,
-    /// The turns that were not used in this time can be used at once.
+    /// Unused turns are saved for this long, and can then be used in a burst.
     unused: Duration,
     next: Option<Instant>,
 }

@@ -1,5 +1,5 @@
-//! The event stream of one client. It waits for its turn, sends the events that watches with the same filter share, and
-//! falls back to those in the lock table.
+//! The event stream of one client. The watch waits for its turn, and then sends the events that it shares with other
+//! watches. If it is too far behind for the shared events, it reads the events in the lock table.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,10 +13,10 @@ use super::{Encoded, EventBroadcaster, Filter, TURN_BYTES, Topic};
 
 /// How often a watch without events gets a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// Stored events that a watch looks at in one turn.
+/// The maximum number of stored events that a watch examines in one turn.
 const STORED_EVENTS: usize = 1_024;
-/// The most bytes of stored events that a watch sends in one turn. It is less than for shared events, because stored
-/// ones have to be encoded.
+/// The maximum number of bytes of stored events that a watch sends in one turn. The limit is lower than for shared
+/// events, because the watch must encode stored events itself.
 const STORED_BYTES: usize = TURN_BYTES / 4;
 
 pub type CopyTable = Arc<dyn Fn() -> LockTable + Send + Sync>;
@@ -27,7 +27,7 @@ pub enum Update {
     Events(Bytes),
     /// The watch has yielded all events up to this position.
     Heartbeat(Position),
-    /// The next events are no longer stored; those after `oldest` are. The watch ends.
+    /// The next events are no longer stored, so the watch ends. Only the events after `oldest` are still stored.
     PositionGone { oldest: Position },
 }
 
@@ -40,7 +40,7 @@ pub struct Watch {
     seen: Position,
     /// Notified when it is this watch's turn.
     turn: Arc<Notify>,
-    /// Whether it waits for new events or for its turn.
+    /// Whether the watch waits for new events or for its turn.
     is_waiting: bool,
     /// When the next heartbeat is due; `None` before the first one.
     next_heartbeat: Option<Instant>,
@@ -48,8 +48,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Watches events after the position `after`, which this node must have applied. Yields a heartbeat
-    /// first.
+    /// Watches the events after the position `after`, which this node must have applied. Yields a heartbeat first.
     pub fn new(
         broadcaster: EventBroadcaster,
         table: CopyTable,
@@ -71,8 +70,8 @@ impl Watch {
             watches: 0,
             idle: Default::default(),
         };
-        let like_this = topics.of_kind(&filter);
-        let topic = like_this.entry(filter.as_str().to_owned());
+        let same_kind = topics.of_kind(&filter);
+        let topic = same_kind.entry(filter.as_str().to_owned());
         topic.or_insert_with(new).watches += 1;
         drop(topics);
         Self {
@@ -116,9 +115,9 @@ impl Watch {
         let mut topics = self.broadcaster.topics.lock();
         let turn = Arc::downgrade(&self.turn);
         match topics.get(&self.filter) {
-            Some(topic) if !topic.has_after(self.seen) => {
+            Some(topic) if !topic.has_events_after(self.seen) => {
                 topic.idle.insert(self.number, turn);
-                topic.drop_read();
+                topic.drop_read_events();
             }
             _ => {
                 topics.due.push_back(turn);
@@ -132,7 +131,7 @@ impl Watch {
         let mut topics = self.broadcaster.topics.lock();
         let added = topics.added;
         let topic = topics.get(&self.filter);
-        if topic.is_some_and(|topic| !topic.has_after(self.seen)) {
+        if topic.is_some_and(|topic| !topic.has_events_after(self.seen)) {
             self.seen = self.seen.max(added);
         }
         Update::Heartbeat(self.seen)
@@ -200,7 +199,7 @@ impl Drop for Watch {
         };
         topic.watches -= 1;
         topic.idle.remove(&self.number);
-        topic.drop_read();
+        topic.drop_read_events();
         if topic.watches == 0 {
             topics.of_kind(&self.filter).remove(self.filter.as_str());
         }

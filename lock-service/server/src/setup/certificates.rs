@@ -24,10 +24,10 @@ use crate::new_files::{read_file, write_file};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const CA_LIFETIME: Duration = DAY.saturating_mul(3650);
 const NODE_LIFETIME: Duration = DAY.saturating_mul(365);
-/// The clock of a node may be behind that of the operator's machine.
+/// Certificates become valid this long before they are made, because a node's clock may be behind the operator's clock.
 const BACKDATED: Duration = DAY;
 
-/// What a CA's certificates are for. The files in the operator's folder are named after it: `peer.crt`, `peer-ca.crt`.
+/// What a CA's certificates are for. The purpose is part of the file names, such as `peer.crt` and `peer-ca.crt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
 #[strum(serialize_all = "lowercase")]
 pub enum Purpose {
@@ -51,7 +51,6 @@ impl Purpose {
     }
 }
 
-/// A CA with its key.
 pub struct Ca {
     purpose: Purpose,
     issuer: Issuer<'static, KeyPair>,
@@ -79,7 +78,7 @@ impl Ca {
         let path = |end| operator.join(format!("{purpose}-ca.{end}"));
         let certificate = read_file(&path("crt"))?;
         let key = read_file(&path("key"))?;
-        // The parser's message could quote the key.
+        // Drop the parser's message, because it could quote the key.
         let key_pair = KeyPair::from_pem(&key).map_err(|_| {
             let path = path("key");
             format!("{} holds no PEM private key", path.display())
@@ -146,8 +145,8 @@ impl Ca {
         write_file(&file("key"), 0o640, &key.serialize_pem())
     }
 
-    /// Checks that the CA's certificate verifies the issued one. The operator may have replaced the CA's files by
-    /// others that do not belong together.
+    /// Verifies the issued certificate with the CA's certificate. This fails if the operator has replaced the CA's
+    /// files, and its key and its certificate do not belong together.
     fn verify(&self, issued: &CertificateDer<'_>, hosts: &[String]) -> Result<(), Box<dyn Error>> {
         let roots = Arc::new(read_roots(&self.certificate)?);
         let provider = Arc::new(rustls::crypto::ring::default_provider());

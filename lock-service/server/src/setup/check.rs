@@ -1,4 +1,4 @@
-//! `palisaded check`: finds what would keep a node from starting or from finding its peers, before its start.
+//! `palisaded check`: finds problems that would prevent a node from starting, or from reaching its peers.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -27,13 +27,13 @@ use crate::file_owner::existing_part;
 
 /// How long a peer's machine may take to answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The rates of clocks may differ by 1%, so each may be changed by half of that, in parts per million.
+/// The rates of two clocks may differ by 1%, so each rate may be changed by 0.5%. The unit is parts per million.
 const MAX_SLEW_RATE: f64 = 5000.0;
 
-/// File systems and clocks are not exact.
+/// How far in the future a file's time may be, because file systems and clocks are not exact.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
-/// What a check has found: nothing, something to warn of, or what keeps the node from starting.
+/// The result of a check: `Ok(None)` is success, `Ok(Some(_))` is a warning, and `Err` prevents the node's start.
 type Finding = Result<Option<String>, String>;
 
 /// Prints one line for each check.
@@ -53,8 +53,8 @@ impl Report<'_> {
     }
 }
 
-/// Checks the settings and all that they name. Root checks as the owner of the data directory, like the service.
-/// Returns whether the node can start. Blocking.
+/// Checks the settings, and the files and addresses in them. Returns whether the node can start. If root runs the
+/// command, the checks run as the owner of the data directory, as the service does. Blocking.
 pub fn check(args: &ServeArgs, out: &mut dyn Write) -> io::Result<bool> {
     let mut report = Report {
         out,
@@ -69,7 +69,7 @@ pub fn check(args: &ServeArgs, out: &mut dyn Write) -> io::Result<bool> {
         if let Some(path) = &args.config {
             grant_read(path)?;
         }
-        // The same arguments, without root's rights.
+        // Run this command again with the same arguments, as the owner.
         let mut again = Command::new(std::env::current_exe()?);
         again.args(std::env::args_os().skip(1));
         let status = again.uid(owner.uid()).gid(owner.gid()).status()?;
@@ -87,8 +87,8 @@ pub fn check(args: &ServeArgs, out: &mut dyn Write) -> io::Result<bool> {
     Ok(!report.has_failures)
 }
 
-/// What the data directory and the list of peers mean for the start. Returns whether the node runs already: then people
-/// want to know if it can start again.
+/// Checks whether the node can start with its data directory and its list of peers. Returns whether the node is already
+/// running. That is no failure, because people also check whether a running node can restart.
 fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<bool> {
     let started = check_start(&config.node);
     let runs = matches!(started, Err(StartError::InUse(_)));
@@ -102,7 +102,7 @@ fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Resul
     let can_always_begin = matches!(config.node.start, Start::InitialPeers(_))
         && config.node.bootstrap_until.is_none();
     if can_always_begin {
-        // One node that remembers its cluster prevents this, but the new machines have no memory.
+        // A single node that remembers its cluster prevents a second cluster, but new machines remember nothing.
         let why = "if all machines are replaced and get these settings, they begin a new cluster, which grants locks that \
                    are still held. Set `bootstrap_until` to a date that will soon have passed";
         report.add("new cluster", Ok(Some(why.to_owned())))?;
@@ -110,7 +110,7 @@ fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Resul
     Ok(runs)
 }
 
-/// Warns if a file is younger than the system time. Certificates and the limit for a new cluster depend on that.
+/// Warns if a file's time is in the future. Certificates and `bootstrap_until` need a correct system time.
 fn check_system_time(args: &ServeArgs, config: &ServeConfig) -> Option<String> {
     let now = UNIX_EPOCH + Duration::from_millis(unix_ms());
     let files = args.config.iter().chain([&config.node.data_directory]);
@@ -164,10 +164,9 @@ fn check_disk_space(directory: &Path, config: &ServeConfig) -> Finding {
     }))
 }
 
-/// Checks that the node can start with its certificate. Returns why peers that connect to `address` refuse it, if they
-/// do.
+/// Fails if the node cannot start with its certificate. Warns if peers that connect to `address` would reject it.
 fn check_certificate_for_peers(tls: &MutualTls, address: &str) -> Finding {
-    // The start logs the same warning.
+    // Turn logging off, because this call would log the warning that is returned below.
     with_default(NoSubscriber::default(), || {
         check_peer_certificates(tls, address)
     })?;
@@ -227,7 +226,7 @@ fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
     found.map_err(|error| error.to_string())
 }
 
-/// Returns why no address of a peer accepts connections, if none does.
+/// Tries each address of a peer. Returns `None` if an address accepts the connection, and otherwise the problem.
 fn connect(addresses: &[SocketAddr]) -> Option<String> {
     let mut problem = "its name has no address";
     for address in addresses {
@@ -247,9 +246,9 @@ fn is_local(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// Warns if chrony may change the rate of this machine's clock by too much. By default, it may change it by 8%.
+/// Warns if chrony may change the rate of this machine's clock too much. chrony's default allows 8%.
 fn check_clock_rate(etc: &Path) -> Option<String> {
-    // Many systems have another daemon.
+    // Missing files are no problem, because many systems use another time daemon.
     let files = ["chrony/chrony.conf", "chrony.conf"].map(|file| etc.join(file));
     let mut settings = files
         .iter()

@@ -1,4 +1,4 @@
-//! Reads and writes the file in the operator's folder that lists the nodes of the cluster.
+//! Reads and writes `cluster.toml`, the list of the cluster's nodes. This file is in the operator's folder.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,17 +12,17 @@ use super::OPERATOR;
 use super::certificates::{Purpose, address};
 use crate::new_files::{read_file, replace_file, write_file};
 
-/// The file in the operator's folder.
 const FILE: &str = "cluster.toml";
 const HEADER: &str =
     "# The nodes of this cluster, for `palisaded setup --add`, which changes this file.\n";
 
-/// A node's name, and the host names and IP addresses at which others reach it. They advertise the first.
+/// A node that `palisaded setup` writes a folder for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeHosts {
-    /// Also the name of its folder.
+    /// The name of the node and of its folder.
     pub name: String,
-    /// At least one.
+    /// The host names and IP addresses of the node. Never empty. The node advertises the first host to clients and
+    /// peers.
     pub hosts: Vec<String>,
 }
 
@@ -65,11 +65,11 @@ fn parse_host(text: &str) -> Result<String, String> {
             Ok(ip.to_string())
         };
     }
-    let is_address = text
+    let has_port = text
         .rsplit_once(':')
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let looks_like_ip = text.chars().all(|c| c.is_ascii_digit() || c == '.');
-    if is_address || text.contains("://") {
+    if has_port || text.contains("://") {
         return Err(format!(
             "`{text}`: give only the host. Nodes use the ports {DEFAULT_HTTP_PORT} and {DEFAULT_PEER_PORT}, which you \
              can change in each palisaded.toml"
@@ -84,18 +84,18 @@ fn parse_host(text: &str) -> Result<String, String> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
-    /// Where a node's folder is copied to.
+    /// The directory on each machine into which the operator copies the node's folder.
     pub config_dir: PathBuf,
-    /// Where nodes keep their data.
     pub data_dir: PathBuf,
-    /// The hash of the first administrator's access token. Older folders have it in their file of access tokens.
+    /// The hash of the first administrator's access token. `None` if an older version wrote the operator's folder: the
+    /// hash is then in `tokens.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_admin: Option<TokenHash>,
     pub nodes: BTreeMap<String, Vec<String>>,
 }
 
 impl Cluster {
-    /// Reads it from the operator's folder.
+    /// Reads `cluster.toml` from the operator's folder.
     pub fn open(operator: &Path) -> Result<Self, String> {
         if !operator.is_dir() {
             return Err(format!(
@@ -109,19 +109,19 @@ impl Cluster {
         toml::from_str(&text).map_err(|error| format!("{}: {}", path.display(), error.message()))
     }
 
-    fn text(&self) -> Result<String, String> {
+    fn to_toml(&self) -> Result<String, String> {
         let text = toml::to_string(self).map_err(|error| error.to_string())?;
         Ok(format!("{HEADER}{text}"))
     }
 
-    /// Writes a new operator's folder.
+    /// Creates `cluster.toml` in the operator's folder. Fails if the file exists.
     pub fn save(&self, operator: &Path) -> Result<(), String> {
-        write_file(&operator.join(FILE), 0o600, &self.text()?)
+        write_file(&operator.join(FILE), 0o600, &self.to_toml()?)
     }
 
-    /// Replaces the file in an operator's folder.
+    /// Replaces `cluster.toml` in the operator's folder.
     pub fn replace(&self, operator: &Path) -> Result<(), String> {
-        replace_file(&operator.join(FILE), 0o600, &self.text()?)
+        replace_file(&operator.join(FILE), 0o600, &self.to_toml()?)
     }
 
     pub fn add(&mut self, nodes: &[NodeHosts]) -> Result<(), String> {
@@ -132,9 +132,9 @@ impl Cluster {
                      remove its folder, and its line in {OPERATOR}/{FILE}"
                 ));
             }
-            for (other, of_other) in &self.nodes {
-                // A name can stand for all nodes, but nodes that advertise it could not reach each other.
-                if hosts.first() == of_other.first() {
+            for (other, other_hosts) in &self.nodes {
+                // The first host must be unique, because peers connect to it. Nodes may share their other hosts.
+                if hosts.first() == other_hosts.first() {
                     let host = &hosts[0];
                     return Err(format!(
                         "`{other}` and `{name}` have the same address {host}; give each node its own machine"
@@ -144,10 +144,10 @@ impl Cluster {
             self.nodes.insert(name.clone(), hosts.clone());
         }
         let first_hosts = self.nodes.values().filter_map(|hosts| hosts.first());
-        let (of_this_machine, of_others): (Vec<_>, Vec<_>) =
+        let (loopback_hosts, network_hosts): (Vec<_>, Vec<_>) =
             first_hosts.partition(|host| is_loopback(host));
-        match of_this_machine.first() {
-            Some(host) if !of_others.is_empty() => Err(format!(
+        match loopback_hosts.first() {
+            Some(host) if !network_hosts.is_empty() => Err(format!(
                 "the nodes on other machines cannot reach `{host}`, which means their own machine. Give an address of the \
                  network"
             )),
@@ -155,8 +155,8 @@ impl Cluster {
         }
     }
 
-    pub fn addresses(&self, of: Purpose) -> Vec<String> {
-        let port = port(of);
+    pub fn addresses(&self, purpose: Purpose) -> Vec<String> {
+        let port = port(purpose);
         let hosts = self.nodes.values().filter_map(|hosts| hosts.first());
         hosts.map(|host| address(host, port)).collect()
     }
@@ -166,8 +166,8 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
-pub fn port(of: Purpose) -> u16 {
-    match of {
+pub fn port(purpose: Purpose) -> u16 {
+    match purpose {
         Purpose::Peer => DEFAULT_PEER_PORT,
         Purpose::Http => DEFAULT_HTTP_PORT,
     }

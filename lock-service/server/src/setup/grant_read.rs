@@ -1,4 +1,4 @@
-//! Lets the group of the service read its settings, keys and certificates, which administrators usually copy as root.
+//! Lets the service's group read the settings, keys and certificates. Administrators usually copy these files as root.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -26,10 +26,10 @@ fn named_files(settings: &ServeConfig) -> BTreeSet<PathBuf> {
     files
 }
 
-/// Lets the group that owns the data directory read the settings in `config`, and what they name in the same folder.
-/// Changes nothing that it can read already.
+/// Lets the group of the data directory read the file `config`, its folder, and the files in this folder that the
+/// settings name. Does not change files that the service can already read.
 pub fn grant_read(config: &Path) -> io::Result<()> {
-    // The node itself says what is wrong with its settings.
+    // Ignore invalid settings here. The node reports them when it starts.
     let Ok(settings) = ServeArgs::with_config_file(config).resolve() else {
         return Ok(());
     };
@@ -56,7 +56,7 @@ pub fn grant_read(config: &Path) -> io::Result<()> {
 
 fn grant_to_group(path: &Path, user: u32, group: u32) -> io::Result<()> {
     let file = match open_unless_link(path) {
-        // Links lead to files of others, such as those of certbot.
+        // Skip symbolic links. They lead to the files of other programs, such as certbot.
         Err(error) if error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) => {
             return Ok(());
         }

@@ -1,9 +1,9 @@
 //! Makes the files of a secured cluster, and checks and renews them.
 //!
-//! `palisaded setup` ([`run`]) writes a folder for each node, with its [`settings`] and [`certificates`], and one for
-//! the operator, with the keys of the CAs and a list of the nodes ([`cluster`]). `palisaded renew` issues new
-//! certificates from these keys. On a node, `palisaded check` finds what would keep it from starting, and
-//! [`grant_read`] lets the service read what root has copied.
+//! `palisaded setup` ([`run`]) writes a folder for each node, with the node's [`settings`] and [`certificates`]. It
+//! also writes the operator's folder, with the keys of the CAs and a list of the nodes ([`cluster`]). `palisaded renew`
+//! issues new certificates with these keys. On a node, `palisaded check` finds problems that would prevent the start,
+//! and [`grant_read`] lets the service read the files that root has copied.
 
 mod certificates;
 mod check;
@@ -29,23 +29,21 @@ pub use grant_read::grant_read;
 pub use renew::{RenewArgs, renew};
 use settings::{all_settings, settings_of_first_start, settings_to_join};
 
-/// The folder that stays with the operator.
+/// The name of the operator's folder, which is not copied to any node.
 const OPERATOR: &str = "operator";
 const TOKENS: &str = "tokens.toml";
-/// How the file of access tokens begins.
 const TOKENS_HEADER: &str = "# `palisade token` manages the access tokens of the cluster. Entries in this file are valid too, on this node.\n";
 const SETTINGS: &str = "palisaded.toml";
 const ADMIN_TOKEN: &str = "admin.token";
 /// An access token that can only read backups.
 const BACKUP_TOKEN: &str = "backup.token";
-/// For how long the nodes may begin their cluster.
+/// For how long after `palisaded setup` the nodes may create their cluster.
 const BOOTSTRAP_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Flags of `palisaded setup`.
 #[derive(Args, Clone, Debug)]
 pub struct SetupArgs {
-    /// Name of each node, and the host name or IP address at which others reach it. More hosts, separated by
-    /// commas, are added to its certificate
+    /// Name of each node, and the host name or IP address at which clients and peers reach the node. You can add more
+    /// hosts for the node's certificates, separated by commas
     #[arg(required = true, value_name = "NAME=HOST", value_parser = parse_node)]
     nodes: Vec<NodeHosts>,
 
@@ -70,8 +68,7 @@ pub struct SetupArgs {
     data_dir: PathBuf,
 }
 
-/// Writes the folders. Returns what to do with them. Blocking.
-/// If it fails, it has written nothing.
+/// Writes the folders, and returns instructions for the operator. If it fails, it leaves no files. Blocking.
 pub fn run(args: &SetupArgs) -> Result<String, String> {
     let cluster = if args.add {
         add_nodes(args)
@@ -125,7 +122,7 @@ fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
         clients: Ca::generate(Purpose::Http)?,
         tokens: format!("{TOKENS_HEADER}\n{backup_entry}"),
     };
-    // Write the folder of the operator, and then one for each node. They get their names only when all are complete.
+    // Write the operator's folder and the nodes' folders. They appear in --out only when all of them are complete.
     let folder = NewFolder::create(&args.out)?;
     let operator = folder.path().join(OPERATOR);
     create_folder(&operator, 0o700)?;
@@ -172,15 +169,14 @@ fn add_nodes(args: &SetupArgs) -> Result<Cluster, String> {
         .and_then(|()| cluster.replace(&operator))
         .inspect_err(|_| {
             for path in &finished {
-                // The error that is reported came first.
+                // Ignore a failure here, and report the earlier error.
                 let _ = std::fs::remove_dir_all(path);
             }
         })?;
     Ok(cluster)
 }
 
-/// What all nodes of the cluster share: the CAs, which say who belongs to it, and the access tokens, which say who may
-/// use it.
+/// What all nodes share: the CAs, which decide who belongs to the cluster, and the access tokens for its users.
 struct Authorities {
     peers: Ca,
     clients: Ca,

@@ -1,4 +1,4 @@
-//! `palisaded renew`: new certificates for a node, before its old ones expire.
+//! `palisaded renew`: issues new certificates for a node, before its old certificates expire.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,6 @@ use crate::new_files::{NewFolder, read_file};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Flags of `palisaded renew`.
 #[derive(Args, Clone, Debug)]
 pub struct RenewArgs {
     /// Name of the node
@@ -87,7 +86,7 @@ pub fn renew(args: &RenewArgs) -> Result<String, String> {
     ))
 }
 
-/// The certificate that a node shows to clients, if they accept it.
+/// Connects to a node as a client, and returns the node's certificate. Fails if `ca` does not verify the certificate.
 fn http_certificate(
     address: &str,
     ca: &str,

@@ -10,7 +10,7 @@ use toml::Value;
 use super::certificates::{Purpose, address};
 use super::cluster::{Cluster, NodeHosts, port};
 
-/// How the nodes of a new cluster find each other, and until when they may begin it.
+/// Returns the settings that list the nodes of a new cluster, and say until when these nodes may create the cluster.
 pub fn settings_of_first_start(peers: Vec<String>, until: SystemTime) -> String {
     let until = format_rfc3339_seconds(until);
     format!(
@@ -22,7 +22,7 @@ pub fn settings_of_first_start(peers: Vec<String>, until: SystemTime) -> String 
     )
 }
 
-/// How a new node finds the cluster.
+/// Returns the setting with which a new node joins the cluster.
 pub fn settings_to_join(peers: Vec<String>) -> String {
     format!(
         "# Only for the first start, when one of them must be up.\njoin = {}\n",
@@ -30,7 +30,7 @@ pub fn settings_to_join(peers: Vec<String>) -> String {
     )
 }
 
-/// The whole file. It ends with `first_start`.
+/// Returns the text of the whole file, which ends with `first_start`.
 pub fn all_settings(cluster: &Cluster, node: &NodeHosts, first_start: &str) -> String {
     let file = |name: &str| toml_path(&cluster.config_dir.join(name));
     let listen = |of| Value::String(SocketAddr::new(listen_ip(&node.hosts), port(of)).to_string());
@@ -79,8 +79,8 @@ fn toml_path(path: &Path) -> Value {
     Value::String(path.display().to_string())
 }
 
-/// All interfaces, because the address that others use may belong to a router. Loopback addresses are for rehearsals,
-/// where several nodes share the ports of one machine.
+/// Chooses the IP address to listen on. Usually this means all interfaces, because the advertised address may belong to
+/// a router. A loopback address is kept, so that several test nodes can use the same ports on one machine.
 fn listen_ip(hosts: &[String]) -> IpAddr {
     match hosts[0].parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => ip,

@@ -23,7 +23,7 @@ fn setup(out: &Path, words: &str) -> Result<String, String> {
     run(&parse(out, words)?)
 }
 
-/// Sets up a cluster in a temporary folder. Returns that, and the folder of the cluster.
+/// Sets up a cluster in a temporary folder. Returns the temporary folder and the path of the cluster's folder.
 fn new_cluster(words: &str) -> (tempfile::TempDir, PathBuf) {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("cluster");

@@ -1,8 +1,8 @@
 //! Sends spans to a collector: OTLP over HTTP, in JSON.
 //! <https://opentelemetry.io/docs/specs/otlp/#otlphttp>
 //!
-//! A collector that is down or slow costs spans, never requests: the queue is bounded and each batch has a deadline.
-//! A batch is sent again only if the collector asked for that, or cannot have received it.
+//! If the collector is down or slow, spans are lost, but requests are not affected: the queue is bounded, and each
+//! batch has a deadline. A batch is sent again only if the collector asked for that, or cannot have received it.
 
 use std::error::Error;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::recorder::{QUEUE, RecordedSpan, SpanRecorder};
+use super::recorder::{QUEUE_CAPACITY, RecordedSpan, SpanRecorder};
 use crate::metrics::DROPPED_SPANS;
 
 /// Pause between two rounds of batches.
@@ -29,9 +29,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The longest pause that a collector can ask for.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
-/// The most spans in a batch, which then has some 200 KB.
+/// The maximum number of spans in a batch. A full batch has about 200 KB.
 const BATCH: usize = 512;
-/// How long the collector may take for a batch, with the connection.
+/// How long the collector may take to accept a batch, including the time to connect.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node that stops waits until its last spans are sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,20 +41,19 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_ANSWER_BYTES: usize = 64 << 10;
 /// Added to the address of a collector.
 const PATH: &str = "/v1/traces";
-/// Where collectors speak gRPC instead.
+/// The usual port for OTLP over gRPC, which this exporter does not support.
 const GRPC_PORT: u16 = 4317;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct TraceConfig {
-    /// Where a collector accepts them over HTTP.
+    /// The URL at which the collector accepts traces over HTTP.
     pub collector: Uri,
-    /// Names the service in them.
     pub service_name: String,
-    /// The share of the changes without a `traceparent` that is traced, from 0 to 1.
+    /// The fraction of POST requests without a `traceparent` header that are traced, from 0 to 1.
     pub ratio: f64,
 }
 
-/// Reads a collector's address, with or without `http://` and `/v1/traces`. Returns where it accepts traces.
+/// Parses a collector's address, with or without `http://` and `/v1/traces`. Returns the full URL for traces.
 pub fn parse_collector(text: &str) -> Result<Uri, &'static str> {
     let scheme = if text.contains("://") { "" } else { "http://" };
     let base = text.trim_end_matches('/');
@@ -62,7 +61,7 @@ pub fn parse_collector(text: &str) -> Result<Uri, &'static str> {
     let uri = format!("{scheme}{}{PATH}", base.trim_end_matches('/')).parse::<Uri>();
     let is_usable = |uri: &Uri| {
         let authority = uri.authority().map_or("@", |authority| authority.as_str());
-        // A query or a fragment would swallow the path.
+        // If the address has a query or a fragment, the appended path becomes part of it and is lost.
         uri.scheme_str() == Some("http") && !authority.contains('@') && uri.path().ends_with(PATH)
     };
     uri.ok().filter(is_usable).ok_or(
@@ -77,7 +76,7 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// Starts to send what the recorder records. `node` names this node in it.
+    /// Starts to send the recorder's spans. `node` is the name of this node in the traces.
     pub fn start(config: TraceConfig, node: &str, recorder: &SpanRecorder) -> Self {
         let sender = Sender::new(config, node, recorder.start());
         let stop = CancellationToken::new();
@@ -110,7 +109,7 @@ struct Sender {
 struct Loss {
     spans: usize,
     why: String,
-    /// How long to wait at least before the batch is sent again; `None` if the spans are lost.
+    /// The minimum wait before the batch is sent again. `None` if the batch must not be sent again.
     retry_after: Option<Duration>,
 }
 
@@ -122,7 +121,7 @@ impl Sender {
             ("service.version", env!("CARGO_PKG_VERSION").into()),
         ];
         Self {
-            // A new connection for each batch: the collector may just be closing an idle one.
+            // Use a new connection for each batch, because the collector could close an idle connection at any moment.
             http: Client::builder(TokioExecutor::new())
                 .pool_max_idle_per_host(0)
                 .build_http(),
@@ -137,7 +136,7 @@ impl Sender {
         let mut is_last = false;
         while !is_last {
             is_last = timeout(INTERVAL, stop.cancelled()).await.is_ok();
-            if self.spans.len() == QUEUE {
+            if self.spans.len() == QUEUE_CAPACITY {
                 self.log_loss("they are recorded faster than they are sent");
             }
             loop {
@@ -151,8 +150,8 @@ impl Sender {
         }
     }
 
-    /// Sends a batch, and again until the collector takes it if it asks for that. Others wait meanwhile, or are dropped
-    /// if the queue is full.
+    /// Sends a batch, and repeats it as long as the failure allows a retry. Meanwhile, new spans wait in the queue. If
+    /// the queue is full, they are dropped.
     async fn deliver(&mut self, batch: &[RecordedSpan], stop: &CancellationToken) {
         let mut backoff = INTERVAL;
         while let Err(loss) = self.send(batch).await {
@@ -160,12 +159,12 @@ impl Sender {
                 counter!(DROPPED_SPANS).increment(loss.spans as u64);
                 return self.log_loss(&loss.why);
             };
-            // Different for each node, so that they do not all come back at once.
+            // The pause is random, so that the nodes do not all retry at the same time.
             let pause = backoff.mul_f64(1.0 + rand::random::<f64>()).max(asked);
             backoff = MAX_BACKOFF.min(backoff * 2);
-            // The last attempt is when the node stops.
+            // If the node stops, end the pause and make one last attempt.
             let _ = timeout(pause, stop.cancelled()).await;
-            if self.spans.len() == QUEUE {
+            if self.spans.len() == QUEUE_CAPACITY {
                 self.log_loss(&loss.why);
             }
         }
@@ -189,7 +188,7 @@ impl Sender {
         let answer = answer.unwrap_or_else(no_answer).map_err(lost)?;
         let answer: Value = serde_json::from_str(&answer).unwrap_or_default();
         let answer = &answer["partialSuccess"];
-        // 64-bit integers are texts, but numbers are allowed too.
+        // OTLP encodes 64-bit integers as JSON strings, but also allows JSON numbers.
         let rejected = match &answer["rejectedSpans"] {
             Value::String(text) => text.parse().unwrap_or(0),
             number => number.as_u64().unwrap_or(0),
@@ -204,7 +203,7 @@ impl Sender {
         })
     }
 
-    /// Returns the body of a successful answer. Otherwise says why there is none, and when to send the batch again.
+    /// Returns the body of a successful response. An error has the reason, and the minimum wait if a retry is allowed.
     async fn post(&self, batch: &[RecordedSpan]) -> Result<String, (String, Option<Duration>)> {
         let request = Request::post(&self.collector)
             .header(header::CONTENT_TYPE, JSON_CONTENT_TYPE)
@@ -230,13 +229,13 @@ impl Sender {
         }
     }
 
-    /// An `ExportTraceServiceRequest`.
+    /// Encodes the spans as an `ExportTraceServiceRequest`.
     #[expect(
         clippy::disallowed_methods,
         reason = "spans have the time of day, and nothing depends on it"
     )]
     fn encode(&self, spans: &[RecordedSpan]) -> String {
-        // Spans are timed with a clock that never jumps.
+        // Spans use the monotonic clock. This pair of readings converts their times to the time of day.
         let now = (Instant::now(), SystemTime::now());
         let spans: Vec<Value> = spans.iter().map(|span| encode_span(span, now)).collect();
         let scopes = json!([{"scope": {"name": "palisade"}, "spans": spans}]);
@@ -245,8 +244,8 @@ impl Sender {
     }
 }
 
-/// When a collector that answers like this wants the batch again; `None` if it does not.
-/// <https://opentelemetry.io/docs/specs/otlp/#retryable-response-codes>
+/// Returns how long to wait before a retry, or `None` if the status allows no retry. See
+/// <https://opentelemetry.io/docs/specs/otlp/#retryable-response-codes>.
 fn retry_after(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
     if !matches!(status.as_u16(), 429 | 502 | 503 | 504) {
         return None;
@@ -257,7 +256,7 @@ fn retry_after(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
     Some(asked.min(MAX_RETRY_AFTER))
 }
 
-/// A span as OTLP encodes it: ids in hexadecimal, 64-bit integers as texts.
+/// Encodes a span for OTLP: ids in hexadecimal, and 64-bit integers as strings.
 fn encode_span(span: &RecordedSpan, (now, unix_time): (Instant, SystemTime)) -> Value {
     let unix_nanoseconds = |at: Instant| {
         let at = unix_time - now.saturating_duration_since(at);
@@ -272,12 +271,12 @@ fn encode_span(span: &RecordedSpan, (now, unix_time): (Instant, SystemTime)) -> 
             id => format!("{id:016x}"),
         },
         "name": span.name,
-        // Internal, or server.
+        // 2 means server, and 1 means internal.
         "kind": if span.is_request { 2 } else { 1 },
         "startTimeUnixNano": unix_nanoseconds(span.began),
         "endTimeUnixNano": unix_nanoseconds(span.ended),
         "attributes": encode_attributes(&span.attributes),
-        // Unset, or error.
+        // 2 means error, and 0 means unset.
         "status": {"code": if span.has_failed { 2 } else { 0 }},
     })
 }
@@ -290,7 +289,7 @@ fn encode_attributes(attributes: &[(&str, Value)]) -> Value {
     attributes.collect()
 }
 
-/// "Connection refused" instead of "client error (Connect)".
+/// Returns the innermost error, such as "Connection refused" instead of "client error (Connect)".
 fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     error.source().map_or(error, root_cause)
 }
@@ -347,14 +346,14 @@ mod tests {
         assert_eq!(encode_span(&span(began), (now, unix_time)), expected);
     }
 
-    /// Sends two spans to a collector that answers like this. Returns how many are lost, and why.
+    /// Sends two spans to a collector that gives this answer. Returns how many spans are lost, and why.
     async fn loss(status: StatusCode, answer: &'static str) -> Option<Loss> {
         let (address, _) = collector(vec![(status, answer, "")]).await;
         send(&format!("http://{address}/otlp/")).await
     }
 
-    /// A collector that answers with a status, a body and a `retry-after`, one after the other, and 200 from then on.
-    /// Counts the spans of each request.
+    /// Starts a collector that gives the `answers` (status, body, `retry-after`) in order, and after that always 200.
+    /// The receiver gets the number of spans in each request.
     async fn collector(
         answers: Vec<(StatusCode, &'static str, &'static str)>,
     ) -> (SocketAddr, mpsc::Receiver<usize>) {
@@ -364,7 +363,7 @@ mod tests {
         let (received, requests) = mpsc::channel(16);
         let answer = post(async move |Json(body): Json<Value>| {
             let spans = &body["resourceSpans"][0]["scopeSpans"][0]["spans"];
-            // Fails if nobody counts.
+            // Fails if the test has dropped the receiver.
             let _ = received.try_send(spans.as_array().unwrap().len());
             let (status, answer, after) =
                 answers.lock().next().unwrap_or((StatusCode::OK, "{}", ""));
@@ -384,7 +383,7 @@ mod tests {
     }
 
     async fn send(collector: &str) -> Option<Loss> {
-        let (_recorder, spans) = mpsc::channel(QUEUE);
+        let (_recorder, spans) = mpsc::channel(QUEUE_CAPACITY);
         let sender = Sender::new(config(collector), "n1", spans);
         let spans = [span(Instant::now()), span(Instant::now())];
         sender.send(&spans).await.err()

@@ -1,8 +1,8 @@
 //! Traces of requests for OpenTelemetry: which part of a request took how long, on this node and on the leader.
 //!
-//! The parts are spans of `tracing`, here and in `raft-core`. [`request_span`] decides which requests are traced, and
-//! gives these a span. A [`SpanRecorder`] records it and all spans within it, and the [`Exporter`] sends them. Other
-//! requests have no span, so the spans within them are disabled.
+//! Each part is a span of `tracing`, in this crate or in `raft-core`. [`request_span`] decides which requests are
+//! traced, and gives each of them a span. A [`SpanRecorder`] records this span and all spans within it, and the
+//! [`Exporter`] sends them. A request that is not traced has no span, so the spans of its parts are disabled.
 
 mod exporter;
 mod recorder;
@@ -15,11 +15,11 @@ use tracing::field::Empty;
 use tracing::{Span, info_span};
 
 pub use self::exporter::{Exporter, TraceConfig, parse_collector};
-pub use self::recorder::{SpanRecorder, current_context, is_ours};
+pub use self::recorder::{SpanRecorder, current_context, is_our_span};
 use crate::metrics::AnsweredCode;
 
-/// The span of a request that is to be traced: its header `traceparent` asks for it or, without one, it is a change and
-/// chance selects it. `ratio` is the share of these, from 0 to 1. Other requests get a span that is disabled.
+/// Returns the span of a request. The span is disabled if the request is not traced. If a GET or POST request has a
+/// `traceparent` header, the header decides. A POST request without this header is traced with probability `ratio`.
 pub fn request_span(request: &Request, ratio: f64) -> Span {
     let Some(route) = request.extensions().get::<MatchedPath>() else {
         return Span::none();

@@ -20,23 +20,23 @@ use tracing_subscriber::registry::{LookupSpan, Registry};
 
 use crate::metrics::DROPPED_SPANS;
 
-/// Recorded spans that wait for the exporter. Further ones are dropped.
-pub(super) const QUEUE: usize = 16 * 1024;
-/// The most bytes of a text in a span, because the names of locks in a request can be long.
+/// How many recorded spans can wait for the exporter. Further spans are dropped.
+pub(super) const QUEUE_CAPACITY: usize = 16 * 1024;
+/// Longer texts in a span are cut, because the lock names in a request can be long.
 const MAX_TEXT_BYTES: usize = 256;
 
 /// A span, as the collector gets it.
 #[derive(Debug)]
 pub(super) struct RecordedSpan {
     pub context: TraceContext,
-    /// The span that contains this one; 0 for the first of a trace.
+    /// The id of the span that contains this span, or 0 for the first span of a trace.
     pub parent_id: u64,
     pub name: Cow<'static, str>,
     pub is_request: bool,
     pub has_failed: bool,
     pub began: Instant,
     pub ended: Instant,
-    /// Texts and integers.
+    /// The values are strings or integers.
     pub attributes: Vec<(&'static str, Value)>,
 }
 
@@ -99,7 +99,7 @@ struct Output {
 }
 
 impl SpanRecorder {
-    /// What a subscriber needs to record spans.
+    /// Returns the layer that a subscriber needs to record spans.
     pub fn layer<S>(&self) -> impl Layer<S> + use<S>
     where
         S: Subscriber + for<'a> LookupSpan<'a>,
@@ -109,21 +109,21 @@ impl SpanRecorder {
 
     /// Begins to record. Returns the spans, in the order in which they end.
     pub(super) fn start(&self) -> mpsc::Receiver<RecordedSpan> {
-        let (spans, recorded) = mpsc::channel(QUEUE);
+        let (spans, recorded) = mpsc::channel(QUEUE_CAPACITY);
         let dropped = counter!(DROPPED_SPANS);
-        // A process has one node, which begins once.
+        // This cannot fail: a process has one node, which calls this function once.
         let _ = self.0.set(Output { spans, dropped });
-        // `tracing` remembers which spans nobody wanted.
+        // `tracing` has cached that our spans are disabled. Make it ask again.
         tracing::callsite::rebuild_interest_cache();
         recorded
     }
 }
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanRecorder {
-    /// Only spans that name their trace, and those within a recorded one. Nobody else wants our spans, so the others
-    /// are not even created. With a filter of this layer alone, they would be.
+    /// Enables only spans with a `traceparent` field, and spans within a recorded span. No other layer wants our spans,
+    /// so the remaining spans are not even created. A per-layer filter would not prevent their creation.
     fn enabled(&self, metadata: &Metadata<'_>, context: Context<'_, S>) -> bool {
-        names_trace(metadata) || context.lookup_current().is_some()
+        has_traceparent(metadata) || context.lookup_current().is_some()
     }
 
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
@@ -157,16 +157,15 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanRecorder {
     }
 }
 
-/// Selects our spans.
 impl<S: Subscriber + for<'a> LookupSpan<'a>> Filter<S> for SpanRecorder {
     fn enabled(&self, metadata: &Metadata<'_>, _: &Context<'_, S>) -> bool {
-        is_ours(metadata)
+        is_our_span(metadata)
     }
 
     fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.0.get().is_none() || !is_ours(metadata) {
+        if self.0.get().is_none() || !is_our_span(metadata) {
             Interest::never()
-        } else if names_trace(metadata) {
+        } else if has_traceparent(metadata) {
             Interest::always()
         } else {
             Interest::sometimes()
@@ -183,17 +182,17 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Filter<S> for SpanRecorder {
     }
 }
 
-/// Whether it is one of the spans that show how long the parts of a request took.
-pub fn is_ours(metadata: &Metadata<'_>) -> bool {
+/// Whether `metadata` describes one of Palisade's spans, which show how long the parts of a request took.
+pub fn is_our_span(metadata: &Metadata<'_>) -> bool {
     let is_of = |module| metadata.target().starts_with(module);
     metadata.is_span() && (is_of("lock_service") || is_of("raft_core"))
 }
 
-fn names_trace(metadata: &Metadata<'_>) -> bool {
+fn has_traceparent(metadata: &Metadata<'_>) -> bool {
     metadata.fields().field(TRACE_PARENT_HEADER).is_some()
 }
 
-/// The trace context of the current span, for what other nodes do for it. `None` if it is not recorded.
+/// Returns the trace context of the current span, to send to other nodes. Returns `None` if the span is not recorded.
 pub fn current_context() -> Option<TraceContext> {
     let context_of = |(id, subscriber): (&Id, &Dispatch)| {
         let span = subscriber.downcast_ref::<Registry>()?.span(id)?;
@@ -213,7 +212,7 @@ mod tests {
     use super::*;
 
     fn recorder() -> (SpanRecorder, mpsc::Receiver<RecordedSpan>, Arc<AtomicU64>) {
-        let (spans, recorded) = mpsc::channel(QUEUE);
+        let (spans, recorded) = mpsc::channel(QUEUE_CAPACITY);
         let counted = Arc::new(AtomicU64::new(0));
         let dropped = Counter::from_arc(counted.clone());
         let recorder = SpanRecorder::default();
@@ -247,11 +246,11 @@ mod tests {
         with_default(Registry::default().with(recorder.layer()), || {
             let begin = || info_span!("request", traceparent = Empty, palisade.locks = Empty);
             begin().record("palisade.locks", "ü".repeat(50_000));
-            for _ in 0..QUEUE + 2 {
+            for _ in 0..QUEUE_CAPACITY + 2 {
                 begin();
             }
         });
-        assert_eq!(spans.len(), QUEUE);
+        assert_eq!(spans.len(), QUEUE_CAPACITY);
         assert_eq!(dropped.load(Ordering::Relaxed), 3);
         let names = spans.try_recv().unwrap().attributes.pop().unwrap().1;
         assert_eq!(names, "ü".repeat(MAX_TEXT_BYTES / 2));
