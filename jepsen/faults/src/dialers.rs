@@ -1,8 +1,8 @@
 //! Finds out which node opened a connection on loopback, by its socket in `/proc`.
 //!
-//! On a machine with thousands of connections, reading the kernel's table takes long, and a node that cannot reach a peer
-//! dials it again and again. So there is one reading at a time, on a thread of its own, and it answers for all
-//! connections that were accepted before it began.
+//! On a machine with thousands of connections, reading the kernel's table of sockets takes long, and a node that cannot
+//! reach a peer dials it again and again. So only one reading of the table runs at a time, on its own thread. Its
+//! result is shared by all connections that were accepted before the reading began.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// The time from a reading without the socket to the next one.
+/// The pause before the table is read again, if it did not list the socket.
 const RETRY: Duration = Duration::from_millis(20);
-/// A socket that is not listed this long after the connection was accepted has been closed.
+/// If a socket is still not listed this long after the connection was accepted, it counts as closed.
 const LISTED_WITHIN: Duration = Duration::from_millis(200);
 
-/// The ports of a connection, first that of the end that opened it.
+/// The two ports of a connection. The port of the end that opened the connection comes first.
 type Ports = (u16, u16);
 
 #[derive(Debug, Default)]
@@ -30,8 +30,8 @@ struct Reading {
 }
 
 impl Dialers {
-    /// The node that opened a connection. `nodes` are the numbers and process ids of all nodes. `None` if none of them
-    /// did, or if it has closed the connection.
+    /// Returns the node that opened a connection. `nodes` returns the numbers and process ids of all nodes. The result
+    /// is `None` if no node opened the connection, or if the node has closed it.
     pub(crate) async fn find_node(
         &self,
         ports: Ports,
@@ -64,20 +64,20 @@ impl Dialers {
 
 /// The inodes of a process's sockets.
 fn sockets_of(pid: u32) -> impl Iterator<Item = u64> {
-    // It may have ended.
+    // The process may have ended.
     let files = std::fs::read_dir(format!("/proc/{pid}/fd"));
     let files = files.into_iter().flatten().flatten();
     let links = files.filter_map(|file| std::fs::read_link(file.path()).ok());
     links.filter_map(|link| inode(link.to_str()?))
 }
 
-/// The kernel's tables of TCP sockets. Java dials IPv4 addresses with IPv6 sockets.
+/// Reads the kernel's tables of TCP sockets. Both are needed, because Java dials IPv4 addresses with IPv6 sockets.
 fn tables() -> [String; 2] {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     tables.map(|table| std::fs::read_to_string(table).unwrap_or_default())
 }
 
-/// The TCP ports at which some processes listen.
+/// Returns the TCP ports on which these processes listen.
 pub(crate) fn listening_ports(pids: &[u32]) -> BTreeSet<u16> {
     let own: HashSet<u64> = pids.iter().flat_map(|pid| sockets_of(*pid)).collect();
     let tables = tables();
@@ -88,7 +88,7 @@ pub(crate) fn listening_ports(pids: &[u32]) -> BTreeSet<u16> {
     sockets.map(|((port, _), _)| port).collect()
 }
 
-/// Two nodes of which the first is connected to a port at which the other one listens.
+/// Finds two nodes where the first is connected directly to a port on which the second listens.
 pub(crate) fn find_direct_connection(nodes: &[(usize, u32)]) -> Option<(usize, usize)> {
     let owners = Reading::now(nodes).owners;
     let listening = owners.iter().filter(|((_, remote), _)| *remote == 0);
@@ -155,7 +155,7 @@ mod tests {
             let dialers = Dialers::default();
             assert_eq!(dialers.find_node(ports, || vec![(4, pid)]).await, found);
         }
-        // What connects after a reading is found by the next.
+        // A connection that is opened after one reading is found by the next reading.
         let dialers = Dialers::default();
         dialers.find_node((from, to), || vec![(4, own)]).await;
         let later = TcpStream::connect(("127.0.0.1", to)).await.unwrap();

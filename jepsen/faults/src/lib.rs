@@ -1,8 +1,8 @@
 //! Runs programs and breaks them from outside, for the harness and the black-box tests.
 //!
-//! A [`Process`] is started, paused, killed and started again, with one log. What a cluster is made of differs: the
-//! harness drives any system through proxies and reports what goes wrong; the tests start `palisaded` with exact
-//! settings and panic.
+//! A [`Process`] is started, paused, killed and started again, with one log. Each user builds its own cluster from
+//! processes. The harness drives any system through proxies, and reports what goes wrong. The tests start `palisaded`
+//! with exact settings, and panic if something goes wrong.
 //!
 //! [`Proxies`] carry the connections between nodes and from clients, and delay, stop or reset them. [`Preload`]
 //! controls a process's clocks, and its disk with the `power-cut` crate.

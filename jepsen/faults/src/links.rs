@@ -1,4 +1,4 @@
-//! What may happen to the bytes that pass from one end of a link to the other.
+//! The rules that delay or stop the bytes on a link, and the addresses of a cluster's links.
 //!
 //! A rule governs one direction, no matter which end opened the connection.
 
@@ -27,23 +27,23 @@ pub enum Rule {
     HalfOpen,
 }
 
-/// Rules by direction. Everything else passes.
+/// The rule for each direction `(from, to)`. A direction without a rule lets all bytes pass.
 pub type Rules = BTreeMap<(End, End), Rule>;
 
 #[derive(Clone, Copy, Debug)]
 pub struct NodeAddresses {
     /// Clients connect here.
     pub client: SocketAddr,
-    /// The node listens for its peers here, and at the ports after this one if it has several for them.
+    /// The node listens for its peers here. If it has several ports for peers, the other ports follow this port.
     pub peer: SocketAddr,
-    /// The address that its peers dial.
+    /// The address that the node's peers dial. A proxy listens there.
     pub advertised_peer: SocketAddr,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
-    /// By node.
+    /// The addresses of each node, indexed by the node's number.
     pub nodes: Vec<NodeAddresses>,
-    /// By client: what it dials to reach each node.
+    /// `clients[c][n]` is the address that client `c` dials to reach node `n`.
     pub clients: Vec<Vec<SocketAddr>>,
 }

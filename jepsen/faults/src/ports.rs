@@ -1,4 +1,4 @@
-//! Reserves ports of loopback for nodes, also while a node is down.
+//! Reserves loopback ports for nodes. A port stays reserved while its node is down.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
@@ -15,7 +15,7 @@ const ATTEMPTS: u32 = 10_000;
 #[derive(Debug, Default)]
 pub struct Ports {
     numbers: Vec<u16>,
-    /// UDP sockets with the same numbers, which do not interfere with TCP.
+    /// UDP sockets that are bound to the same port numbers. They reserve the numbers without interfering with TCP.
     claims: Vec<UdpSocket>,
 }
 
@@ -59,10 +59,10 @@ impl Ports {
     }
 }
 
-/// Fails if someone else has the port.
+/// Reserves a port. Fails if the port is already reserved, or if a program listens on it.
 ///
-/// It does not listen on the port to find out: if another thread starts a process at that moment, that process has a
-/// copy of the listener for a while, and the node could not listen.
+/// This function connects to the port instead of listening on it. If another thread started a process at that moment,
+/// that process would hold a copy of the listener for a while, and the node could not listen.
 fn claim(port: u16) -> io::Result<UdpSocket> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let claim = UdpSocket::bind(address)?;

@@ -1,5 +1,5 @@
-//! What a node runs with from its start: the disk of the `power-cut` crate, which controls syncs, space and power cuts,
-//! and libfaketime, a library that is loaded with `LD_PRELOAD` and changes clocks.
+//! Sets up two kinds of faults before a node starts. The disk of the `power-cut` crate controls syncs, space and power
+//! cuts. libfaketime, a library that is loaded with `LD_PRELOAD`, changes the node's clocks.
 
 use power_cut::Cut;
 use std::io::Read;
@@ -25,7 +25,7 @@ pub fn find_faketime() -> Result<PathBuf, String> {
 #[derive(Debug, Default)]
 pub struct Preload {
     cut: Option<Cut>,
-    /// The library, and the file from which it reads how far the wall clock is off.
+    /// The path of libfaketime, and the file from which it reads the offset of the wall clock.
     faketime: Option<(PathBuf, PathBuf)>,
     /// How fast the clocks run after the next start, compared with real time. `None` is real time.
     pub clock_rate: Option<f64>,
@@ -60,7 +60,7 @@ impl Preload {
         if let Some((library, file)) = &self.faketime {
             command.env("LD_PRELOAD", library).env("NO_FAKE_STAT", "1");
             match self.clock_rate {
-                // Only the wall clock can jump.
+                // Only the wall clock gets an offset, because monotonic clocks never jump.
                 None => command
                     .env("FAKETIME_TIMESTAMP_FILE", file)
                     .env("FAKETIME_CACHE_DURATION", "1")
@@ -75,13 +75,13 @@ impl Preload {
         }
     }
 
-    /// Sets how many seconds the wall clock is off.
+    /// Sets the offset of the node's wall clock, in seconds.
     pub fn set_clock_offset(&self, seconds: i64) -> Result<(), String> {
         let (_, file) = self.faketime.as_ref().ok_or("libfaketime was not loaded")?;
         std::fs::write(file, format!("{seconds:+}")).map_err(|error| error.to_string())
     }
 
-    /// Checks that a process reads the clocks that this changes. Go programs ask the kernel directly.
+    /// Checks that libfaketime can change the clocks of a process. It cannot for static programs or for Go programs.
     pub fn check_clocks(&self, pid: u32) -> Result<(), String> {
         let process = PathBuf::from(format!("/proc/{pid}"));
         let read = |name: &str| {
@@ -98,7 +98,7 @@ impl Preload {
                 "libfaketime cannot be loaded into {program}: {why}"
             ));
         }
-        // The note with the build's id, which is near the beginning of the file.
+        // A Go program has an ELF note with its build id near the beginning of the file.
         let mut beginning = Vec::new();
         let exe = std::fs::File::open(process.join("exe"));
         let read = exe.and_then(|exe| exe.take(64 << 10).read_to_end(&mut beginning));
@@ -110,12 +110,12 @@ impl Preload {
         Ok(())
     }
 
-    /// Removes the shared memory of libfaketime after a process was killed. Otherwise the next process with this id
-    /// would use its time.
+    /// Removes the shared memory of libfaketime after a process was killed. Otherwise the next process with the same id
+    /// would use the faked time of the killed process.
     pub fn clean_up(&self, pid: u32) {
         if self.faketime.is_some() {
             for name in ["faketime_shm", "sem.faketime_sem"] {
-                // A process that was not killed has removed it.
+                // If the process was not killed, it has removed the file itself.
                 let _ = std::fs::remove_file(format!("/dev/shm/{name}_{pid}"));
             }
         }
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    /// The kernel's own count of seconds, which no library changes.
+    /// Returns the kernel's uptime in seconds, which libfaketime does not change.
     fn uptime_s() -> f64 {
         let text = std::fs::read_to_string("/proc/uptime").unwrap();
         let seconds = text.split_whitespace().next().unwrap();
@@ -170,7 +170,7 @@ mod tests {
             let rate = rate.split_whitespace().next().unwrap();
             rate.parse::<f64>().unwrap()
         };
-        // The uptime has two digits behind the point, of half a second.
+        // Allow an error of 10%: the uptime counts in steps of 0.01 s, and the measurement takes only 0.5 s.
         let ran_at = |rate: f64, wanted: f64| assert!((rate / wanted - 1.0).abs() < 0.1, "{rate}");
         preload.clock_rate = Some(2.0);
         ran_at(run(&preload), 2.0);
@@ -190,7 +190,7 @@ mod tests {
         let data = folder.path().join("data");
         std::fs::create_dir(&data).unwrap();
         let mut preload = Preload::new(&data, true, true).unwrap();
-        // Faster, then as it should: what is synced later must count as later.
+        // Run with a fast clock, then with the real clock. The second sync must still count as the later sync.
         for (rate, words) in [(Some(3.0), "one"), (None, "two")] {
             preload.clock_rate = rate;
             let script = format!(

@@ -14,14 +14,15 @@ use nix::unistd::Pid;
 use crate::dialers::listening_ports;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How many times longer everything may take on a machine that is too busy.
-const MOST_PATIENCE: u32 = 5;
+/// On a machine that is too busy, time limits are multiplied by this factor.
+const MAX_SLOWDOWN: u32 = 5;
 
-/// One node, or another program, over all its starts.
+/// A node or another program. The same value is used for all restarts of the program.
 ///
-/// Dropping this value does not end the process. Each user ties it to its own life in the command: the harness by a
-/// signal from the kernel, which works for every program but only while the thread that started it lives; the
-/// black-box tests by `palisaded`'s standard input, because their clusters outlive the test that started them.
+/// Dropping this value does not end the process. The caller must set up the command so that the process ends with the
+/// caller. The harness uses the kernel's parent-death signal. That works for every program, but the signal comes as
+/// soon as the starting thread ends. The black-box tests use `palisaded`'s standard input instead, because their
+/// clusters outlive the test that started them.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -44,7 +45,7 @@ pub enum ProcessState {
 }
 
 impl Process {
-    /// A process that is down. Its errors begin with `name`; its output is appended to the file `log`.
+    /// Creates a process that is not started yet. Its errors begin with `name`, and its output is appended to `log`.
     pub fn new(name: impl Into<String>, log: impl Into<PathBuf>) -> Self {
         Self {
             name: name.into(),
@@ -56,8 +57,8 @@ impl Process {
         }
     }
 
-    /// Starts the process in a process group of its own, so that signals reach its children too, and Ctrl-C at a
-    /// terminal reaches neither.
+    /// Starts the process in its own process group. So our signals reach its children too, and Ctrl-C at a terminal
+    /// reaches neither the process nor its children.
     pub fn start(&mut self, command: &mut Command) -> Result<(), String> {
         if self.child.is_some() {
             return Err(format!("{} is running already", self.name));
@@ -99,11 +100,11 @@ impl Process {
 
     /// The exit status, if the process has ended by itself.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        // It fails only for a process that is no child.
+        // `try_wait` fails only for a process that is not our child.
         self.child.as_mut()?.try_wait().ok()?
     }
 
-    /// [`Process::exit_status`], after which the process is down.
+    /// Like [`Process::exit_status`], but also marks a process that has ended as down.
     pub fn take_exit_status(&mut self) -> Option<ExitStatus> {
         let status = self.exit_status()?;
         self.child = None;
@@ -111,7 +112,7 @@ impl Process {
     }
 
     pub fn signal(&mut self, signal: Signal) -> Result<(), String> {
-        // After a process has been waited for, its id may belong to another one.
+        // After a process has been reaped, its id may belong to another process.
         if let Some(status) = self.exit_status() {
             return Err(format!("{} ended by itself: {status}", self.name));
         }
@@ -126,7 +127,7 @@ impl Process {
         Ok(())
     }
 
-    /// A file in `/proc` of each thread. A thread may have ended.
+    /// Reads `/proc/PID/task/TID/<file>` for each thread. Skips threads that have ended.
     fn read_thread_files(&self, file: &str) -> impl Iterator<Item = String> {
         let threads = self.pid().map(|pid| format!("/proc/{pid}/task"));
         let threads = threads.and_then(|folder| std::fs::read_dir(folder).ok());
@@ -142,7 +143,7 @@ impl Process {
         threads.all(|stat| state(stat) == Some('T'))
     }
 
-    /// For how long its threads have run, or have waited for a processor. It does not grow while the process is idle.
+    /// Returns how long the threads have run or waited for a processor. This does not grow while the process is idle.
     pub fn was_busy(&self) -> Duration {
         self.processor_times().iter().sum()
     }
@@ -165,9 +166,9 @@ impl Process {
         processes
     }
 
-    /// Whether the machine is too busy for this process: since its start, its threads have waited for a processor longer
-    /// than they ran, and for a quarter of the time. A process that waits for its children, such as a script that starts a
-    /// server, starves if the machine is overloaded.
+    /// Whether the machine is too busy for this process. That is so if, since its start, its threads have waited for a
+    /// processor longer than they ran, and for more than a quarter of the time. A process with children, such as a
+    /// script that starts a server, also starves whenever the machine is overloaded.
     pub fn starves(&self) -> bool {
         let [ran, waited] = self.processor_times();
         let is_starving = waited > ran && waited > self.started.elapsed() / 4;
@@ -176,7 +177,7 @@ impl Process {
 
     fn processor_times(&self) -> [Duration; 2] {
         let mut sums = [0; 2];
-        // The nanoseconds for which it ran and waited.
+        // `schedstat` begins with the nanoseconds for which the thread ran, and for which it waited.
         for stat in self.read_thread_files("schedstat") {
             for (sum, number) in sums.iter_mut().zip(stat.split_whitespace()) {
                 *sum += number.parse::<u64>().unwrap_or(0);
@@ -185,10 +186,10 @@ impl Process {
         sums.map(Duration::from_nanos)
     }
 
-    /// Whether something that began then has taken too long. A process that starves has more time.
+    /// Whether `limit` has passed since `began`. A process that starves gets up to five times as long.
     pub fn is_late(&self, began: Instant, limit: Duration) -> bool {
         let taken = began.elapsed();
-        taken >= limit && (taken >= limit * MOST_PATIENCE || !self.starves())
+        taken >= limit && (taken >= limit * MAX_SLOWDOWN || !self.starves())
     }
 
     pub fn resume(&mut self) -> Result<(), String> {
@@ -257,7 +258,7 @@ impl Process {
     }
 }
 
-/// Whether twice as many processes want to run as this machine has processors, on average over the last minute.
+/// Whether the load average of the last minute is more than twice the number of processors.
 pub fn is_machine_overloaded() -> bool {
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = load.split(' ').next().and_then(|load| load.parse().ok());
@@ -313,7 +314,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let start = |name: String, script: &str| {
             let mut process = Process::new(&*name, folder.path().join(&name));
-            // All share one processor.
+            // All processes share one processor.
             let mut command = Command::new("taskset");
             command.args(["-c", "0", "sh", "-c", script]);
             process.start(&mut command).unwrap();
@@ -328,7 +329,7 @@ mod tests {
         let limit = began.elapsed().mul_f64(0.9);
         assert!(idle.is_late(began, limit));
         assert!(!busy[0].is_late(began, limit));
-        assert!(busy[0].is_late(began, limit / MOST_PATIENCE));
+        assert!(busy[0].is_late(began, limit / MAX_SLOWDOWN));
         for process in busy.iter_mut().chain([&mut idle]) {
             process.kill().unwrap();
         }

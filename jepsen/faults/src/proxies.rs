@@ -1,5 +1,5 @@
-//! The network of a cluster on loopback: a TCP proxy on every link from a node to a node and from a
-//! client to a node, with rules for each direction. It interprets neither the content nor the packets.
+//! Simulates the network of a cluster on loopback. Every link from a node or a client to a node has a TCP proxy, with a
+//! rule for each direction. The proxies forward bytes, and know nothing about their content or about packets.
 //!
 //! Bytes that a rule stops are kept, as TCP would keep and resend them, and delivered when the rule ends. All nodes
 //! connect to the same address of a peer, so `dialers` finds out which node has opened a connection.
@@ -30,7 +30,7 @@ struct State {
     up: HashSet<usize>,
     /// Nodes that listen for clients.
     listening: HashSet<usize>,
-    /// By node: the id of its process, also of one that is ending.
+    /// The process id of each node. The id stays here while the process is ending.
     pids: BTreeMap<usize, u32>,
 }
 
@@ -39,7 +39,7 @@ impl State {
         self.rules.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    /// Whether a rule resets the connections between the two.
+    /// Whether a rule resets the connections between these two ends.
     fn resets(&self, one: End, other: End) -> bool {
         self.rule(one, other) == Rule::Reset || self.rule(other, one) == Rule::Reset
     }
@@ -53,13 +53,12 @@ pub struct Proxies {
     links: JoinSet<()>,
     /// Keeps other runs from using the same ports.
     ports: Ports,
-    /// By node: where it listens for clients.
+    /// The address at which each node listens for clients.
     nodes: Vec<SocketAddr>,
     seed: u64,
 }
 
 impl Proxies {
-    /// No links yet.
     fn new(seed: u64) -> Self {
         Proxies {
             seed,
@@ -68,7 +67,7 @@ impl Proxies {
     }
 
     /// Links all nodes to each other, and all clients to all nodes. Each node has `peer_ports` consecutive ports for
-    /// its peers. With 0, it serves its peers on its port for clients.
+    /// its peers. If `peer_ports` is 0, a node serves its peers on its port for clients.
     pub fn build(
         nodes: usize,
         clients: usize,
@@ -108,7 +107,7 @@ impl Proxies {
         Ok((proxies, layout))
     }
 
-    /// Links from client 0 to nodes that run already. Returns the address that it dials for each node.
+    /// Links client 0 to nodes that already run. Returns the address that the client dials for each node.
     pub fn connect_to_running_nodes(nodes: Vec<SocketAddr>) -> io::Result<(Self, Vec<SocketAddr>)> {
         let (mut proxies, mut listens) = (Proxies::new(0), Vec::new());
         for (number, node) in nodes.into_iter().enumerate() {
@@ -128,16 +127,15 @@ impl Proxies {
         self.state.send_modify(replace);
     }
 
-    /// Two nodes of which the first is connected to the other one without a proxy. No rule can affect that connection.
+    /// Finds two nodes where the first is connected to the second without a proxy. No rule can affect that connection.
     pub async fn find_direct_connection(&self) -> Option<(usize, usize)> {
         let nodes = Vec::from_iter(self.state.borrow().pids.clone());
         let found = tokio::task::spawn_blocking(move || find_direct_connection(&nodes));
         found.await.ok()?
     }
 
-    /// Sets the process of a node; `None` if the node does not run. Connections to a node that does not run are
-    /// refused. Clients are also refused until the node listens for them, so that they know that it has received
-    /// nothing.
+    /// Sets the process of a node. `pid` is `None` if the node does not run, and then connections to it are refused.
+    /// Clients are also refused until the node listens for them, so that a client knows that the node got no request.
     pub fn set_node_process(&self, node: usize, pid: Option<u32>) {
         self.state.send_modify(|state| {
             state.listening.remove(&node);
@@ -167,8 +165,8 @@ impl Proxies {
         }
     }
 
-    /// Forwards connections to `listen` to the node at `target`. They come from `dialler`, or from any node if it is
-    /// `None`.
+    /// Starts a proxy that accepts connections at `listen`, and forwards them to the node at `target`. The connections
+    /// come from `dialler`, or from any node if `dialler` is `None`.
     fn link(&mut self, dialler: Option<End>, node: usize, listen: SocketAddr, target: SocketAddr) {
         let link = Link {
             dialler,
@@ -208,7 +206,7 @@ impl Link {
                 return;
             }
             let Ok(listener) = TcpListener::bind(self.listen).await else {
-                // An outgoing connection of somebody may have the port for a moment.
+                // An outgoing connection of some program may be using the port for a moment.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
@@ -249,8 +247,7 @@ impl Link {
         let Ok(mut far) = TcpStream::connect(self.target).await else {
             return reset_connection(&near);
         };
-        // Otherwise, small writes would wait until earlier ones are acknowledged, although both ends are on this
-        // machine.
+        // Turn off Nagle's algorithm, which would delay small writes until earlier writes are acknowledged.
         let _ = (near.set_nodelay(true), far.set_nodelay(true));
         let seed = self.seed ^ number;
         let ((near_input, near_output), (far_input, far_output)) = (near.split(), far.split());
@@ -269,7 +266,7 @@ impl Link {
             None => {}
             Some(true) => [&near, &far].into_iter().for_each(reset_connection),
             Some(false) => {
-                // The node's end is closed; what the dialler sends is discarded, until the rule ends or the dialler does.
+                // Half-open: close the node's end, and discard the dialler's bytes until the rule or the stream ends.
                 reset_connection(&far);
                 drop(far);
                 let mut nowhere = tokio::io::sink();
@@ -292,13 +289,13 @@ impl Link {
     }
 }
 
-/// Lets the next close of this stream send RST instead of FIN.
+/// Makes the next close of this stream send RST instead of FIN.
 fn reset_connection(stream: &TcpStream) {
     // If the socket is closed already, there is nothing to reset.
     let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }
 
-/// One direction of one connection.
+/// Forwards the bytes of one direction of a connection, and applies the rule of this direction.
 struct Pump {
     state: watch::Receiver<State>,
     from: End,
@@ -356,7 +353,7 @@ impl Pump {
                     return;
                 }
             }
-            // The far end gets everything before the end of the stream.
+            // All bytes are delivered. Now pass on the end of the stream, but not during a blackhole.
             let passes = |state: &State| state.rule(from, to) != Rule::Blackhole;
             let _ = state.wait_for(passes).await;
             let _ = output.shutdown().await;
@@ -369,7 +366,7 @@ impl Pump {
 mod tests {
     use super::*;
 
-    /// An echo server behind a link of client 0, and a client's connection to it.
+    /// Starts an echo server with a link from client 0. Returns the proxies and the address that the client dials.
     async fn echo() -> (Proxies, SocketAddr) {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = server.local_addr().unwrap();

@@ -21,7 +21,7 @@ pub(crate) async fn force_release(
     output: Output,
 ) -> Outcome {
     let ForceReleaseArguments { lease, now, .. } = arguments;
-    // Whoever gives the fencing token has already looked at the holder, so do not ask.
+    // A user who gives the fencing token has already looked at the holder, so do not ask for confirmation.
     let yes = arguments.yes || arguments.token.is_some();
     let view = client.lock_view(&arguments.name).await?.lock;
     if let Some(lease) = lease
@@ -46,7 +46,7 @@ pub(crate) async fn force_release(
     let lease = client.lease(holder.lease_id).await?.lease;
     exit::say(describe_consequences(&view, holder, &lease, now));
     confirm(yes, "End the lease?")?;
-    // Lock, fencing token and lease together cannot hit the next holder.
+    // The request names the lock, the fencing token and the lease, so it cannot affect a later holder.
     let request = ForceReleaseRequest {
         lock: arguments.name,
         token: holder.token,
@@ -161,7 +161,7 @@ fn name_of(waiter: Option<&Owner>) -> &str {
     waiter.map_or("somebody without a name", Owner::as_str)
 }
 
-/// Describes the holder and what will happen. A renewal can come first, so the whole TTL may remain.
+/// Describes the holder and what will happen. It names the whole TTL, because the holder may still renew its lease.
 fn describe_consequences(
     view: &LockView,
     holder: &HolderView,
@@ -174,7 +174,7 @@ fn describe_consequences(
         1 => ("it", "lock delay"),
         _ => ("them", "lock delay or minimum hold"),
     };
-    // While the lock is held, this is its minimum hold.
+    // While the lock is held, `delay` is the rest of its minimum hold.
     let delay_ms = view.delay.as_ref().map_or(0, |delay| delay.remaining_ms);
     let owner = owner_of(holder);
     let effect = if now || lease.ttl_ms >= NEVER_MS {
@@ -201,7 +201,7 @@ pub(crate) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Asks on a terminal, unless `yes`. Without one, the command line counts as confirmation.
+/// Asks for confirmation on a terminal, unless `yes` is true. Without a terminal, it succeeds without asking.
 pub(crate) fn confirm(yes: bool, question: &str) -> Result<(), Failure> {
     if yes || !is_interactive() {
         return Ok(());
@@ -216,7 +216,7 @@ pub(crate) fn confirm(yes: bool, question: &str) -> Result<(), Failure> {
     }
 }
 
-/// Says what can go wrong, asks for confirmation on a terminal, and lets the cluster grant locks.
+/// Ends the wait after a restore, so that the cluster grants locks. First warns, and asks for confirmation.
 pub(crate) async fn end_restore_hold(client: &Client, yes: bool, output: Output) -> Outcome {
     if let Some(left) = client.cluster().await?.held_back_ms {
         exit::say(format_args!(

@@ -1,4 +1,4 @@
-//! The grammar of the command line.
+//! Defines the commands and options. Clap turns their doc comments into the help text.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use lock_client::{
 
 use crate::duration;
 
-/// Heads the options that every command has, so that its own come first.
+/// The help heading for the options that all commands share. It makes a command's own options appear first.
 const COMMON: &str = "Options of all commands";
 
 /// The version of this build, and its commit if it is a release.
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
-/// One value of `--endpoints`. For clap, a plain `Vec` would be several values.
+/// One value of `--endpoints`. The alias is needed because clap would treat a plain `Vec` as several values.
 type EndpointList = Vec<Endpoint>;
 
 /// How to reach the cluster.
@@ -57,7 +57,7 @@ pub(crate) struct ConnectionArguments {
     )]
     pub(crate) endpoints: Vec<EndpointList>,
 
-    /// Use this cluster of `palisade login` [default: the last one]
+    /// Name of a cluster that `palisade login` has stored [default: the cluster of the last login]
     #[arg(long, env = "PALISADE_CLUSTER", global = true, help_heading = COMMON, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
 
@@ -144,10 +144,10 @@ Exit status: 0 current (it was, a moment ago), 1 superseded (final), 3 larger th
         #[command(subcommand)]
         command: TokenCommand,
     },
-    /// Grant locks again after a restore, before the time is over
+    /// Grant locks again after a restore, before the waiting time is over
     ///
     /// A restored cluster grants nothing at first, because locks that were granted after the backup may still be held.
-    /// Ending this is only safe if all their holders have stopped.
+    /// Ending the wait early is only safe if all holders of these locks have stopped.
     EndRestoreHold {
         /// Do not ask for confirmation
         #[arg(long, short)]
@@ -176,9 +176,9 @@ Exit status: 0 current (it was, a moment ago), 1 superseded (final), 3 larger th
 
 /// Store how to reach a cluster, so that other commands need no options
 ///
-/// Reads the access token from standard input, or asks for it, unless --token-file or PALISADE_TOKEN gives it. Checks it, and
-/// stores it with the addresses and the --ca in ~/.config/palisade/clusters.json, which only you can read. The cluster
-/// becomes the current one.
+/// Reads the access token from standard input, or asks for it, unless --token-file or PALISADE_TOKEN gives it. Checks
+/// the access token, and stores it with the addresses and the CAs of --ca in ~/.config/palisade/clusters.json, which
+/// only you can read. The cluster becomes the current cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "Example: palisade login https://locks.example --ca ca.crt")]
 pub(crate) struct LoginArguments {
@@ -265,8 +265,8 @@ pub(crate) struct LockArguments {
     )]
     pub(crate) at_least: Duration,
 
-    /// Stop the command if it runs for longer than this, as if the lock was lost, and release the lock. So a job that
-    /// hangs does not keep others out
+    /// Stop the command if it runs for longer than this, as if the lock was lost, and release the lock. Then a job that
+    /// hangs does not block other jobs
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) maximum_hold: Option<Duration>,
 
@@ -302,9 +302,9 @@ impl LockArguments {
 /// Take part in an election on behalf of an app, and report the leader over HTTP
 ///
 /// GET / returns {"name": ID}, like the Kubernetes leader-elector sidecar. GET /leader adds fencing token, value
-/// and age. GET /is-leader returns 200 or 503. GET /events streams changes. The leader's own sidecar
-/// answers from what it knows, until its local deadline. The others ask the cluster, and return 503 if it
-/// does not answer.
+/// and age. GET /is-leader returns 200 or 503. GET /events streams changes. The leader's own sidecar answers without
+/// asking the cluster, until its local deadline. The other sidecars ask the cluster, and return 503 if the cluster does
+/// not answer.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 On SIGTERM and SIGINT the sidecar resigns and exits with status 0. If the process of --pid ends, it
@@ -360,8 +360,8 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "CMD")]
     pub(crate) on_leader: Option<String>,
 
-    /// File that contains the leader as JSON while it is known. It may be out of date, but it does not outlive this
-    /// candidate's own leadership
+    /// File that contains the leader as JSON while the leader is known. The file may be out of date, but it never names
+    /// this candidate after its leadership has ended
     #[arg(long, value_name = "PATH")]
     pub(crate) leader_file: Option<PathBuf>,
 
@@ -414,7 +414,7 @@ pub(crate) enum MembersCommand {
         #[command(flatten)]
         condition: Condition,
     },
-    /// Change the name or the addresses of a member. Nodes announce their own
+    /// Change the name or the addresses of a member. Normally, each node announces these itself
     #[command(hide = true)]
     Address {
         /// Name or id of the member
@@ -448,7 +448,7 @@ pub(crate) enum MembersCommand {
     Snapshot,
 }
 
-/// All nodes know a change at once. The cluster stores only hashes: an access token is shown once.
+/// A change takes effect on all nodes at once. The cluster stores only hashes, so an access token is shown only once.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Make an access token and print it
@@ -462,7 +462,7 @@ pub(crate) enum TokenCommand {
         name: Principal,
 
         /// What the access token allows: `lock` includes `read`, `admin` includes both
-        #[arg(long, default_value = "lock", value_parser = role())]
+        #[arg(long, default_value = "lock", value_parser = role_parser())]
         role: TokenRole,
 
         /// Restrict the access token to lock names with these prefixes [default: all names]
@@ -481,7 +481,7 @@ pub(crate) enum TokenCommand {
     List,
     /// Make a new access token in place of an old one, and print it
     ///
-    /// It has the same name, role and prefixes. Leases, quotas and places in queues stay.
+    /// The new access token has the same name, role and prefixes. Leases, quotas and places in queues are kept.
     #[command(after_help = "Example: palisade token rotate billing --out billing.token")]
     Rotate {
         /// Name of the access token
@@ -586,15 +586,15 @@ pub(crate) enum BenchMode {
 /// End a holder's lease, for example if the holder hangs
 ///
 /// Shows the holder first, and asks for confirmation on a terminal. The lease ends with all its locks.
-/// Without --now, nobody can get them until the holder must have stopped, which takes up to the rest of its
-/// TTL. If nobody holds the lock any more but it is still blocked, --now frees it. A request that waits for the
-/// lock ends with its lease: name that with --lease.
+/// Without --now, nobody can get these locks until the holder must have stopped, which takes up to the rest of its TTL.
+/// If nobody holds the lock any more but it is still blocked, --now frees it. To end a request that waits for the lock,
+/// name its lease with --lease.
 #[derive(Debug, Args)]
 pub(crate) struct ForceReleaseArguments {
     /// Name of the lock
     pub(crate) name: LockName,
 
-    /// Id of the lease to end, if several leases share the lock, or if it waits for the lock
+    /// Id of the lease to end. Needed if several leases share the lock, or if the lease only waits for the lock
     #[arg(long, value_name = "ID")]
     pub(crate) lease: Option<LeaseId>,
 
@@ -628,7 +628,7 @@ pub(crate) struct QuotaArguments {
     #[arg(long, value_name = "N")]
     pub(crate) queue_places_max: Option<u64>,
 
-    /// Each access token can have this many places in queues and locks, together
+    /// For each access token, the sum of its locks and its places in queues can be this large
     #[arg(long, value_name = "N")]
     pub(crate) locks_max: Option<u64>,
 }
@@ -653,12 +653,12 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
         .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:4040".to_owned())
 }
 
-/// Leases of a benchmark live a little longer than it, and at most an hour.
-const LONGEST_BENCH: Duration = Duration::from_secs(30 * 60);
+/// The leases of a benchmark must outlast it, and by default a lease lasts at most an hour.
+const MAX_BENCH_DURATION: Duration = Duration::from_secs(30 * 60);
 
 fn parse_bench_time(text: &str) -> Result<Duration, String> {
     match duration::parse(text)? {
-        time if time > LONGEST_BENCH => Err("too long: at most 30m".to_owned()),
+        time if time > MAX_BENCH_DURATION => Err("too long: at most 30m".to_owned()),
         time => Ok(time),
     }
 }
@@ -669,7 +669,7 @@ fn parse_rate(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "expected a number from 0.1 to 1000000".to_owned())
 }
 
-/// The names go into requests without escapes.
+/// Accepts only plain characters, because the benchmark puts lock names into requests without escaping them.
 fn parse_prefix(text: &str) -> Result<String, String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
     match text.len() {
@@ -678,12 +678,12 @@ fn parse_prefix(text: &str) -> Result<String, String> {
     }
 }
 
-fn role() -> impl TypedValueParser<Value = TokenRole> {
+fn role_parser() -> impl TypedValueParser<Value = TokenRole> {
     let names = TokenRole::ALL.iter().map(TokenRole::as_str);
     PossibleValuesParser::new(names).map(|name| TokenRole::from(name.as_str()))
 }
 
-/// Without the spaces that people write after commas, and the `*` that they write after a prefix.
+/// Parses one prefix. Ignores the spaces that people write after commas, and a `*` at the end.
 fn parse_token_prefix(text: &str) -> Result<LockName, String> {
     let prefix = text.trim().trim_end_matches('*');
     match prefix {

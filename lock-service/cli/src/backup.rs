@@ -18,10 +18,10 @@ use crate::output::Output;
 use crate::private_file;
 use crate::signals::{self, END, Signals};
 
-/// How often progress is shown, in bytes.
-const PROGRESS_EVERY: u64 = 4 * 1024 * 1024;
+/// Progress is shown each time that this many more bytes have arrived.
+const PROGRESS_STEP_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Writes the backup, or removes what it has written if a signal ends it.
+/// Writes the backup. If a signal interrupts the backup, the incomplete file is removed.
 pub(crate) async fn run(client: &Client, path: &Path, output: Output) -> Outcome {
     let mut signals = Signals::catch(&END)?;
     tokio::select! {
@@ -30,7 +30,6 @@ pub(crate) async fn run(client: &Client, path: &Path, output: Output) -> Outcome
     }
 }
 
-/// Streams the backup to the file.
 async fn write(client: &Client, path: &Path, output: Output) -> Outcome {
     let file = path.display();
     let mut target = Target::open(path).map_err(Failure::cannot_write(path))?;
@@ -47,7 +46,7 @@ async fn write(client: &Client, path: &Path, output: Output) -> Outcome {
                 format_args!("the backup failed ({reason}) and was discarded. Try again.");
             Failure::new(exit::UNAVAILABLE, message)
         })?;
-        if progress && bytes >= shown + PROGRESS_EVERY {
+        if progress && bytes >= shown + PROGRESS_STEP_BYTES {
             shown = bytes;
             exit::write_to_stderr(&format!("\r{} MiB", bytes >> 20));
         }
@@ -69,9 +68,9 @@ async fn write(client: &Client, path: &Path, output: Output) -> Outcome {
 
 enum Target {
     Stdout(io::Stdout),
-    /// The system removes it if this process is killed.
+    /// A file that has no name yet (`O_TMPFILE`). The kernel removes it if this process is killed.
     Unnamed(File),
-    /// Where the file system has no files without names. It is removed when this is dropped.
+    /// The fallback if the file system does not support `O_TMPFILE`. Dropping this value removes the file.
     Temporary(NamedTempFile),
 }
 
@@ -132,8 +131,8 @@ fn folder_of(path: &Path) -> &Path {
     }
 }
 
-/// Gives a file its name. Fails if that exists: an empty file reserves it first, because not every file system has hard
-/// links or can rename without replacing.
+/// Renames a file to `path`, and fails if `path` exists. First reserves the name with an empty file, because not every
+/// file system has hard links or can rename without replacing.
 fn rename_to_new(file: NamedTempFile, path: &Path) -> io::Result<()> {
     File::create_new(path)?;
     file.persist(path).inspect_err(|_| {

@@ -1,13 +1,13 @@
-//! Which members cannot open connections to which others.
+//! Tells the user which members cannot open connections to which other members.
 
 use lock_api::{ClusterResponse, MemberView};
 
 use crate::details::members_by_name;
 
-/// Lines for people, each with its end; empty if all members that answer can connect to each other.
+/// Returns one line of text for each problem. The text is empty if all reachable members can connect to each other.
 pub(crate) fn describe(cluster: &ClusterResponse) -> String {
     let mut members = members_by_name(cluster);
-    // One that does not answer is shown as unreachable.
+    // Skip members that do not answer: the table of members shows them as unreachable.
     members.retain(|member| member.reachable);
     let cannot_connect =
         |from: &MemberView, to: &MemberView| from.cannot_connect_to.contains(&to.node_id);

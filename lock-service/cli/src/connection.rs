@@ -1,4 +1,4 @@
-//! How to reach the cluster: its nodes, the access token, and the authorities to trust.
+//! How to reach the cluster: its nodes, the access token, and the certificate authorities to trust.
 
 use std::path::{Path, PathBuf};
 
@@ -11,16 +11,16 @@ pub(crate) struct Connection {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) token: Option<String>,
     token_file: Option<PathBuf>,
-    /// The text of a PEM file.
+    /// The certificate authorities, as the content of a PEM file.
     pub(crate) authorities: Option<Vec<u8>>,
 }
 
 impl Connection {
-    /// Reads the files that the arguments name. If an argument is missing, uses what `palisade login` stored. An access
-    /// token is only sent to the cluster for which it was stored. `names_endpoints` says whether --endpoints was given.
+    /// Reads the files that the arguments name. If an argument is missing, uses what `palisade login` stored. A stored
+    /// access token is only sent to the cluster for which it was stored.
     pub(crate) fn new(
         arguments: &ConnectionArguments,
-        names_endpoints: bool,
+        has_given_endpoints: bool,
     ) -> Result<Self, String> {
         let to_text = |error: Error| error.to_string();
         let endpoints = arguments.endpoints.concat();
@@ -28,12 +28,12 @@ impl Connection {
             return Err(to_text(Error::NoEndpoints));
         }
         let stored = StoredClusters::load().map_err(to_text)?;
-        let named = names_endpoints.then_some(&*endpoints);
+        let named = has_given_endpoints.then_some(&*endpoints);
         let stored = stored.choose(arguments.cluster.as_deref(), named);
         let stored = stored.map_err(to_text)?;
         let mut connection = Self::from_arguments(arguments, endpoints)?;
         if let Some(stored) = stored {
-            if !names_endpoints {
+            if !has_given_endpoints {
                 let known = stored.endpoints.iter().map(|endpoint| endpoint.parse());
                 let known: Result<Vec<Endpoint>, _> = known.collect();
                 connection.endpoints = known.map_err(|error| to_text(error.into()))?;
@@ -45,7 +45,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Uses only the arguments, and `PALISADE_TOKEN` if they name no file with an access token.
+    /// Ignores what `palisade login` stored. Takes the access token from `--token-file`, or else from `PALISADE_TOKEN`.
     pub(crate) fn from_arguments(
         arguments: &ConnectionArguments,
         endpoints: Vec<Endpoint>,
@@ -76,7 +76,7 @@ impl Connection {
 
     pub(crate) fn client_of_member(&self, member: &MemberView) -> Result<Client, String> {
         let scheme = if self.uses_tls() { "https" } else { "http" };
-        // Some nodes announce a URL.
+        // Some nodes announce a URL instead of HOST:PORT.
         let address = member.http_address.rsplit("://").next();
         let endpoint = format!("{scheme}://{}", address.unwrap_or_default()).parse();
         let endpoint = endpoint.map_err(|error: InvalidEndpoint| error.to_string())?;

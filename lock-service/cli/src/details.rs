@@ -1,4 +1,4 @@
-//! `palisade status --details`: what each member runs with, and where members differ.
+//! `palisade status --details`: shows each member's version and certificates, and the settings that differ.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -76,7 +76,7 @@ impl<'a> Details<'a> {
         text + &self.differences()
     }
 
-    /// A line for each setting that is not the same everywhere.
+    /// Returns one line for each setting that differs between the members.
     fn differences(&self) -> String {
         let mut values: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
         for member in &self.details {
@@ -85,7 +85,7 @@ impl<'a> Details<'a> {
                 continue;
             };
             let file = node.auth_file_hash.as_deref().unwrap_or(NO_FILE);
-            // The beginning is enough for a comparison.
+            // The first 8 digits of the hash are enough for a comparison.
             let file = file.get(..8).unwrap_or(file);
             let settings = node.settings.iter();
             let settings = settings.map(|(name, value)| (name.as_str(), value.as_str()));
@@ -94,11 +94,13 @@ impl<'a> Details<'a> {
             }
         }
         let mut text = String::new();
-        for (name, of) in values {
-            if !of.iter().map(|(_, value)| value).all_equal() {
-                let of = of.iter().map(|(member, value)| format!("{member} {value}"));
-                let of = of.format(", ");
-                text.push_str(&format!("DIFFERENT {name}: {of}\n"));
+        for (name, by_member) in values {
+            if !by_member.iter().map(|(_, value)| value).all_equal() {
+                let by_member = by_member
+                    .iter()
+                    .map(|(member, value)| format!("{member} {value}"));
+                let by_member = by_member.format(", ");
+                text.push_str(&format!("DIFFERENT {name}: {by_member}\n"));
             }
         }
         text
@@ -109,7 +111,7 @@ async fn ask(member: &MemberView, connection: &Connection) -> Result<NodeRespons
     let client = connection.client_of_member(member)?;
     let ask = async {
         match client.node().await {
-            // An older build only tells its version.
+            // A node with an older version does not have this request, so ask only for its version.
             Err(error) if error.code() == Some(&ErrorCode::NotFound) => {
                 let version = client.version().await?;
                 Ok(NodeResponse {
@@ -130,7 +132,7 @@ async fn ask(member: &MemberView, connection: &Connection) -> Result<NodeRespons
     answer.map_err(|error: Error| error.to_string())
 }
 
-/// How long a certificate is still valid.
+/// Describes how long a certificate is still valid. `end` and `now` are Unix times in seconds.
 fn time_left(end: u64, now: u64) -> String {
     match end.checked_sub(now) {
         None => "EXPIRED".to_owned(),

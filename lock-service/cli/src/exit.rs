@@ -1,4 +1,4 @@
-//! Exit statuses. Scripts depend on them, so they never change.
+//! Exit statuses and error messages. Scripts depend on the exit statuses, so these never change.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -28,7 +28,7 @@ pub(crate) const NOT_FOUND: u8 = 127;
 
 pub(crate) type Outcome = Result<ExitCode, Failure>;
 
-/// Why a command failed: its exit status and what to say.
+/// Why a command failed: its exit status and the message for the user.
 #[derive(Debug)]
 pub(crate) struct Failure {
     status: u8,
@@ -41,17 +41,16 @@ impl Failure {
         Self { status, message }
     }
 
-    /// For `map_err`: what this machine or the cluster cannot do.
+    /// Returns a function for `map_err` that reports "cannot `what`: error", with the status [`UNAVAILABLE`].
     pub(crate) fn cannot<E: Display>(what: impl Display) -> impl FnOnce(E) -> Self {
         move |error| Self::new(UNAVAILABLE, format_args!("cannot {what}: {error}"))
     }
 
-    /// For `map_err`: a file that the user has named cannot be written.
+    /// Returns a function for `map_err` that reports, as a usage error, that the user's file cannot be written.
     pub(crate) fn cannot_write(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         move |error| Self::usage(format_args!("cannot write {}: {error}", path.display()))
     }
 
-    /// The command line is wrong.
     pub(crate) fn usage(message: impl Display) -> Self {
         Self::new(USAGE, message)
     }
@@ -92,8 +91,8 @@ impl From<Error> for Failure {
     }
 }
 
-/// Describes a refusal because an option is outside the limits of the cluster: which, what is allowed, and how to change
-/// that.
+/// Explains that the cluster refused the value of an option because it is outside the cluster's limits. The message
+/// names the option, the allowed values, and the setting that changes the limit.
 pub(crate) fn outside_limits(
     problem: &Problem,
     flag: &str,
@@ -102,7 +101,7 @@ pub(crate) fn outside_limits(
 ) -> String {
     let detail = problem.detail.split_once("`: ");
     let detail = detail.map_or(problem.detail.as_str(), |(_, detail)| detail);
-    // The API speaks of milliseconds.
+    // The API gives durations in milliseconds. Show them with units.
     let mut words = detail.split(' ').map(|word| match word.parse() {
         Ok(ms) => time(ms),
         Err(_) => word.to_owned(),
@@ -122,21 +121,21 @@ pub(crate) fn say(message: impl Display) {
     write_to_stderr(&format!("palisade: {message}\n"));
 }
 
-/// How long to wait for a reader of standard error that is slow or stopped. Locks are renewed meanwhile only after this.
-const STDERR_PATIENCE: Duration = Duration::from_millis(100);
+/// How long to wait for a slow or stopped reader of standard error. No lock is renewed during this wait.
+const STDERR_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Writes to standard error. If nobody can read that, because the reader is gone or has stopped or the disk is full,
-/// there is nowhere else to report it, and the program must go on.
+/// Writes to standard error. Drops the text if the reader is gone or has stopped, or if the disk is full: there is
+/// nowhere else to report the problem, and the program must continue.
 pub(crate) fn write_to_stderr(text: &str) {
     let stderr = std::io::stderr();
-    let patience = PollTimeout::try_from(STDERR_PATIENCE).unwrap_or(PollTimeout::ZERO);
+    let timeout = PollTimeout::try_from(STDERR_TIMEOUT).unwrap_or(PollTimeout::ZERO);
     let mut ready = [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)];
-    if poll(&mut ready, patience).is_ok_and(|count| count > 0) {
+    if poll(&mut ready, timeout).is_ok_and(|count| count > 0) {
         let _ = stderr.lock().write_all(text.as_bytes());
     }
 }
 
-/// The status of a process that was ended by a signal, as in shells.
+/// Returns the exit status that shells report for a process that this signal has ended.
 pub(crate) fn status_by_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }

@@ -107,7 +107,7 @@ fn describe(response: &LockResponse, output: Output) -> String {
                 time(holder.age_ms),
                 time(holder.remaining_ms),
                 holder.lease_id.to_string(),
-                // It may contain any characters.
+                // The value may contain any characters, so escape it.
                 or_dash(value.map(|value| value.as_str().escape_debug())),
             ]
         });
@@ -132,7 +132,7 @@ fn describe(response: &LockResponse, output: Output) -> String {
     text
 }
 
-/// A line about those that a table leaves out.
+/// Returns a line that says how many rows the table leaves out, or nothing if the table is complete.
 fn count_more(shown: usize, all: u64) -> String {
     match all.saturating_sub(shown as u64) {
         0 => String::new(),
@@ -186,7 +186,7 @@ pub(crate) async fn check_fencing_token(
         };
         format!("{} ({meaning})\n", answer.verdict)
     });
-    // The status is the answer, whether or not anybody can read the words.
+    // The exit status tells the result, even if the text could not be written.
     shown.unwrap_or_else(Failure::report);
     Ok(ExitCode::from(match answer.verdict {
         FenceVerdict::Current => 0,

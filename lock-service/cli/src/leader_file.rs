@@ -1,4 +1,4 @@
-//! The file in which a sidecar names the leader. Its watchdog removes it at the end of the leadership.
+//! The file in which a sidecar names the leader. The sidecar's watchdog removes the file when the leadership ends.
 
 use std::fs;
 use std::io;
@@ -8,8 +8,9 @@ use serde::Deserialize;
 
 use crate::exit::say;
 
-/// Writes a new file and renames it, so that nobody reads half of it. It need not survive a crash, so it is not synced.
-/// If that fails, the old file is removed, which is possible on a full disk: it names a leader that may have changed.
+/// Writes a new file and renames it to `path`, so that nobody reads a partial file. The file need not survive a crash,
+/// so it is not synced. After a failure, removes the old file, because it may name the wrong leader. Removing works
+/// even on a full disk.
 pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let partial = path.with_added_extension("new");
     let written =
@@ -33,7 +34,7 @@ struct Content {
     is_self: bool,
 }
 
-/// Removes the file if it says that this candidate leads. For the watchdog, at the end of the leadership.
+/// Removes the file if it says that this candidate leads. The watchdog calls this when the leadership ends.
 pub(crate) fn end_leadership(path: &Path) {
     let content = fs::read(path).unwrap_or_default();
     let content = serde_json::from_slice::<Content>(&content);
@@ -54,7 +55,7 @@ mod tests {
         let path = folder.path().join("leader");
         replace(&path, "old").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "old\n");
-        // Nobody can write there, as on a full disk.
+        // Every write to /dev/full fails, as on a full disk.
         std::os::unix::fs::symlink("/dev/full", folder.path().join("leader.new")).unwrap();
         assert!(replace(&path, "new").is_err());
         assert!(!path.exists(), "the old leader is still named");

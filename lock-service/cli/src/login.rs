@@ -1,4 +1,4 @@
-//! `palisade login` and `logout`: which clusters this user reaches without further options.
+//! `palisade login` and `logout`: store and remove the clusters that this user can reach without further options.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::process::ExitCode;
@@ -11,8 +11,8 @@ use crate::arguments::{ConnectionArguments, LoginArguments};
 use crate::connection::Connection;
 use crate::exit::{Failure, Outcome, say, write_to_stderr};
 
-/// Longer than any access token.
-const LONGEST_LINE: u64 = 1024 * 1024;
+/// The limit for the line that is read. It is longer than any access token.
+const MAX_LINE_BYTES: u64 = 1024 * 1024;
 
 /// Asks for the access token, checks it, and stores the cluster.
 pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArguments) -> Outcome {
@@ -30,7 +30,7 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
     let client = connection.client().map_err(Failure::usage)?;
     if let Err(error) = client.cluster().await {
         match (error.code(), &connection.token) {
-            // The access token is valid, and limited.
+            // The access token is valid, although it does not allow this request.
             (Some(ErrorCode::Forbidden), _) => {}
             (Some(ErrorCode::Unauthenticated), Some(_)) => {
                 let message = "the cluster does not accept this access token. Nothing was stored";
@@ -81,7 +81,7 @@ pub(crate) fn logout(name: Option<&str>) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads the access token from standard input; without showing it on a terminal.
+/// Reads the access token from standard input. On a terminal, the typed text is not shown.
 fn ask_for_token() -> io::Result<Option<String>> {
     let input = io::stdin();
     if !input.is_terminal() {
@@ -98,10 +98,10 @@ fn ask_for_token() -> io::Result<Option<String>> {
     token
 }
 
-/// Reads one line, so that the writer may keep the input open.
+/// Reads only one line, so that the writer does not have to close standard input.
 fn read_line() -> io::Result<Option<String>> {
     let mut line = Vec::new();
-    let mut input = io::stdin().lock().take(LONGEST_LINE);
+    let mut input = io::stdin().lock().take(MAX_LINE_BYTES);
     input.read_until(b'\n', &mut line)?;
     line.pop_if(|last| *last == b'\n');
     token_in(&*line)

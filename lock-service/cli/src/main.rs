@@ -48,8 +48,7 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(mut error) => {
             add_tip(&mut error);
-            // Help goes to standard output, a usage error to standard error. If printing fails, there is
-            // nowhere else to report it.
+            // Prints help to standard output, and a usage error to standard error. A failure cannot be reported.
             let _ = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(exit::USAGE));
         }
@@ -66,14 +65,14 @@ fn run(arguments: Arguments) -> Outcome {
         Command::Completions { shell } => return manual::print_completions(*shell, output),
         Command::Man(arguments) => return manual::run(arguments, output),
         Command::Logout { name } => return login::logout(name.as_deref()),
-        Command::Bench(_) if !names_cluster() && arguments.connection.cluster.is_none() => {
+        Command::Bench(_) if !has_given_endpoints() && arguments.connection.cluster.is_none() => {
             let message = "name the cluster to put load on, with --endpoints or PALISADE_ENDPOINTS";
             return Err(Failure::usage(message));
         }
         _ => {}
     }
     log_if_asked();
-    // A single thread, because the command's death signal is sent when the thread that forked it ends.
+    // Use a single thread: the kernel kills the command of `palisade lock` when the thread that forked it ends.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -89,7 +88,7 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
     if let Command::Login(login) = &arguments.command {
         return login::login(login, &arguments.connection).await;
     }
-    let connection = Connection::new(&arguments.connection, names_cluster());
+    let connection = Connection::new(&arguments.connection, has_given_endpoints());
     let connection = connection.map_err(Failure::usage)?;
     let client = connection.client().map_err(Failure::usage)?;
     match arguments.command {
@@ -123,9 +122,9 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
     }
 }
 
-/// Removes empty variables of ours, which count as unset, and what files of variables leave around values: quotes by
-/// `docker --env-file`, and carriage returns from Windows. Names keep their quotes: other processes may use the same lock
-/// with them.
+/// Cleans the `PALISADE_*` variables. Removes empty variables, so that they count as unset. Strips the quotes that
+/// `docker --env-file` leaves around values, and the carriage returns from Windows files. `PALISADE_ELECTION` and
+/// `PALISADE_ID` keep their quotes, because other processes may use the same name with the quotes.
 #[expect(
     unsafe_code,
     reason = "the environment can only be changed while there is one thread"
@@ -155,8 +154,8 @@ fn clean_environment() {
     }
 }
 
-/// Whether the endpoints were given, and are not the default.
-fn names_cluster() -> bool {
+/// Whether the user gave the endpoints, with `--endpoints` or `PALISADE_ENDPOINTS`.
+fn has_given_endpoints() -> bool {
     let matches = Arguments::command().get_matches();
     matches.value_source("endpoints") != Some(ValueSource::DefaultValue)
 }
@@ -169,7 +168,7 @@ fn add_tip(error: &mut clap::Error) {
     }
     let of = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let invalid = of(ContextKind::InvalidArg);
-    // Arguments may be anything but UTF-8.
+    // Use `args_os`, because an argument may be invalid UTF-8.
     let has = |argument: &str| std::env::args_os().any(|given| given == argument);
     let unknown = error.kind() == ErrorKind::UnknownArgument;
     let usage = of(ContextKind::Usage);
@@ -206,7 +205,7 @@ fn log_if_asked() {
     let Ok(filter) = std::env::var("PALISADE_LOG") else {
         return;
     };
-    // Otherwise `warning` would be the name of a module.
+    // The filter only knows the level `warn`. It would read `warning` as the name of a module.
     let filter = filter.to_ascii_lowercase().replace("warning", "warn");
     match filter.parse::<Targets>() {
         Ok(filter) => {

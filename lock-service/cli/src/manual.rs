@@ -76,7 +76,7 @@ fn visible(command: &clap::Command) -> impl Iterator<Item = &clap::Command> {
         .filter(|command| !command.is_hide_set())
 }
 
-/// The grammar with the full name of each command, without `help`, which has no page.
+/// Returns the tree of commands, in which each command has its full name. Leaves out `help`, which has no page.
 fn root() -> clap::Command {
     let mut root = Arguments::command().disable_help_subcommand(true);
     root.build();

@@ -66,7 +66,7 @@ async fn change(
         MembersCommand::FinishUpgrade => return finish_upgrade(client, connection, output).await,
         MembersCommand::Transfer { to } => {
             let to_node_id = match to {
-                Some(member) => Some(find(client, [member]).await?[0]),
+                Some(member) => Some(find_ids(client, [member]).await?[0]),
                 None => None,
             };
             let request = TransferRequest { to_node_id };
@@ -95,7 +95,7 @@ async fn change(
             new,
             condition,
         } => {
-            let [old_node_id, new_node_id] = find(client, [old, new]).await?;
+            let [old_node_id, new_node_id] = find_ids(client, [old, new]).await?;
             let request = ReplaceRequest {
                 old_node_id,
                 new_node_id,
@@ -110,7 +110,7 @@ async fn change(
             http,
             condition,
         } => {
-            let [node_id] = find(client, [member]).await?;
+            let [node_id] = find_ids(client, [member]).await?;
             let request = AddressRequest {
                 node_id,
                 name,
@@ -130,7 +130,7 @@ async fn change(
     output.show(&membership, |membership| describe(membership, output))
 }
 
-/// Raises the model version to the newest that all members know. A member that does not know it would stop.
+/// Raises the model version to the newest version that all members support. A member would stop at a newer version.
 async fn finish_upgrade(client: &Client, connection: &Connection, output: Output) -> Outcome {
     let members = client.cluster().await?.members;
     let versions = try_join_all(members.iter().map(async |member| {
@@ -161,7 +161,7 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
     })
 }
 
-/// Asks before a voter is removed that works: members are mostly removed because they do not.
+/// Asks for confirmation if the member is a reachable voter. That is unusual: most members are removed after a failure.
 async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     let cluster = client.cluster().await?;
     let (voters, healthy) = status::count_voters(&cluster);
@@ -187,14 +187,14 @@ async fn member_request(
     member: String,
     condition: Condition,
 ) -> Result<MemberRequest, Failure> {
-    let [node_id] = find(client, [member]).await?;
+    let [node_id] = find_ids(client, [member]).await?;
     Ok(MemberRequest {
         node_id,
         if_membership: condition.if_membership,
     })
 }
 
-async fn find<const N: usize>(
+async fn find_ids<const N: usize>(
     client: &Client,
     wanted: [String; N],
 ) -> Result<[NodeId; N], Failure> {
@@ -206,8 +206,8 @@ async fn find<const N: usize>(
     Ok(found)
 }
 
-/// A name can look like an id, and names are not unique: if a node has lost its data, the old and the new
-/// member may have the same name.
+/// Finds the member with this name or id, and fails if several match. A name can look like an id. Names are also not
+/// unique: if a node has lost its data, the old and the new member may have the same name.
 fn resolve(text: &str, members: &[MemberView]) -> Result<NodeId, String> {
     let matching: Vec<NodeId> = members
         .iter()
@@ -216,7 +216,7 @@ fn resolve(text: &str, members: &[MemberView]) -> Result<NodeId, String> {
         .collect();
     match matching.as_slice() {
         [id] => Ok(*id),
-        // The cluster decides about ids of former members: repeating a removal is harmless.
+        // An unknown id may belong to a former member. Let the cluster decide: repeating a removal is harmless.
         [] => match text.parse::<NodeId>() {
             Ok(id) if id.to_string() == text => Ok(id),
             _ => Err(format!(

@@ -20,7 +20,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Colour when standard output is a terminal, unless `NO_COLOR` is set.
+    /// Uses colour if standard output is a terminal, unless `NO_COLOR` is set.
     pub(crate) fn new(json: bool) -> Self {
         let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self {
@@ -43,7 +43,7 @@ impl Output {
         self.print(&text)
     }
 
-    /// Writes one of many results on a line. Returns whether there is still a reader.
+    /// Prints one result of a stream, on one line. Returns false if the reader has closed standard output.
     pub(crate) fn write_line<T: Serialize>(
         self,
         result: &T,
@@ -60,7 +60,7 @@ impl Output {
         self.write(text).map(|_| ExitCode::SUCCESS)
     }
 
-    /// Writes to standard output. Returns whether there is still a reader.
+    /// Writes to standard output. Returns false if the reader has closed it.
     fn write(self, text: &str) -> Result<bool, Failure> {
         let mut out = std::io::stdout();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -78,7 +78,7 @@ impl Output {
         rows: impl IntoIterator<Item = [String; N]>,
     ) -> String {
         let mut lines: Vec<Vec<String>> = vec![header.split("  ").map(str::to_owned).collect()];
-        // Hidden characters become escapes, which are wider.
+        // Escape hidden characters before measuring the widths, because the escapes are wider.
         let rows = rows.into_iter();
         lines.extend(rows.map(|row| row.iter().map(|cell| plain(cell)).collect()));
         let mut widths = [0; N];
@@ -98,8 +98,8 @@ impl Output {
     }
 }
 
-/// Adds the end of the line to JSON, and writes hidden characters as escapes. They only occur in strings, so a parser
-/// reads the same.
+/// Appends a newline to the JSON text, and escapes its hidden characters. Hidden characters only occur inside strings,
+/// so the escapes do not change what a parser reads.
 fn json(written: serde_json::Result<String>) -> Result<String, Failure> {
     let written = written.map_err(|error| Failure::new(exit::UNAVAILABLE, error))?;
     let show = |c: char| {
@@ -117,7 +117,7 @@ fn json(written: serde_json::Result<String>) -> Result<String, Failure> {
 /// How long a command waits before it explains what it is waiting for.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Waits forever. On a terminal, prints a message after a while.
+/// Prints the message after [`EXPLAIN_AFTER`] if standard error is a terminal. Never returns: use it in `select!`.
 pub(crate) async fn explain_wait<T: Display>(message: impl Future<Output = T>) -> Infallible {
     if std::io::stderr().is_terminal() {
         tokio::time::sleep(EXPLAIN_AFTER).await;

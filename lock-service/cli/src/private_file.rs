@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use crate::exit::say;
 
-/// Owner only.
+/// Only the owner can read and write.
 pub(crate) const MODE: u32 = 0o600;
 
-/// How long ago a shell creates the file of `> FILE`, before the command runs.
+/// A file that is younger than this counts as just created by the shell, for `> FILE`.
 const JUST_CREATED: Duration = Duration::from_secs(5);
 
-/// Lets nobody else read a secret on standard output. If that is a file that the shell has just created, it becomes private. An
-/// older one may be meant for others, so this only warns. Comes before anything that takes long.
+/// Protects a secret that will be written to standard output. If standard output is a file that the shell has just
+/// created, makes the file private. An older file may be meant for other users, so this function only warns if
+/// everybody can read it. Call this function before anything slow, because it depends on the age of the file.
 pub(crate) fn protect_stdout() {
     let Ok(output) = io::stdout().as_fd().try_clone_to_owned() else {
         return;

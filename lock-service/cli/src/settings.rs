@@ -1,4 +1,4 @@
-//! `palisade settings`: the limits of the cluster.
+//! `palisade settings`: shows and changes the limits of the cluster.
 
 use lock_api::ChangeSettingsRequest;
 use lock_client::Client;
@@ -8,7 +8,7 @@ use crate::duration;
 use crate::exit::{Failure, Outcome};
 use crate::output::{Output, time};
 
-/// The end of the names of durations, which the API has in milliseconds.
+/// A setting whose name has this suffix is a duration in milliseconds.
 const MILLISECONDS: &str = "_ms";
 
 pub(crate) async fn run(client: &Client, changes: &[String], output: Output) -> Outcome {
@@ -34,7 +34,7 @@ fn row((name, value): (&String, &Value)) -> [String; 3] {
     ]
 }
 
-/// Reads `NAME=VALUE`. A duration is a number of milliseconds, as the API has it, or has a unit.
+/// Parses `NAME=VALUE` pairs. A duration either has a unit, or is a number of milliseconds as in the API.
 fn parse(changes: &[String]) -> Result<ChangeSettingsRequest, String> {
     let mut fields = Map::new();
     for change in changes {

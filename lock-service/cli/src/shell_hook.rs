@@ -1,4 +1,4 @@
-//! Runs the users' shell commands for events.
+//! Runs hooks: the shell commands that the user gives with options such as `--on-lost`.
 
 use std::io;
 use std::process::Stdio;
@@ -7,8 +7,8 @@ use tokio::process::{Child, Command};
 
 use crate::exit::say;
 
-/// Starts `sh -c COMMAND` in its own process group, with these variables. It continues even if this process
-/// exits or drops the child.
+/// Starts `sh -c COMMAND` in its own process group, with these variables. The command keeps running even if this
+/// process exits or drops the child.
 pub(crate) fn start_hook(command: &str, environment: &[(&str, String)]) -> io::Result<Child> {
     Command::new("sh")
         .args(["-c", command])
@@ -18,7 +18,7 @@ pub(crate) fn start_hook(command: &str, environment: &[(&str, String)]) -> io::R
         .spawn()
 }
 
-/// Runs the command of an option to its end, and reports a failure.
+/// Runs the command and waits for its end. Reports a failure under the name of `option`.
 pub(crate) async fn run_hook(option: &str, command: &str, environment: &[(&str, String)]) {
     let status = match start_hook(command, environment) {
         Ok(mut child) => child.wait().await,

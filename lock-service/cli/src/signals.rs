@@ -12,10 +12,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{self, Failure};
 
-/// What ends a command that waits.
+/// The signals that end `palisade bench` and `palisade sidecar`.
 pub(crate) const STOP: [i32; 2] = [libc::SIGINT, libc::SIGTERM];
 
-/// What asks a program to end.
+/// The signals that ask a program to end.
 pub(crate) const END: [i32; 3] = [libc::SIGHUP, libc::SIGINT, libc::SIGTERM];
 
 #[derive(Debug)]
@@ -25,13 +25,13 @@ pub(crate) struct Signals(Vec<Caught>);
 struct Caught {
     number: i32,
     signal: Signal,
-    /// The process that sent the last one; 0 if it is not known.
+    /// The id of the process that last sent this signal, or 0 if the sender is not known.
     sender: Arc<AtomicI32>,
 }
 
 impl Signals {
-    /// Starts to catch these signals. Those that were ignored when this process started (by `nohup`, or in a shell's
-    /// background job) stay ignored, except SIGCHLD.
+    /// Starts to catch these signals. A signal that was ignored when this process started (by `nohup`, or in a shell's
+    /// background job) stays ignored. The exception is SIGCHLD, which is always caught.
     pub(crate) fn catch(numbers: &[i32]) -> Result<Self, Failure> {
         let is_ignored = |number| is_in_set("SigIgn", std::process::id(), number);
         let numbers = numbers.iter().copied();
@@ -49,7 +49,7 @@ impl Signals {
             .map_err(Failure::cannot("watch signals"))
     }
 
-    /// The next signal. If several have arrived, the first in the order of [`Signals::catch`]. Cancellation safe.
+    /// Waits for a signal. If several have arrived, returns the first in the list given to `catch`. Cancellation safe.
     pub(crate) async fn next(&mut self) -> i32 {
         poll_fn(|context| {
             for caught in &mut self.0 {
@@ -71,7 +71,7 @@ impl Signals {
     }
 }
 
-/// Ends this process by a signal that it has received, so that a shell's loop or a service manager sees it.
+/// Kills this process with a signal that it has received, so that a shell's loop or a service manager sees the signal.
 #[expect(
     unsafe_code,
     reason = "nothing safe restores a signal's default action"
@@ -85,7 +85,7 @@ pub(crate) fn die_of(number: i32) -> ExitCode {
         let _ = unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl) };
         let _ = raise(signal);
     }
-    // The first process of a container survives.
+    // The process still runs after any other signal, or if it is the first process of a container.
     ExitCode::from(exit::status_by_signal(number))
 }
 
@@ -107,7 +107,7 @@ fn sender_of(number: i32) -> io::Result<Arc<AtomicI32>> {
     Ok(sender)
 }
 
-/// Whether a signal is in a set of a process, such as `SigIgn`. proc_pid_status(5) lists the sets.
+/// Whether signal `number` is in one of a process's signal sets, such as `SigIgn`. proc_pid_status(5) lists the sets.
 pub(crate) fn is_in_set(set: &str, process: u32, number: i32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let mut lines = status.lines().filter_map(|line| line.strip_prefix(set));

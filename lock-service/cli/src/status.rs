@@ -18,8 +18,8 @@ use crate::output::{Output, or_dash, time};
 /// A node that has just started knows within this time which members answer.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Asks any node and prints its answer. Fails if no lock can be granted, or if an endpoint belongs to another cluster.
-/// The wait after a restore is no failure.
+/// Asks any node for the cluster's state and prints it. Fails if no lock can be granted, or if an endpoint belongs to
+/// another cluster. The wait after a restore does not count as a failure.
 pub(crate) async fn run(
     client: &Client,
     connection: &Connection,
@@ -66,7 +66,7 @@ pub(crate) async fn run(
     }
 }
 
-/// The answer of a member through which locks can be granted, if there is one.
+/// Asks all members, and returns the first answer which shows that locks can be granted.
 async fn ask_members(
     connection: &Connection,
     cluster: &ClusterResponse,
@@ -79,7 +79,7 @@ async fn ask_members(
     answers.into_iter().find(can_grant)
 }
 
-/// Whether the member that answered can have locks granted, unless the cluster waits after a restore.
+/// Whether locks can be granted, as the member that answered sees it. Ignores the wait after a restore.
 fn can_grant(cluster: &ClusterResponse) -> bool {
     let has_leader = find_leader(cluster).is_some_and(|leader| leader.reachable);
     let has_space = |member: &MemberView| member.voter && member.reachable && !member.low_on_space;
@@ -92,7 +92,7 @@ fn find_leader(cluster: &ClusterResponse) -> Option<&MemberView> {
     members.find(|member| member.node_id == leader.node_id)
 }
 
-/// The endpoints that answer for another cluster.
+/// Returns the endpoints that belong to another cluster.
 async fn find_other_clusters<'a>(
     connection: &'a Connection,
     cluster: &ClusterResponse,
@@ -105,7 +105,7 @@ async fn find_other_clusters<'a>(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// How many voters there are, and how many answer.
+/// Returns the number of all voters and the number of reachable voters.
 pub(crate) fn count_voters(cluster: &ClusterResponse) -> (usize, usize) {
     let voters = || cluster.members.iter().filter(|member| member.voter);
     let reachable = voters().filter(|voter| voter.reachable).count();
@@ -203,7 +203,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A cluster that `a` leads, and the fields in which its members `a`, `b` and `c` differ from healthy voters.
+    /// Builds a cluster of the healthy voters `a` (the leader), `b` and `c`. `fields` overrides the fields of each.
     pub(crate) fn cluster<const N: usize>(fields: [Value; N]) -> ClusterResponse {
         let members = ["a", "b", "c"].iter().zip(fields).map(|(name, fields)| {
             let mut member = json!({
@@ -221,7 +221,7 @@ pub(crate) mod tests {
         serde_json::from_value(cluster).unwrap()
     }
 
-    /// What is shown of a cluster of which these members answer.
+    /// Returns the status text of a cluster in which only these members answer.
     fn describe_members(answering: [bool; 3]) -> String {
         let cluster = cluster(answering.map(|reachable| json!({ "reachable": reachable })));
         describe(&cluster, Output::new(false))

@@ -1,4 +1,4 @@
-//! Text for people: what users wrote, without hidden characters, and times.
+//! Formats text for people: escapes hidden characters, and shows times.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,14 +8,14 @@ use user_input::printable;
 pub(crate) const BOLD: &str = "\x1b[1m";
 pub(crate) const NOT_BOLD: &str = "\x1b[0m";
 
-/// Shows hidden characters of users' text, such as `\u{202e}`. Lines, tabs and our own bold headers stay.
+/// Escapes hidden characters in text from users, such as `\u{202e}`. Keeps newlines, tabs and our own bold headers.
 pub(crate) fn plain(text: &str) -> String {
     let [bold, not_bold] = [BOLD, NOT_BOLD].map(|escape| printable(escape).into_owned());
     let text = printable(text).replace(&bold, BOLD);
     text.replace(&not_bold, NOT_BOLD)
 }
 
-/// Milliseconds for people: `12.3s`, `59m58s`, `3h5m`, or `never`, for what does not expire.
+/// Formats milliseconds for people: `12.3s`, `59m58s` or `3h5m`. Returns `never` for something that does not expire.
 pub(crate) fn time(ms: u64) -> String {
     if ms >= NEVER_MS {
         return "never".to_owned();
@@ -28,7 +28,7 @@ pub(crate) fn time(ms: u64) -> String {
     }
 }
 
-/// The time since 1970, for comparisons with what people and certificates say.
+/// Returns the wall-clock time since 1970, for the expiry of certificates and for times that people read.
 #[expect(clippy::disallowed_methods, reason = "they use the wall clock")]
 pub(crate) fn unix_time() -> Duration {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);

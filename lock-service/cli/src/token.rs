@@ -1,4 +1,4 @@
-//! `palisade token`: the access tokens of the cluster.
+//! `palisade token`: manages the access tokens of the cluster.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -20,19 +20,19 @@ use crate::exit::{self, Failure, Outcome, say};
 use crate::output::{Output, or_dash, time};
 use crate::private_file::protect_stdout;
 
-/// An access token that nobody else knows.
+/// A newly generated access token.
 #[derive(Serialize)]
 struct NewToken {
     name: Principal,
     token: String,
-    /// Its file, which does not have its name yet, and the name.
+    /// With `--out`: the temporary file that holds the access token, and the path that this file will get.
     #[serde(skip)]
     file: Option<(NamedTempFile, PathBuf)>,
 }
 
 impl NewToken {
-    /// Makes an access token and writes it into the file, if there is one. The cluster must not get an access token that
-    /// nobody has.
+    /// Generates an access token and, with `out`, writes it into a temporary file. This happens before the request, so
+    /// that the cluster never gets an access token that could not be saved.
     fn new(name: &Principal, out: Option<PathBuf>) -> Result<Self, Failure> {
         let token = HEXLOWER.encode(&rand::random::<[u8; 32]>());
         let write = |path| write(&token, path).map_err(Failure::cannot_write(path));
@@ -44,7 +44,7 @@ impl NewToken {
         })
     }
 
-    /// Gives the file its name, or prints the access token alone.
+    /// Renames the temporary file to its final path. Without a file, prints only the access token.
     fn show(mut self, output: Output) -> Outcome {
         let Some((file, path)) = self.file.take() else {
             return output.show(&self, |new| format!("{}\n", new.token));
@@ -59,7 +59,7 @@ impl NewToken {
     }
 }
 
-/// Writes an access token into a new file beside `path`, which only this user can read.
+/// Writes an access token into a temporary file beside `path`. Only this user can read the file.
 fn write(token: &str, path: &Path) -> io::Result<NamedTempFile> {
     if path.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
@@ -100,7 +100,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
                 role,
                 prefixes: Some(prefixes).filter(|prefixes| !prefixes.is_empty()),
             };
-            report(&client.add_token(&request).await?);
+            warn_of_unconfirmed_members(&client.add_token(&request).await?);
             new.show(output)
         }
         TokenCommand::Rotate { name, overlap, out } => {
@@ -110,7 +110,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
                 sha256: TokenHash::of(&new.token),
                 overlap_ms: u64::try_from(overlap.as_millis()).unwrap_or(u64::MAX),
             };
-            report(&client.rotate_token(&request).await?);
+            warn_of_unconfirmed_members(&client.rotate_token(&request).await?);
             new.show(output)
         }
         TokenCommand::Remove { name, yes } => {
@@ -125,7 +125,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand, output: Output) 
             let request = RemoveTokenRequest { name };
             let changed = client.remove_token(&request).await?;
             let name = &request.name;
-            report(&changed);
+            warn_of_unconfirmed_members(&changed);
             if changed.repeated {
                 return Err(no_such_token(name));
             }
@@ -141,8 +141,7 @@ fn no_such_token(name: &Principal) -> Failure {
     Failure::new(exit::NOT_ACQUIRED, message)
 }
 
-/// Names the members that may not know the change.
-fn report(changed: &TokensChangedResponse) {
+fn warn_of_unconfirmed_members(changed: &TokensChangedResponse) {
     if !changed.unconfirmed.is_empty() {
         say(format_args!(
             "{} did not confirm the change. Until they are connected to the cluster again, they can answer reads as before",

@@ -40,7 +40,7 @@ pub(crate) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says where the stream begins. Waits for a cluster that does not answer.
+/// Fixes the start of the stream at the current position, and prints this position. Retries while no node answers.
 async fn from_now(request: WatchRequest) -> Result<WatchRequest, Error> {
     loop {
         match request.clone().from_now().await {

@@ -1,16 +1,16 @@
 //! The watchdog: a second process of this program that kills the command's process group if palisade cannot.
 //!
-//! The kernel kills the command when palisade dies (its parent-death signal), but not the command's own
-//! children. And it kills nothing while palisade is stopped (SIGSTOP, Ctrl-Z) and the lock expires. So the
-//! watchdog reads a pipe, through which palisade sends the group and its deadline. The watchdog kills the
-//! group at the deadline on `CLOCK_BOOTTIME`, and also if the pipe closes unexpectedly, because then palisade
-//! has died. It never uses the network.
+//! The kernel kills the command when palisade dies (the parent-death signal), but not the command's own children. The
+//! kernel also kills nothing if the lock expires while palisade is stopped (SIGSTOP, Ctrl-Z). So palisade sends the
+//! group's id and deadline to the watchdog through a pipe. The watchdog kills the group at the deadline, measured on
+//! `CLOCK_BOOTTIME`. It also kills the group if the pipe closes unexpectedly, because then palisade has died. The
+//! watchdog never uses the network.
 //!
 //! A sidecar's watchdog ends the leadership for the app instead of killing a group: it removes the leader file, runs the
 //! command of `--on-lost`, and then exits.
 //!
-//! Limits: it does not see processes that left the group (`setsid`). If somebody kills palisade and the
-//! watchdog at once, only the command itself is sure to die.
+//! Limits: the watchdog does not see processes that left the group (`setsid`). If somebody kills palisade and the
+//! watchdog at the same time, only the command itself is sure to die.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -36,13 +36,13 @@ use crate::{leader_file, signals};
 /// The hidden subcommand that runs the watchdog.
 pub(crate) const SUBCOMMAND: &str = "__watchdog";
 
-/// The group that a watchdog with a shell command is told. Process ids are smaller.
+/// A placeholder group id for a sidecar's watchdog, which kills no group. Real process ids are smaller.
 pub(crate) const NO_GROUP: Pid = Pid::from_raw(i32::MAX);
 
 /// How long the watchdog may take to exit when it is no longer needed.
-const DISMISSAL: Duration = Duration::from_millis(500);
+const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A message over the pipe: the group, and its deadline in milliseconds on `CLOCK_BOOTTIME`, each in one half. A
+/// A message in the pipe: 8 bytes for the group's id, and 8 for its deadline in milliseconds on `CLOCK_BOOTTIME`. A
 /// message is shorter than PIPE_BUF, so it is written and read as a whole. Both ends run the same executable.
 type Message = [u8; 16];
 
@@ -56,7 +56,7 @@ fn encode(group: Pid, kill_at: BootTime) -> Message {
     (group << 64 | u128::from(kill_at_ms)).to_ne_bytes()
 }
 
-/// `None` if the watchdog must exit.
+/// Returns the group and its deadline, or `None` if the watchdog must exit.
 fn decode(message: Message) -> Option<(Pid, BootTime)> {
     let message = u128::from_ne_bytes(message);
     let group = i32::try_from(message >> 64).ok()?;
@@ -64,7 +64,7 @@ fn decode(message: Message) -> Option<(Pid, BootTime)> {
     (group > 1).then_some((Pid::from_raw(group), BootTime::since_boot(kill_at)))
 }
 
-/// Palisade's end of the pipe.
+/// Palisade's handle to the watchdog process, with the writing end of the pipe.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     pipe: io::PipeWriter,
@@ -73,14 +73,14 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts a watchdog as a child of this process in its own process group. If the command's group already
-    /// runs, the pipe contains it before the watchdog starts, so the watchdog always knows it.
+    /// Starts a watchdog as a child of this process, in its own process group. `running` is the command's group and its
+    /// deadline, if the command already runs. They are written to the pipe first, so the watchdog always knows them.
     pub(crate) fn start(running: Option<(Pid, BootTime)>) -> io::Result<Self> {
         Self::spawn(watchdog_command().stdout(Stdio::null()), running)
     }
 
-    /// Starts a watchdog that removes a leader file and runs a shell command at the deadline, or earlier if this is
-    /// dropped. The command may be empty.
+    /// Starts a watchdog that removes a leader file and runs a shell command. It does so at the deadline, or earlier if
+    /// the returned value is dropped. The command may be empty.
     pub(crate) fn start_hook(
         hook: &str,
         leader_file: Option<&Path>,
@@ -103,7 +103,7 @@ impl Watchdog {
         if let Some((group, kill_at)) = running {
             pipe.write_all(&encode(group, kill_at))?;
         }
-        // `Watchdog::dismiss`, `sidecar::on_lost`, or the loop that reaps all children, waits for it.
+        // The child is reaped by `Watchdog::dismiss`, by `sidecar::on_lost`, or by `Group::reap`.
         let child = command.stdin(Stdio::from(reader)).spawn()?;
         Ok(Self {
             pipe,
@@ -112,20 +112,20 @@ impl Watchdog {
         })
     }
 
-    /// The pipe, for [`Watchdog::introduce`] in a forked child.
+    /// Returns the pipe's file descriptor, which a forked child passes to [`Watchdog::announce_group`].
     pub(crate) fn descriptor(&self) -> RawFd {
         self.pipe.as_raw_fd()
     }
 
-    /// Sends the group of the calling process, a child between fork and exec, so that the watchdog knows the
-    /// group before it runs anything.
+    /// Sends the process group of the caller to the watchdog. The command's process calls this between fork and exec,
+    /// so that the watchdog knows the group before the command runs.
     ///
     /// Async-signal-safe: it only makes system calls.
     #[expect(
         unsafe_code,
         reason = "between fork and exec only raw system calls are allowed"
     )]
-    pub(crate) fn introduce(descriptor: RawFd, kill_at: BootTime) -> io::Result<()> {
+    pub(crate) fn announce_group(descriptor: RawFd, kill_at: BootTime) -> io::Result<()> {
         let bytes = encode(nix::unistd::getpid(), kill_at);
         // SAFETY: the pointer and the length are those of a live array.
         let written = unsafe { libc::write(descriptor, bytes.as_ptr().cast(), bytes.len()) };
@@ -139,13 +139,13 @@ impl Watchdog {
         (&self.pipe).write_all(&encode(group, kill_at))
     }
 
-    /// Whether the watchdog has got this signal since its last message. It blocks all signals, so they stay pending.
+    /// Whether the watchdog has received this signal since the last message. It blocks signals, so they stay pending.
     pub(crate) fn has_pending(&self, signal: i32) -> bool {
         signals::is_in_set("ShdPnd", self.pid.as_raw().cast_unsigned(), signal)
     }
 
     /// Notes that the watchdog has died and was reaped, so its process id may belong to another process.
-    pub(crate) fn has_died(&mut self) {
+    pub(crate) fn mark_dead(&mut self) {
         self.alive = false;
     }
 
@@ -155,7 +155,7 @@ impl Watchdog {
             return;
         }
         let asked = self.pipe.write_all(&END).is_ok();
-        let end = BootTime::now() + DISMISSAL;
+        let end = BootTime::now() + EXIT_TIMEOUT;
         while asked && !end.is_reached() {
             match waitpid(self.pid, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::StillAlive) => {
@@ -164,7 +164,7 @@ impl Watchdog {
                 _ => return,
             }
         }
-        // It may be stopped. If it continued later, it could kill another group with the same id.
+        // The watchdog may be stopped. If it continued later, it could kill another group with the same id.
         let _ = kill(self.pid, Signal::SIGKILL);
         let _ = waitpid(self.pid, None);
     }
@@ -176,9 +176,9 @@ fn watchdog_command() -> Command {
     command
 }
 
-/// The watchdog's own main. Standard input is the pipe.
+/// The main function of the watchdog process. Standard input is the pipe.
 pub(crate) fn main(hook: Option<&str>, leader_file: Option<&Path>) -> ExitCode {
-    // It obeys only its pipe, SIGKILL and SIGSTOP.
+    // Block all signals. The watchdog reacts only to its pipe, SIGKILL and SIGSTOP.
     let _ = SigSet::all().thread_block();
     let end_leadership = hook.map(|hook| {
         move || {
@@ -186,7 +186,7 @@ pub(crate) fn main(hook: Option<&str>, leader_file: Option<&Path>) -> ExitCode {
                 leader_file::end_leadership(path);
             }
             if !hook.is_empty() {
-                run(hook);
+                run_on_lost(hook);
             }
         }
     });
@@ -199,7 +199,7 @@ pub(crate) fn main(hook: Option<&str>, leader_file: Option<&Path>) -> ExitCode {
     }
 }
 
-/// Ends the leadership at the deadline, or else kills the group.
+/// Waits for the deadline or the end of the pipe. Then calls `end_leadership` if it is given, or else kills the group.
 fn watch(end_leadership: Option<impl Fn()>) -> io::Result<()> {
     let mut pipe = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
@@ -234,9 +234,9 @@ fn watch(end_leadership: Option<impl Fn()>) -> io::Result<()> {
             let Some((_, kill_at)) = watched else {
                 return Ok(());
             };
-            // See `Watchdog::has_pending`.
+            // Discard the pending signals. See `Watchdog::has_pending`.
             while let Ok(Some(_)) = signals.read_signal() {}
-            set(&timer, kill_at)?;
+            set_timer(&timer, kill_at)?;
         } else if let Some((group, kill_at)) = watched
             && kill_at.is_reached()
         {
@@ -246,17 +246,16 @@ fn watch(end_leadership: Option<impl Fn()>) -> io::Result<()> {
             }
             let _ = killpg(group, Signal::SIGKILL);
             // Repeat until palisade reports that the group is gone, or dies.
-            set(&timer, BootTime::now() + Duration::from_millis(100))?;
+            set_timer(&timer, BootTime::now() + Duration::from_millis(100))?;
         }
     }
 }
 
-/// Runs the command of `--on-lost` to its end.
 #[expect(
     unsafe_code,
     reason = "the command must not inherit the watchdog's blocked signals"
 )]
-fn run(hook: &str) {
+fn run_on_lost(hook: &str) {
     let mut shell = Command::new("sh");
     shell.args(["-c", hook]).stdin(Stdio::null());
     // SAFETY: the closure only makes a system call.
@@ -268,7 +267,7 @@ fn run(hook: &str) {
     }
 }
 
-fn set(timer: &TimerFd, at: BootTime) -> io::Result<()> {
+fn set_timer(timer: &TimerFd, at: BootTime) -> io::Result<()> {
     // A time of zero would switch the timer off instead of firing at once.
     let at = at.elapsed_since_boot().max(Duration::from_nanos(1));
     let expiration = Expiration::OneShot(TimeSpec::from_duration(at));

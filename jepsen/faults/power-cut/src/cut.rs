@@ -25,13 +25,13 @@ const END_LIMIT: Duration = Duration::from_secs(1);
 /// A disk writes a sector whole or not at all.
 const SECTOR_BYTES: u64 = 512;
 
-/// How much the disk had written of the bytes that were written to a file but not synced: first those over synced bytes,
-/// in the order of the writes, then those that were appended.
+/// Says how many of a file's unsynced bytes reached the disk before the cut. The unsynced bytes are counted in this
+/// order: first the bytes that overwrote synced bytes, in the order of the writes, then the appended bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tear {
-    /// This many, from the first one on. Synced bytes are overwritten by whole sectors.
+    /// The number of unsynced bytes that are kept, counted from the first. Overwrites are kept in whole sectors only.
     pub kept_bytes: u64,
-    /// This many of them were not written after all, at the end: where the file has grown, it has zeros.
+    /// This many of the last kept bytes were not written after all. Where the file has grown, they are zeros.
     pub zeroed_bytes: u64,
 }
 
@@ -45,7 +45,7 @@ pub struct Cut {
 
 impl Cut {
     /// Watches a directory, and creates it if necessary. Its present content counts as durable. Later changes by
-    /// processes that are not watched count as not synced. `kept` is a new folder, for what must be restored.
+    /// processes that are not watched count as not synced. `kept` is a new folder for hard links to the durable files.
     ///
     /// # Errors
     /// If `kept` exists already, is inside the directory or on another file system, or if something under the
@@ -78,7 +78,7 @@ impl Cut {
         Cut { fsync, ..self }
     }
 
-    /// Lets a synced file keep its name, and those of its directories, although they were not synced. POSIX does not
+    /// Makes the sync of a file also make its name durable, and the names of the directories above it. POSIX does not
     /// promise that, but ext4, XFS and Btrfs do it, and many programs rely on it.
     pub fn keeping_names(self) -> Cut {
         self.disk.keeps_names.store(true, Ordering::Relaxed);
@@ -96,18 +96,18 @@ impl Cut {
         self.disk.is_full.store(is_full, Ordering::Relaxed);
     }
 
-    /// Prepares a command: the programs that it starts, and their children, are watched and have this disk.
+    /// Prepares a command, so that the programs that it starts, and their children, are watched and use this disk.
     pub fn env_for(&self, command: &mut Command) {
         watch(command, self.disk.clone());
     }
 
-    /// Looks whether a running program changes files in a way that nobody can follow. Then [`apply`](Cut::apply) refuses. Call
-    /// this before the program is killed.
+    /// Checks whether a running program has a file mapping whose changes cannot be tracked. If so,
+    /// [`apply`](Cut::apply) will fail. Call this before the program is killed.
     pub fn check_mappings(&self, process: u32) {
         self.disk.check_mappings(process);
     }
 
-    /// How many syncs were slow, failed or lied on request so far.
+    /// How many syncs so far were slow, failed or lied because the test asked for it.
     pub fn disturbed_syncs(&self) -> u64 {
         self.disk.disturbed_syncs.load(Ordering::Relaxed)
     }
@@ -117,7 +117,7 @@ impl Cut {
         self.disk.refused_writes.load(Ordering::Relaxed)
     }
 
-    /// Whether a program asked for `io_uring` or `io_submit`, which it does not have here.
+    /// Whether a program tried to use `io_uring` or `io_submit`, which this disk refuses.
     pub fn refused_asynchronous_io(&self) -> bool {
         self.disk.refused_asynchronous_io.load(Ordering::Relaxed)
     }
@@ -137,8 +137,8 @@ impl Cut {
         self.apply_torn(|_| Tear::default())
     }
 
-    /// Like [`apply`](Cut::apply), but files keep a part of what was written since their last sync, as a real disk may
-    /// have written some of it. `tear` gets the number of these bytes and decides. Files whose sync failed keep none.
+    /// Like [`apply`](Cut::apply), but each file keeps a part of its unsynced bytes, as on a real disk. `tear` gets the
+    /// number of a file's unsynced bytes, and returns how many to keep. A file whose sync failed keeps none.
     ///
     /// # Errors
     /// As for [`apply`](Cut::apply).
@@ -160,7 +160,7 @@ impl Cut {
         }
         let before = survey(directory)?;
         let mut report = std::mem::take(&mut durable.report);
-        // Files that no durable name leads to vanish whole.
+        // A file that has no durable name is lost completely.
         for (length_bytes, inode) in before.values() {
             if !durable.files.contains_key(&Inode(*inode)) {
                 report.unsynced_bytes += length_bytes;
@@ -178,8 +178,7 @@ impl Cut {
         Ok(report)
     }
 
-    /// Restores every file to what was synced. Returns the inodes of those whose synced
-    /// content had been overwritten.
+    /// Restores every file to what was synced. Returns the inodes of the files whose synced bytes had been overwritten.
     fn restore_files(
         &self,
         durable: &Durable,
@@ -220,7 +219,7 @@ impl Cut {
     }
 }
 
-/// The part of two texts of the same length from the first byte that differs to the last one.
+/// Compares two slices of the same length. Returns the range from the first differing byte to the last.
 fn difference(one: &[u8], other: &[u8]) -> Range<usize> {
     let differs = |(one, other): (&u8, &u8)| one != other;
     let first = one.iter().zip(other).position(differs);
@@ -238,7 +237,7 @@ fn restore_file(
 ) -> io::Result<bool> {
     let content = OpenOptions::new().read(true).write(true).open(path)?;
     let mut reverted = false;
-    // What was written over synced bytes, the last write first.
+    // Collects the unsynced bytes that overwrote synced bytes, the last write first.
     let mut overwriting = Vec::new();
     let overwritten = known.overwritten.iter().rev();
     for (mut offset, mut bytes) in overwritten.flat_map(|range| known.find_lost_bytes(range)) {
@@ -246,7 +245,7 @@ fn restore_file(
         if content.read_exact_at(&mut now, offset).is_err() {
             now.clear();
         } else if known.is_mapped {
-            // All of it was kept, because nobody saw what the program changed.
+            // The whole file was saved, because writes through `mmap` are invisible. Restore only the changed part.
             let changed = difference(&now, bytes);
             offset += changed.start as u64;
             (now, bytes) = (now[changed.clone()].to_vec(), &bytes[changed]);
@@ -261,7 +260,7 @@ fn restore_file(
     let durable_bytes = if known.written_through.is_empty() {
         known.length_bytes
     } else {
-        // The kill may have come before the last write.
+        // The program may have been killed before the kernel made the last synchronous write.
         known.length_bytes.min(length_bytes)
     };
     let appended_bytes = length_bytes.saturating_sub(durable_bytes);
@@ -289,13 +288,13 @@ fn restore_file(
         kept_bytes = kept_bytes.saturating_sub(all);
     }
     let end_bytes = durable_bytes + kept_bytes;
-    // The file was truncated and has grown again: the bytes between are zero.
+    // Shorten the file and extend it again, which fills its end with zeros.
     content.set_len(end_bytes - zeroed_bytes.min(kept_bytes))?;
     content.set_len(end_bytes)?;
     Ok(reverted)
 }
 
-/// Builds what survives of a directory, in an empty one.
+/// Builds the durable content of directory `id` in the empty directory `into`.
 fn build(into: &Path, durable: &Durable, id: DirectoryId, hard_links: &HardLinks) -> Result<()> {
     // A directory that was never synced survives, but empty.
     let known = durable.directories.get(&id);

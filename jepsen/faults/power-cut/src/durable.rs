@@ -7,15 +7,14 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Inode(pub u64);
 
-/// A directory. Directories cannot have hard links, so the creation time distinguishes directories
-/// that reuse an inode number (0 if the file system does not store it).
+/// Identifies a directory. A directory cannot be pinned by a hard link, so its inode number may be reused. The creation
+/// time tells such directories apart. It is 0 if the file system does not store it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DirectoryId {
     pub inode: u64,
     pub born_ns: u64,
 }
 
-/// One name in a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// Not always UTF-8.
@@ -48,17 +47,17 @@ pub(crate) struct DurableFile {
     pub length_bytes: u64,
     /// When the last successful sync began.
     synced_at: u64,
-    /// Durable bytes that were overwritten since, oldest first.
+    /// The old content of durable bytes that were overwritten since the last sync, oldest first.
     pub overwritten: Vec<Overwritten>,
-    /// Ranges that were written synchronously since, oldest first. They are durable, so a cut must not put back older
-    /// bytes from `overwritten` there.
+    /// Ranges that were written synchronously since the last sync, oldest first. They are durable, so a cut must not
+    /// put back older bytes from `overwritten` there.
     pub written_through: Vec<WrittenThrough>,
-    /// The program can change it through `mmap`, which nobody sees.
+    /// Whether the program can change the file through `mmap`, without a system call.
     pub is_mapped: bool,
-    /// Bytes below this are durable, or will be when a running sync succeeds.
+    /// Bytes before this offset are durable, or will be when a running sync succeeds.
     pub protected_bytes: u64,
     pub syncs_running: u32,
-    /// A sync of it failed, so later ones do not count.
+    /// Whether a sync of the file failed. Then later syncs make nothing durable.
     pub failed: bool,
 }
 
@@ -82,12 +81,12 @@ pub(crate) struct DurableDirectory {
     pub entries: Vec<Entry>,
     /// When the last successful sync began.
     pub synced_at: u64,
-    /// A sync of it failed, so later ones do not count.
+    /// Whether a sync of the directory failed. Then later syncs make nothing durable.
     pub failed: bool,
 }
 
 impl Durable {
-    /// A point in the order of syncs and changes.
+    /// Returns the next value of a counter that orders all syncs and changes.
     pub(crate) fn next_moment(&mut self) -> u64 {
         self.last_moment += 1;
         self.last_moment
@@ -95,7 +94,7 @@ impl Durable {
 }
 
 impl DurableFile {
-    /// All of its bytes are durable.
+    /// Creates the state of a file whose bytes are all durable.
     pub(crate) fn with_length(length_bytes: u64) -> DurableFile {
         DurableFile {
             length_bytes,
@@ -104,9 +103,9 @@ impl DurableFile {
         }
     }
 
-    /// A sync succeeded. It began at this moment, when the file had this length.
+    /// Records a successful sync. It began at the moment `began`, when the file had this length.
     pub(crate) fn synced(&mut self, length_bytes: u64, began: u64) {
-        // Two simultaneous syncs may end in another order than they began. The one that began later saw more.
+        // Two simultaneous syncs may end in another order than they began. The sync that began later covers more.
         if began > self.synced_at {
             self.synced_at = began;
             // Changes from before the sync began are durable now.
@@ -121,7 +120,7 @@ impl DurableFile {
         }
     }
 
-    /// A synchronous write of these bytes begins. Whatever it leaves there is durable.
+    /// Records that a synchronous write of this range begins. Whatever the write leaves in the range is durable.
     pub(crate) fn write_through(&mut self, offset: u64, end: u64, at: u64) {
         self.length_bytes = self.length_bytes.max(end);
         self.protected_bytes = self.protected_bytes.max(end);
@@ -138,8 +137,8 @@ impl DurableFile {
         }
     }
 
-    /// The parts of overwritten bytes that a cut must put back, with their offsets: those over which nothing was written
-    /// synchronously later.
+    /// Returns the parts of `overwritten` that a cut must put back, with their offsets. These are the parts that no
+    /// later synchronous write has covered.
     pub(crate) fn find_lost_bytes<'o>(&self, overwritten: &'o Overwritten) -> Vec<(u64, &'o [u8])> {
         let mut parts = vec![(overwritten.offset, &overwritten.bytes[..])];
         let later = self.written_through.iter();
@@ -159,8 +158,7 @@ impl DurableFile {
     }
 }
 
-/// The files among the entries of a directory.
-pub(crate) fn files(entries: &[Entry]) -> impl Iterator<Item = Inode> + '_ {
+pub(crate) fn files_among(entries: &[Entry]) -> impl Iterator<Item = Inode> + '_ {
     entries.iter().filter_map(|entry| match entry.kind {
         EntryKind::File(file) => Some(file),
         EntryKind::Directory { .. } | EntryKind::Symlink { .. } => None,

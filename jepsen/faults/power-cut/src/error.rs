@@ -1,23 +1,22 @@
-//! What can go wrong around a cut. The program under test sees nothing of it: the disk gives up, and `apply` refuses.
+//! The errors of a cut. The program under test never sees them: the disk gives up, and `apply` returns the error.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a cut could not be staged or applied. The directory is as it was, unless stated.
+/// Why a cut could not be prepared or applied. The directory is unchanged, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A file operation failed. When it happened inside of `Cut::apply`, the directory may be half
-    /// cut: throw it away.
+    /// A file operation failed. If this happened in `Cut::apply`, the directory may be partly restored: throw it away.
     #[error("{doing} {}: {source}", path.display())]
     Io {
         doing: &'static str,
         path: PathBuf,
         source: io::Error,
     },
-    /// The folder for what must be restored cannot be where it is.
+    /// The folder `kept` is inside the watched directory, or on another file system.
     #[error("the folder {} must lie outside of the directory {} and on the same file system",
         kept.display(), directory.display())]
     Misplaced { kept: PathBuf, directory: PathBuf },
@@ -32,7 +31,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// For `map_err`: an IO error with what was being done, to which path.
+    /// Returns a function for `map_err` that adds the operation and the path to an IO error.
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
         move |source| Error::Io {
             doing,

@@ -25,7 +25,7 @@ impl HardLinks {
         self.folder.join(file.0.to_string())
     }
 
-    /// Links the open file with this path in `/proc`. Returns false if it has no name any more.
+    /// Creates the hard link to an open file, given by its path in `/proc`. Returns false if it has no name any more.
     pub(crate) fn pin_open(&self, descriptor: &Path, file: Inode) -> io::Result<bool> {
         self.pin(file, |kept| {
             let follow = AtFlags::SYMLINK_FOLLOW;
@@ -33,7 +33,7 @@ impl HardLinks {
         })
     }
 
-    /// Links `file` with `link`. Returns false if `link` found no file, or another one.
+    /// Calls `link` to create the hard link to `file`. Returns false if `link` found no file, or a different file.
     fn pin(&self, file: Inode, link: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<bool> {
         let kept = self.path(file);
         match link(&kept) {
@@ -59,8 +59,7 @@ impl HardLinks {
         fs::remove_file(self.path(file))
     }
 
-    /// The entries of a directory, after linking each file. Leaves out entries that disappear
-    /// meanwhile.
+    /// Lists a directory, and creates a hard link to each of its files. Leaves out entries that disappear meanwhile.
     pub(crate) fn list(&self, directory: &Path) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         for entry in fs::read_dir(directory)? {
@@ -76,7 +75,7 @@ impl HardLinks {
         Ok(entries)
     }
 
-    /// What is at a path, after linking it if it is a file. `None` if there is nothing.
+    /// Returns the kind of entry at a path, or `None` if there is none. If the entry is a file, creates its hard link.
     pub(crate) fn entry(&self, path: &Path) -> io::Result<Option<EntryKind>> {
         for _ in 0..ATTEMPTS {
             let metadata = match fs::symlink_metadata(path) {

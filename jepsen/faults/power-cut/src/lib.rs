@@ -36,8 +36,8 @@
 //!   gone (even if the file itself was synced), what was renamed since has its old name, what was
 //!   unlinked since is back. A directory that was never synced is empty. The top directory itself
 //!   always survives. [`Cut::keeping_names`] is more lenient, as today's file systems are.
-//! * After an `fsync` that failed with `EIO`, `ENOSPC` or `EDQUOT`, no later one of that file counts,
-//!   although it returns 0: the kernel marks the pages clean and forgets them.
+//! * After an `fsync` that failed with `EIO`, `ENOSPC` or `EDQUOT`, no later sync of that file counts, although it
+//!   returns 0: the kernel marks the pages clean and forgets them.
 //!
 //! A write is durable when it ends if the file was opened with `O_SYNC` or `O_DSYNC`, or the call has `RWF_SYNC` or
 //! `RWF_DSYNC`. `msync` with `MS_SYNC` counts as a `fdatasync` of the file, `sync` and `syncfs` as a sync of everything.
@@ -53,21 +53,22 @@
 //!
 //! # What this does not model
 //!
-//! * **Most outcomes in between.** A real cut may keep any part of what was not synced: the first part of
-//!   each file's changes (which [`Cut::apply_torn`] models), the second of two pages, an unlink without the
-//!   rename before it. [`Cut::apply`] keeps none of it, and a plain `kill -9` keeps all of it.
-//! * **Writes through `mmap`** to files above 256 MiB, for which `apply` refuses, and to a mapping that became writable
-//!   only by `mprotect`, which [`Cut::check_mappings`] notices. `io_uring` and `io_submit` are absent for the program (`ENOSYS`), as in many containers.
-//! * Collapsing or inserting ranges of a durable file (`fallocate`) ends the model: `apply` refuses.
-//! * Owners, extended attributes, times and modes of files (modes of directories are kept); hard
-//!   links count as one file; sockets, pipes and devices in the directory vanish.
+//! * **Most partial losses.** A real cut may keep any part of what was not synced. Examples are the first part of each
+//!   file's changes (which [`Cut::apply_torn`] models), the second of two pages, or an unlink without the rename before
+//!   it. [`Cut::apply`] keeps nothing that was not synced, and a plain `kill -9` keeps everything.
+//! * **Some writes through `mmap`.** `apply` fails if a mapped file is larger than 256 MiB, or if
+//!   [`Cut::check_mappings`] has found a mapping that only `mprotect` made writable.
+//! * **Rare calls.** `io_uring` and `io_submit` fail with `ENOSYS`, as in many containers. If the program collapses or
+//!   inserts a range of a durable file (`fallocate`), `apply` fails.
+//! * Owners, extended attributes, times and modes of files are not restored (modes of directories are). Hard links
+//!   count as one file. Sockets, pipes and devices in the directory vanish.
 //! * One program at a time may change one file. Its children count as the program itself. 32-bit
 //!   programs are not watched.
 //! * On btrfs RocksDB leaves out directory syncs that btrfs does not need; this model needs them.
 //!
-//! What is durable is kept alive by hard links in another folder, which must be on the same file system as the
-//! directory. Linux 5.9 or later on x86-64 or aarch64 only. If this process ends, the program's writes fail
-//! with `ENOSYS`.
+//! Hard links in another folder keep the durable files alive. That folder must be on the same file system as the
+//! directory. The crate needs Linux 5.9 or later on x86-64 or aarch64. If the watching process ends, the program's
+//! writes fail with `ENOSYS`.
 #![allow(
     missing_docs,
     reason = "only tests and the harness use this crate: comments say what the names do not"

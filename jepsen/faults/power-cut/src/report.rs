@@ -1,4 +1,4 @@
-//! What a cut changed: the files before and after.
+//! Reports what a cut changed, by comparing the files before and after the cut.
 
 use crate::error::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +72,7 @@ pub(crate) fn survey(directory: &Path) -> Result<Survey> {
     Ok(seen)
 }
 
-/// The paths of the files that differ, or whose inodes are `reverted`.
+/// Returns the paths of the files that differ between the two surveys, or whose inodes are in `reverted`.
 pub(crate) fn compare(before: &Survey, after: &Survey, reverted: &BTreeSet<u64>) -> Vec<PathBuf> {
     let paths: BTreeSet<&PathBuf> = before.keys().chain(after.keys()).collect();
     let is_changed = |path: &&PathBuf| {

@@ -43,13 +43,13 @@ pub(crate) fn install_filter(filter: &mut [libc::sock_filter]) -> io::Result<Own
         }
     };
     let install = || match install(libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV) {
-        // Before Linux 5.19, a signal makes the program ask again.
+        // Linux before 5.19 does not have this flag. There, a signal makes the program repeat the held call.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => install(0),
         installed => installed,
     };
     match install() {
         Err(error) if error.raw_os_error() == Some(libc::EACCES) => {
-            // Without root, the process must give up setuid programs first.
+            // Without root, the process must first give up the right to gain privileges through setuid programs.
             rustix::thread::set_no_new_privs(true)?;
             install()
         }
@@ -88,7 +88,7 @@ pub(crate) fn receive_descriptor(from: &UnixStream) -> io::Result<Option<OwnedFd
 
 pub(crate) struct Listener(pub(crate) OwnedFd);
 
-/// A thread that waits before a system call.
+/// A system call that the kernel holds back. The calling thread waits for the listener's answer.
 pub(crate) struct HeldCall {
     id: u64,
     pub(crate) thread: u32,
@@ -96,7 +96,7 @@ pub(crate) struct HeldCall {
     pub(crate) arguments: [u64; 6],
 }
 
-/// What a thread gets instead of its call.
+/// What happens to a held call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// The kernel makes the call.
@@ -110,17 +110,17 @@ pub(crate) enum Answer {
 const RECEIVE: c_ulong = request(3, 0, size_of::<libc::seccomp_notif>());
 const SEND: c_ulong = request(3, 1, size_of::<libc::seccomp_notif_resp>());
 const SET_FLAGS: c_ulong = request(1, 4, size_of::<u64>());
-/// The thread and its listener run on one CPU in turn, which saves most of the time of a held call.
+/// With this flag, the thread and its listener run on one CPU in turn, which saves most of the time of a held call.
 const SYNC_WAKE_UP: u64 = 1;
 
-/// The number of an `ioctl` of seccomp.
+/// Computes the request number of a seccomp `ioctl`.
 const fn request(direction: c_ulong, number: c_ulong, bytes: usize) -> c_ulong {
     direction << 30 | (bytes as c_ulong) << 16 | (b'!' as c_ulong) << 8 | number
 }
 
 impl Listener {
     pub(crate) fn new(descriptor: OwnedFd) -> Self {
-        // SAFETY: takes no pointer. Before Linux 6.6 it fails, and held calls take longer.
+        // SAFETY: the call takes no pointer. Before Linux 6.6 it fails, and held calls take longer.
         unsafe { libc::ioctl(descriptor.as_raw_fd(), SET_FLAGS as _, SYNC_WAKE_UP) };
         Listener(descriptor)
     }
@@ -150,7 +150,7 @@ impl Listener {
         }
     }
 
-    /// Lets the thread go on. It may have been killed meanwhile.
+    /// Lets the waiting thread continue. Does nothing if the thread has been killed meanwhile.
     pub(crate) fn answer(&self, call: &HeldCall, answer: Answer) {
         let (error, flags) = match answer {
             Answer::Proceed => (0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32),

@@ -1,8 +1,7 @@
 //! Watches a program and its children: the kernel holds back their calls that change or sync files until the disk has
-//! noted them. This works for every program, because none can reach a disk without the kernel.
+//! recorded them. This works for every program, because no program can reach a disk without the kernel.
 //!
-//! The means is a seccomp filter with a listener (`seccomp_unotify(2)`). Calls that the filter does not name cost
-//! nothing.
+//! It uses a seccomp filter with a listener (`seccomp_unotify(2)`). Calls that the filter does not name cost nothing.
 
 #![allow(unsafe_code, reason = "code between fork and exec must be marked")]
 
@@ -46,7 +45,7 @@ const HELD: &[c_long] = &[
     libc::SYS_creat,
 ];
 
-/// Calls that are held back if they open a file in one of these ways, and the argument that says so.
+/// Calls that are held back only if they have one of [`OPENING_FLAGS`], each with the index of its flags argument.
 const OPENING: &[(c_long, u32)] = &[
     (libc::SYS_openat, 2),
     #[cfg(target_arch = "x86_64")]
@@ -59,7 +58,7 @@ const ARCHITECTURE: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURE: u32 = 0xc000_00b7;
 
-/// The program that the kernel runs before every call.
+/// Builds the BPF program that the kernel runs before every system call.
 fn filter() -> Vec<sock_filter> {
     const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
     const JUMP_IF_EQUAL: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
@@ -96,7 +95,7 @@ fn filter() -> Vec<sock_filter> {
             allow,
         ]);
     }
-    // `mmap` if the program can write to the file through it: the third and fourth argument say so.
+    // Hold back `mmap` if the mapping is writable (third argument) and shared (fourth argument).
     filter.extend([
         step(JUMP_IF_EQUAL, libc::SYS_mmap as u32, 6),
         step(LOAD, 16 + 8 * 2, 0),
@@ -110,13 +109,13 @@ fn filter() -> Vec<sock_filter> {
     filter
 }
 
-/// Watches every process that the command starts. They have this disk.
+/// Watches every process that the command starts, and reports their calls to `disk`.
 pub(crate) fn watch(command: &mut Command, disk: Arc<Disk>) {
     let begin = || {
         let (ours, of_program) = UnixStream::pair()?;
         let name = "power-cut".to_owned();
         let receive = move || {
-            // The command is dropped, or a program could not be started.
+            // The loop ends when the command is dropped, or when a program could not be started.
             while let Ok(Some(listener)) = sys::receive_descriptor(&ours) {
                 let (disk, program) = (disk.clone(), disk.attach());
                 let listener = Arc::new(Listener::new(listener));
@@ -157,14 +156,14 @@ fn serve(listener: &Arc<Listener>, disk: &Arc<Disk>, program: &Arc<()>) {
             listener.answer(&held, answer);
             drop(program);
         };
-        // Syncs take long, and the other threads of the program go on.
+        // Answer a sync on a new thread: it takes long, and the other threads of the program must continue.
         match number {
             libc::SYS_fsync
             | libc::SYS_fdatasync
             | libc::SYS_msync
             | libc::SYS_sync
             | libc::SYS_syncfs => drop(std::thread::spawn(answer)),
-            // A slow disk delays synchronous writes.
+            // A slow disk delays synchronous writes, so they need a thread too.
             _ if disk_has_synchronous_files => drop(std::thread::spawn(answer)),
             _ => answer(),
         }
@@ -191,7 +190,7 @@ fn decide(disk: &Disk, held: &HeldCall) -> Answer {
             let count = held.arguments[4];
             match fourth {
                 0 => Ok(Span::Here(count)),
-                offset => Ok(span_at(call.number(offset)?, count)),
+                offset => Ok(span_at(call.read_u64(offset)?, count)),
             }
         }),
         libc::SYS_ftruncate => call.change(first, |_| Ok(Span::From(second))),
@@ -199,11 +198,11 @@ fn decide(disk: &Disk, held: &HeldCall) -> Answer {
         libc::SYS_fsync => call.sync(first, false),
         libc::SYS_fdatasync => call.sync(first, true),
         libc::SYS_mmap => call.map(held.arguments[4]),
-        // Without this flag, it only promises to write some time.
+        // Without `MS_SYNC`, `msync` only promises to write at some later time.
         libc::SYS_msync if third as i32 & libc::MS_SYNC == 0 => Answer::Proceed,
         libc::SYS_msync => call.sync_mapping(first),
         libc::SYS_io_uring_setup | libc::SYS_io_setup => {
-            // Programs have to cope: many containers forbid it, too.
+            // Programs must work without these calls, because many containers forbid them too.
             disk.refused_asynchronous_io.store(true, Ordering::Relaxed);
             Answer::Fail(libc::ENOSYS)
         }
@@ -211,14 +210,14 @@ fn decide(disk: &Disk, held: &HeldCall) -> Answer {
             if let Err(error) = disk.sync_tree(&disk.directory, held.thread) {
                 disk.give_up(&format!("syncing everything: {error}"));
             }
-            // The other files of this machine lose no power.
+            // Skip the real call: the other files of this machine are not affected by the cut.
             Answer::Done
         }
         libc::SYS_truncate => call.open(AT_FDCWD, first, libc::O_TRUNC, second),
         libc::SYS_openat => call.open(first, second, third as i32, 0),
-        libc::SYS_openat2 => match call.number(third) {
+        libc::SYS_openat2 => match call.read_u64(third) {
             Ok(flags) => call.open(first, second, flags as i32, 0),
-            Err(_) => Answer::Proceed, // which the kernel refuses
+            Err(_) => Answer::Proceed, // the kernel will refuse the call
         },
         #[cfg(target_arch = "x86_64")]
         libc::SYS_creat => call.open(AT_FDCWD, first, libc::O_TRUNC, 0),
@@ -239,7 +238,6 @@ fn span_at(offset: u64, count: u64) -> Span {
     }
 }
 
-/// A call that waits for its answer.
 struct Call<'c> {
     disk: &'c Disk,
     held: &'c HeldCall,
@@ -259,7 +257,7 @@ impl Call<'_> {
         self.write(file, false, span)
     }
 
-    /// [`Call::change`], which may ask for this write to be synchronous, as all writes to some files are.
+    /// Like [`Call::change`], but the call itself can ask for a synchronous write, as `pwritev2` can.
     fn write(
         &self,
         file: u64,
@@ -267,11 +265,11 @@ impl Call<'_> {
         span: impl FnOnce(&Self) -> io::Result<Span>,
     ) -> Answer {
         let descriptor = self.descriptor(file);
-        // Most are sockets, pipes and logs.
+        // Most writes go to sockets, pipes and logs.
         if !self.disk.may_matter(&descriptor) {
             return Answer::Proceed;
         }
-        let Some(span) = self.read("what the program writes", span(self)) else {
+        let Some(span) = self.or_give_up("what the program writes", span(self)) else {
             return Answer::Proceed;
         };
         if self.disk.refuses_write(&descriptor, span) {
@@ -282,13 +280,13 @@ impl Call<'_> {
             match self.disk.disturb_write(&descriptor, self.held.thread) {
                 None => {
                     let noted = self.disk.before_synchronous_write(&descriptor, span);
-                    self.read("a synchronous write", noted);
+                    self.or_give_up("a synchronous write", noted);
                     return Answer::Proceed;
                 }
                 Some(Err(error)) => {
                     return Answer::Fail(error.raw_os_error().unwrap_or(libc::EIO));
                 }
-                // The disk lies.
+                // The disk lies, so treat the write as not synced.
                 Some(Ok(())) => {}
             }
         }
@@ -296,12 +294,12 @@ impl Call<'_> {
         Answer::Proceed
     }
 
-    /// Notes that the program can write to a file without any call.
+    /// Records that the program maps a file, and so can write to it without a system call.
     fn map(&self, file: u64) -> Answer {
         let descriptor = self.descriptor(file);
-        if self.disk.may_matter(&descriptor) && self.disk.lies_below(&descriptor) {
+        if self.disk.may_matter(&descriptor) && self.disk.is_in_directory(&descriptor) {
             let noted = self.disk.before_mapping(&descriptor);
-            self.read("a file that the program maps", noted);
+            self.or_give_up("a file that the program maps", noted);
         }
         Answer::Proceed
     }
@@ -334,7 +332,7 @@ impl Call<'_> {
             return Answer::Proceed;
         }
         let Ok(path) = self.path(directory, path) else {
-            return Answer::Proceed; // which the kernel refuses
+            return Answer::Proceed; // the kernel will refuse the call
         };
         let folder = path.parent().and_then(|folder| folder.canonicalize().ok());
         if flags & libc::O_DSYNC != 0
@@ -360,12 +358,12 @@ impl Call<'_> {
         let is_file =
             fs::metadata(&descriptor).is_ok_and(|metadata| metadata.is_file() || metadata.is_dir());
         if !is_file {
-            return Answer::Proceed; // which the kernel refuses
+            return Answer::Proceed; // the kernel will refuse the call
         }
         let opened = File::open(&descriptor);
-        // The program may write the file and not read it.
+        // The file's permissions may allow writing but not reading.
         let opened = opened.or_else(|_| fs::OpenOptions::new().write(true).open(&descriptor));
-        let Some(file) = self.read("a file that the program syncs", opened) else {
+        let Some(file) = self.or_give_up("a file that the program syncs", opened) else {
             return Answer::Proceed;
         };
         match self.disk.sync(&file, only_data, self.held.thread) {
@@ -396,8 +394,8 @@ impl Call<'_> {
         }
     }
 
-    /// What was read of the program. If that fails while the program lives, nothing can be said of its disk any more.
-    fn read<T>(&self, what: &str, result: io::Result<T>) -> Option<T> {
+    /// Returns the value of `result`. After an error, the disk gives up, unless the program has ended meanwhile.
+    fn or_give_up<T>(&self, what: &str, result: io::Result<T>) -> Option<T> {
         let lives = || self.proc("fd").exists();
         let failed = |error: io::Error| {
             if lives() {
@@ -407,25 +405,25 @@ impl Call<'_> {
         result.map_err(failed).ok()
     }
 
-    fn memory(&self, address: u64, bytes: &mut [u8]) -> io::Result<usize> {
+    fn read_memory(&self, address: u64, bytes: &mut [u8]) -> io::Result<usize> {
         File::open(self.proc("mem"))?.read_at(bytes, address)
     }
 
-    /// A 64-bit number in the program's memory.
-    fn number(&self, address: u64) -> io::Result<u64> {
+    /// Reads a 64-bit number from the program's memory.
+    fn read_u64(&self, address: u64) -> io::Result<u64> {
         let mut bytes = [0; 8];
-        match self.memory(address, &mut bytes)? {
+        match self.read_memory(address, &mut bytes)? {
             8 => Ok(u64::from_ne_bytes(bytes)),
             _ => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 
-    /// The sum of some buffers' lengths.
+    /// Returns the total length of the `count` buffers in an `iovec` array of the program.
     fn total(&self, vectors: u64, count: u64) -> io::Result<u64> {
-        // The kernel refuses more.
+        // The kernel refuses more than 1024 buffers.
         let count = count.min(1024) as usize;
         let mut bytes = vec![0; 16 * count];
-        let read = self.memory(vectors, &mut bytes)?;
+        let read = self.read_memory(vectors, &mut bytes)?;
         let (vectors, _) = bytes[..read].as_chunks::<16>();
         let lengths = vectors.iter().filter_map(|vector| vector.last_chunk());
         Ok(lengths.fold(0, |sum: u64, length| {
@@ -433,11 +431,11 @@ impl Call<'_> {
         }))
     }
 
-    /// A path that the program names, as this process can open it.
+    /// Reads a path from the program's memory, and converts it to a path that this process can open.
     fn path(&self, directory: u64, address: u64) -> io::Result<PathBuf> {
         let mut bytes = vec![0; libc::PATH_MAX as usize];
         // A read across the end of a mapping returns what is there.
-        let read = self.memory(address, &mut bytes)?;
+        let read = self.read_memory(address, &mut bytes)?;
         let end = bytes[..read].iter().position(|byte| *byte == 0);
         bytes.truncate(end.ok_or(io::ErrorKind::InvalidFilename)?);
         let path = PathBuf::from(std::ffi::OsString::from_vec(bytes));
@@ -449,10 +447,10 @@ impl Call<'_> {
     }
 }
 
-/// Whether programs can be watched on this machine.
+/// Checks whether programs can be watched on this machine.
 ///
 /// # Errors
-/// Why not: the kernel is too old, or a container forbids it.
+/// If the kernel is too old, or a container forbids the seccomp filter.
 pub fn check_support() -> Result<(), String> {
     let mut filter = vec![sock_filter {
         code: (libc::BPF_RET | libc::BPF_K) as u16,
@@ -461,7 +459,7 @@ pub fn check_support() -> Result<(), String> {
         k: libc::SECCOMP_RET_ALLOW,
     }];
     let mut command = Command::new("/proc/self/exe");
-    // The program itself need not do anything: the question is whether it starts.
+    // Only the installation of the filter matters. `ECANCELED` reports success, and keeps the program from starting.
     let try_out = move || match sys::install_filter(&mut filter) {
         Ok(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
         Err(error) => Err(error),

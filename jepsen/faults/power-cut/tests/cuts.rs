@@ -39,7 +39,7 @@ impl Machine {
         self.folder.path().join("data").join(name)
     }
 
-    /// A command that works in the directory.
+    /// Builds a command that runs in the directory and is watched.
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         self.cut.env_for(&mut command);
@@ -47,7 +47,7 @@ impl Machine {
         command
     }
 
-    /// Whether every command of a shell script succeeds.
+    /// Runs a shell script, and returns whether all its commands succeeded.
     fn succeeds(&self, script: &str) -> bool {
         let script = format!("{AT}\n{script}");
         let status = self.command("sh").args(["-euc", &script]).status();
@@ -79,7 +79,7 @@ impl Machine {
     }
 }
 
-/// Several threads at once append 100 bytes to a file of their own and sync it, repeatedly.
+/// Runs several threads. Each thread repeatedly appends 100 bytes to its own file, and syncs the file.
 #[test]
 #[ignore = "it is the program that other tests start"]
 fn storm() {
@@ -109,7 +109,7 @@ fn storm() {
 #[test]
 fn torn_cut_keeps_the_first_unsynced_bytes() {
     let append = "printf 12 > file; sync file .; printf abcd >> file";
-    // A sector over synced bytes is written whole or not at all.
+    // A sector that overwrites synced bytes is written completely or not at all.
     let overwrite = "yes A | tr -d '\\n' | head -c 1536 > file; sync file .; \
                      { yes B | tr -d '\\n' | head -c 1536; printf CCCC; } | at file 0";
     let (old, new) = ("A".repeat(512), "B".repeat(512));
@@ -140,8 +140,8 @@ fn torn_cut_keeps_the_first_unsynced_bytes() {
     }
 }
 
-/// What is left after a cut: scripts, a line for each process, then the content of files, `-` if they are gone. A script
-/// after `+` succeeds then.
+/// Test cases for what survives a cut. A plain line is a script that runs in its own process. A line with `=` cuts the
+/// power and lists files with their expected content, or `-` if gone. A script after `+` must succeed after the cut.
 const SURVIVORS: &str = "\
 # What was synced stays, and what was appended since goes.
 printf AAAA > log; sync -d log; sync .; printf BB >> log
@@ -288,7 +288,7 @@ fn cut_keeps_what_was_there_before_the_start() {
 fn reused_inode_number_inherits_nothing() {
     let machine = Machine::boot();
     machine.run("for n in $(seq 20); do printf AAAA > f; sync f .; rm f; sync .; done");
-    // On most file systems this gets the number that the last one freed.
+    // On most file systems, this file gets the inode number of the file that was removed last.
     machine.run("printf BBBBBBBB > fresh; sync .");
     let kept = fs::read_dir(machine.folder.path().join("kept")).unwrap();
     assert_eq!(kept.count(), 1, "files that are gone for good are not kept");
@@ -399,7 +399,7 @@ fn synchronous_write_fails_on_a_failing_disk() {
     assert_eq!(machine.cut.disturbed_syncs(), 1);
 }
 
-/// Writes a letter into a mapped file for each word, and syncs it as the word says.
+/// For each word in the variable `MAP`, writes a letter into a mapped file, and syncs the file as the word says.
 #[test]
 #[ignore = "it is the program that another test starts"]
 fn map() {

@@ -1,5 +1,5 @@
-//! Clients of the HTTP API that cost little, so that the nodes are measured and not the clients: prepared requests
-//! on bare connections, and answers that are searched and not parsed.
+//! Lightweight clients of the HTTP API, so that the benchmark measures the nodes and not the clients. They send
+//! prepared requests over plain connections, and search the responses as text instead of parsing them.
 
 use std::io;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use crate::arguments::BenchMode;
 use crate::connection::Connection;
 
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// How long a request may take without its wait.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request may take, not counting the time that it waits for a lock.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 /// How long an acquire waits for a contended lock. One HTTP request may wait a little longer.
 const WAIT: Duration = Duration::from_secs(50);
 
-/// A node, and what every request to it begins with.
+/// How to connect to a node, and the headers that every request to this node has.
 pub(super) struct Node {
     authority: String,
     tls: Option<(TlsConnector, ServerName<'static>)>,
@@ -34,7 +34,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 impl Node {
-    /// All nodes of the cluster that the user named.
+    /// Returns one `Node` for each endpoint of the connection.
     pub(super) fn all(connection: &Connection) -> Result<Arc<[Self]>, String> {
         let connector = if connection.uses_tls() {
             let config = tls_config(connection.authorities.as_deref());
@@ -85,7 +85,7 @@ impl Node {
         Ok(RawConnection::over(stream))
     }
 
-    /// A POST if there is a body, otherwise a GET.
+    /// Builds a POST request if there is a body, otherwise a GET request.
     fn request(&self, path: &str, body: Option<&str>) -> Vec<u8> {
         let headers = &self.headers;
         match body {
@@ -106,18 +106,15 @@ pub(super) struct Task {
     /// A name that needs no escapes in JSON and URLs.
     pub(super) lock: String,
     pub(super) keep_lease: bool,
-    /// The TTL of the client's leases. The client renews them only to measure renewals, so they
-    /// must outlast it.
+    /// The TTL of the client's leases. It must cover the whole measurement, because only the mode `renew` renews.
     pub(super) ttl: Duration,
     /// How many leases to renew at once.
     pub(super) batch: u32,
 }
 
-/// A client on its own connection.
 pub(super) struct LockClient {
     nodes: Arc<[Node]>,
-    /// The number of the node to connect to next.
-    turn: usize,
+    next_node: usize,
     connection: Option<(usize, RawConnection<Box<dyn Stream>>)>,
     task: Task,
     /// The owner to name in each acquire.
@@ -135,7 +132,7 @@ impl LockClient {
     pub(super) fn new(nodes: Arc<[Node]>, number: usize, task: Task) -> Self {
         Self {
             nodes,
-            turn: number,
+            next_node: number,
             connection: None,
             task,
             owner: None,
@@ -146,7 +143,7 @@ impl LockClient {
         }
     }
 
-    /// Sends a request. A connection on which anything went wrong is not used again.
+    /// Sends a request. After an error, the connection is closed and the next request opens a new connection.
     async fn send(
         &mut self,
         path: &str,
@@ -156,9 +153,9 @@ impl LockClient {
         let (node, mut connection) = match self.connection.take() {
             Some(open) => open,
             None => {
-                let node = self.turn % self.nodes.len();
-                self.turn += 1;
-                let connecting = timeout(CONNECT_LIMIT, self.nodes[node].connect());
+                let node = self.next_node % self.nodes.len();
+                self.next_node += 1;
+                let connecting = timeout(CONNECT_TIMEOUT, self.nodes[node].connect());
                 let connected = connecting.await.map_err(io::Error::from).flatten();
                 let connected = connected.map_err(|error| {
                     let address = &self.nodes[node].authority;
@@ -224,7 +221,8 @@ impl LockClient {
         }
         body.push('}');
         let grant = self.call(path::ACQUIRE, Some(&body), limit).await?;
-        let token = token_of(&grant).ok_or_else(|| io::Error::other("the grant has no token"))?;
+        let token =
+            fencing_token_of(&grant).ok_or_else(|| io::Error::other("the grant has no token"))?;
         token.clone_into(&mut self.token);
         Ok(())
     }
@@ -234,7 +232,7 @@ impl LockClient {
         let body = format!(r#"{{"lease":"{lease}","token":{}}}"#, self.token);
         self.call(path::RELEASE, Some(&body), CALL_LIMIT).await?;
         if !self.task.keep_lease {
-            // It ended with its only lock.
+            // The lease has ended, because its only lock was released.
             self.leases.clear();
         }
         Ok(())
@@ -246,7 +244,7 @@ impl LockClient {
         };
         let answer = self.call(&path, body.as_deref(), CALL_LIMIT).await?;
         self.prepared = Some((path, body));
-        // The renewal of several leases succeeds even if one of them has ended.
+        // A request that renews several leases succeeds even if one of them has ended, so search the body.
         if self.task.batch > 1 && String::from_utf8_lossy(&answer).contains(r#""problem":"#) {
             return Err(io::Error::other("a lease could not be renewed"));
         }
@@ -320,7 +318,7 @@ impl lock_load::Client for LockClient {
             let reply = self
                 .send(path::REVOKE_LEASE, Some(&body), CALL_LIMIT)
                 .await?;
-            // It may have ended, or never begun.
+            // 404 and 409 are no errors: the lease may have ended already, or may never have been created.
             if !matches!(reply.status, 200 | 404 | 409) {
                 return Err(io::Error::other(format!("HTTP {}", reply.status)));
             }
@@ -330,8 +328,8 @@ impl lock_load::Client for LockClient {
     }
 }
 
-/// The first fencing token of a grant, as text.
-fn token_of(grant: &[u8]) -> Option<&str> {
+/// Returns the first fencing token in the body of a grant, as text.
+fn fencing_token_of(grant: &[u8]) -> Option<&str> {
     let (_, rest) = std::str::from_utf8(grant).ok()?.split_once(r#""token":"#)?;
     rest.split([',', '}']).next()
 }

@@ -1,4 +1,4 @@
-//! `palisade bench`: puts load on a cluster and shows what its clients notice.
+//! `palisade bench`: puts load on a cluster, and shows the throughput and latencies that the clients measure.
 
 mod client;
 mod watch;
@@ -25,12 +25,12 @@ use client::{LockClient, Node, Task};
 
 /// Leases live for this much longer than the measurement needs.
 const TTL_RESERVE: Duration = Duration::from_secs(60);
-/// Files that are open beside the clients' connections.
+/// How many open files this program needs in addition to the clients' connections.
 const OTHER_FILES: u64 = 64;
-/// From this share of a CPU core on, the clients may be slower than the cluster.
-const BUSY: f64 = 0.8;
-/// A cluster that does less than this share of the requested rate does not keep up.
-const KEPT_UP: f64 = 0.95;
+/// If the clients use more than this share of a CPU core, they may be slower than the cluster.
+const BUSY_CPU_SHARE: f64 = 0.8;
+/// If the cluster serves less than this share of the requested rate, it is reported as too slow.
+const MIN_RATE_SHARE: f64 = 0.95;
 
 #[derive(Debug, Serialize)]
 struct Results {
@@ -38,14 +38,14 @@ struct Results {
     runs: Vec<Run>,
 }
 
-/// What one number of clients noticed.
+/// The results of the measurement with one number of clients.
 #[derive(Debug, Serialize)]
 struct Run {
     clients: u32,
-    /// Operations a second that were asked for.
+    /// The requested number of operations per second.
     rate: Option<f64>,
     seconds: f64,
-    /// Each step of an operation, and last the whole operation.
+    /// The figures for each step of an operation. The last entry is for the whole operation.
     operations: Vec<Operation>,
     errors: u64,
     error: Option<String>,
@@ -91,7 +91,7 @@ pub(crate) async fn run(
     let shown = output.show(&results, |results| table(results, output));
     let shown = shown.unwrap_or_else(Failure::report);
     for run in &results.runs {
-        run.comment();
+        run.print_warnings();
     }
     Ok(match received {
         Some(signal) => ExitCode::from(exit::status_by_signal(signal)),
@@ -103,23 +103,23 @@ pub(crate) async fn run(
 struct Bench<'a> {
     arguments: &'a BenchArguments,
     nodes: Arc<[Node]>,
-    /// One for each node, for watchers.
+    /// One client for each node. The mode `watch` uses them.
     clients: Vec<Client>,
-    /// What the names of this run's locks begin with.
+    /// The prefix of all lock names of this benchmark.
     prefix: String,
 }
 
 impl<'a> Bench<'a> {
     fn new(connection: &Connection, arguments: &'a BenchArguments) -> Result<Self, String> {
         let clients = arguments.clients.iter().max().copied().unwrap_or(1);
-        allow_files(u64::from(clients) + OTHER_FILES)?;
+        raise_file_limit(u64::from(clients) + OTHER_FILES)?;
         let endpoints = connection.endpoints.iter();
         let clients = endpoints.map(|one| connection.client_of(std::slice::from_ref(one)));
         Ok(Self {
             arguments,
             nodes: Node::all(connection)?,
             clients: clients.collect::<Result<_, _>>()?,
-            // Locks of an earlier run may still be held, if it was killed.
+            // The prefix has a random part, because an earlier benchmark that was killed may still hold locks.
             prefix: format!("{}{:08x}/", arguments.prefix, rand::random::<u32>()),
         })
     }
@@ -180,7 +180,7 @@ impl<'a> Bench<'a> {
         measured
     }
 
-    /// Takes and releases one lock, so that a cluster which refuses that is reported at once.
+    /// Acquires and releases one lock, so that the user sees at once if the cluster refuses these requests.
     async fn try_once(&self) -> io::Result<()> {
         let mut client = self.client(0, BenchMode::Uncontended, format!("{}first", self.prefix));
         client.prepare().await?;
@@ -191,8 +191,8 @@ impl<'a> Bench<'a> {
     }
 }
 
-/// Raises the limit of open files, if it must be.
-fn allow_files(needed: u64) -> Result<(), String> {
+/// Raises the limit of open files if it is below `needed`.
+fn raise_file_limit(needed: u64) -> Result<(), String> {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= needed) {
         return Ok(());
@@ -235,13 +235,13 @@ impl Run {
         }
     }
 
-    /// Whether no operation ended.
+    /// Whether no operation was completed.
     fn is_empty(&self) -> bool {
         self.operations.last().is_none_or(|whole| whole.count == 0)
     }
 
-    /// Explains what affects the figures.
-    fn comment(&self) {
+    /// Prints warnings about errors and overload, which affect the figures.
+    fn print_warnings(&self) {
         let clients = self.clients;
         if let Some(error) = &self.error {
             let errors = self.errors;
@@ -249,7 +249,7 @@ impl Run {
                 "{clients} clients: {errors} errors, such as: {error}"
             ));
         }
-        if self.clients_busy > BUSY {
+        if self.clients_busy > BUSY_CPU_SHARE {
             exit::say(format_args!(
                 "{clients} clients used {:.0}% of a CPU core: the cluster may be faster than this program. Run it \
                  on several machines at once",
@@ -258,7 +258,7 @@ impl Run {
         }
         if let (Some(rate), Some(whole)) = (self.rate, self.operations.last())
             && whole.name != "event"
-            && whole.per_second < rate * KEPT_UP
+            && whole.per_second < rate * MIN_RATE_SHARE
         {
             exit::say(format_args!(
                 "{clients} clients: the cluster serves only {:.0} of {rate:.0} operations a second, so \
@@ -290,7 +290,7 @@ fn table(results: &Results, output: Output) -> String {
     output.table(header, rows)
 }
 
-/// Draws whole operations against the number of clients.
+/// Plots the throughput and latency of whole operations against the number of clients.
 fn draw(results: &Results, path: &Path) -> io::Result<()> {
     let wholes = || results.runs.iter().filter_map(|run| run.operations.last());
     let series = |name: &str, value: fn(&Operation) -> f64| Series {

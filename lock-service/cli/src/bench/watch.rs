@@ -1,4 +1,4 @@
-//! Many clients that watch one lock, and one that changes it.
+//! The mode `watch`: many clients watch one lock, while one more client acquires and releases it.
 
 use std::io;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::client::LockClient;
 
-/// Changes a second, unless the user chooses.
+/// The rate of changes if the user gives no `--rate`.
 const CHANGES_PER_SECOND: f64 = 10.0;
 
-/// Reads the events of the lock. The owner of a grant says when it was requested, in microseconds after `began`.
+/// Reads the events of the lock. A grant's `owner` holds the time of its request, in microseconds since `began`.
 struct Watcher {
     client: Client,
     lock: LockName,
@@ -58,8 +58,8 @@ impl lock_load::Client for Watcher {
     }
 }
 
-/// Measures the time from a request for the lock until each watcher has the event of the grant. The watchers take
-/// turns in using `clients`.
+/// Measures the time from a request for the lock until each watcher receives the event of the grant. The watchers are
+/// spread evenly over `clients`.
 pub(super) async fn run(
     watchers: usize,
     clients: &[Client],
@@ -83,12 +83,12 @@ pub(super) async fn run(
         measured = lock_load::run(watchers.collect(), plan_of_watchers, interrupt, report) => measured,
         Err(error) = change(&mut writer, began, rate) => Err(error),
     };
-    // A failure is worth less than what was measured: the lease ends soon.
+    // Keep the measurement even if the clean-up fails: the lease expires soon anyway.
     let _ = writer.clean_up().await;
     measured
 }
 
-/// Takes and releases the lock at this rate until it fails.
+/// Acquires and releases the lock `rate` times per second, until a request fails.
 async fn change(writer: &mut LockClient, began: Instant, rate: f64) -> io::Result<()> {
     let mut changes = interval(Duration::from_secs_f64(1.0 / rate));
     changes.set_missed_tick_behavior(MissedTickBehavior::Delay);

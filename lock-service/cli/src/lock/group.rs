@@ -30,18 +30,17 @@ pub(super) struct Changes {
 
 #[derive(Debug)]
 pub(super) struct Group {
-    /// Also the id of the command's process.
+    /// The id of the process group, which is also the process id of the command.
     pub(super) id: Pid,
     /// How the command ended, if it has. Other processes of its group may still run.
     pub(super) ended: Option<Ended>,
 }
 
 impl Group {
-    /// Starts a command in its own process group, in the foreground of the terminal if there is one. The
-    /// watchdog knows the group, and the kernel kills the command if this process dies.
+    /// Starts a command in its own process group, in the foreground of the terminal if there is one. Tells the watchdog
+    /// the id of the group. The kernel kills the command if this process dies.
     ///
-    /// Must be called on the main thread: the death signal is sent when the *thread* that forked
-    /// ends.
+    /// Must be called on the main thread, because the kernel kills the command when the *thread* that forked it ends.
     #[expect(
         unsafe_code,
         reason = "the death signal and the terminal must be set in the child"
@@ -68,13 +67,13 @@ impl Group {
         let watchdog = watchdog.descriptor();
         let prepare = move || {
             prctl::set_pdeathsig(Signal::SIGKILL)?;
-            // If this process has already died, the signal will never be sent.
+            // If palisade has died before the call above, the kernel will never send the signal.
             if getppid() != this_process {
                 return Err(Errno::ESRCH.into());
             }
-            Watchdog::introduce(watchdog, kill_at)?;
+            Watchdog::announce_group(watchdog, kill_at)?;
             if let Some(terminal) = terminal {
-                // SAFETY: `spawn` below runs this while the caller still lends the terminal.
+                // SAFETY: this closure runs during `spawn` below, while the caller keeps the terminal open.
                 let terminal = unsafe { BorrowedFd::borrow_raw(terminal) };
                 // If this fails, the command runs in the background.
                 let _ = set_foreground(terminal, getpid());
@@ -84,7 +83,7 @@ impl Group {
         // SAFETY: the closure only makes system calls. It neither allocates nor takes a lock, and its errors
         // are plain error numbers.
         unsafe { child.pre_exec(prepare) };
-        // `Group::reap` waits for it.
+        // `Group::reap` waits for the child.
         let child = child.spawn()?;
         Ok(Self {
             id: Pid::from_raw(child.id().cast_signed()),
@@ -104,14 +103,13 @@ impl Group {
         killpg(self.id, None) == Err(Errno::EPERM)
     }
 
-    /// Whether the command is in the same control group as another process. If it has ended, it counts as if it was.
+    /// Whether the command is in the same control group as process `other`. True if the command has ended.
     pub(super) fn shares_cgroup_with(&self, other: Pid) -> bool {
         let cgroup = |pid: Pid| std::fs::read(format!("/proc/{pid}/cgroup"));
         cgroup(self.id).map_or(true, |own| cgroup(other).is_ok_and(|other| own == other))
     }
 
-    /// Whether no process of the group is left. Call [`Group::reap`] first, because zombies count as
-    /// processes.
+    /// Whether no process of the group is left. Call [`Group::reap`] first, because zombies count as processes.
     pub(super) fn is_gone(&self) -> bool {
         self.ended.is_some() && killpg(self.id, None) == Err(Errno::ESRCH)
     }

@@ -1,5 +1,5 @@
-//! Finds out why a program that exists cannot be started. If its interpreter is missing, the kernel reports the same
-//! error as if the program itself was.
+//! Finds out why a program that exists cannot be started. The kernel reports the same error for a missing interpreter
+//! as for a missing program.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -7,15 +7,15 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The kernel reads no more of the first line.
-const LONGEST_LINE: u64 = 256;
+/// The kernel reads at most this many bytes of a script's first line.
+const MAX_LINE_BYTES: u64 = 256;
 
-/// What is wrong with the first line of a script, or with the loader of a binary. `None` if there is no such program.
+/// Describes what is wrong with a script's first line or a binary's loader. `None` if the program does not exist.
 pub(super) fn find_problem(program: &OsStr) -> Option<String> {
     let path = find(program)?;
     let mut start = Vec::new();
     let file = File::open(&path).ok()?;
-    file.take(LONGEST_LINE).read_to_end(&mut start).ok()?;
+    file.take(MAX_LINE_BYTES).read_to_end(&mut start).ok()?;
     let Some(line) = start.strip_prefix(b"#!") else {
         return Some("its loader is missing; was it built for another system?".to_owned());
     };

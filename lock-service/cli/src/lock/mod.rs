@@ -18,8 +18,8 @@ use crate::exit::{Failure, Outcome, outside_limits};
 use crate::signals::{self, Signals};
 use crate::{duration, exit, output};
 
-/// The changes of children, and the signals that are passed on to the command. All others either cannot be caught, or
-/// concern only this process (SIGPIPE, SIGSEGV...), or are real-time signals, which nobody sends to a wrapper.
+/// The signals to catch: SIGCHLD, and the signals that are passed on to the command. Every other signal cannot be
+/// caught, concerns only this process (SIGPIPE, SIGSEGV...), or is a real-time signal, which nobody sends to a wrapper.
 const SIGNALS: [i32; 11] = [
     libc::SIGCHLD,
     libc::SIGHUP,
@@ -33,23 +33,21 @@ const SIGNALS: [i32; 11] = [
     libc::SIGTSTP,
     libc::SIGCONT,
 ];
-/// How long SIGKILL may take to reach every process of a group. The stop time of the client is the grace period plus
-/// this.
+/// How long SIGKILL may take to reach every process of a group. The client's stop time is the grace period plus this.
 const KILL_ALLOWANCE: Duration = Duration::from_millis(100);
-const LONGEST_DEFAULT_GRACE: Duration = Duration::from_secs(2);
-/// How long to wait for the cancellation of a request that is given up.
+const MAX_DEFAULT_GRACE: Duration = Duration::from_secs(2);
+/// How long to wait until the cluster confirms that an abandoned request is cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait before asking again for a lock that is in use in another mode.
 const MISMATCH_PAUSE: Duration = Duration::from_millis(500);
-/// How long to look up why the command waits, which is only for a message.
+/// The timeout for looking up who holds a lock. The result is only used in messages.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The smallest TTL that a cluster allows by default. Only for advice, as a cluster can be configured to allow
-/// less.
-const CLUSTERS_SMALLEST_TTL: Duration = Duration::from_secs(2);
+/// The smallest TTL that a cluster allows by default. Only used in advice, because a cluster can allow shorter TTLs.
+const DEFAULT_MIN_TTL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(client: Client, arguments: LockArguments) -> Outcome {
     let grace = grace(arguments.ttl, arguments.grace).map_err(Failure::usage)?;
-    // Programs that trace tell their children in this variable. The command inherits it.
+    // A program that traces passes its trace context to its children in this variable. The command inherits it.
     let trace_parent = std::env::var("TRACEPARENT").ok();
     let client = client.with_trace(trace_parent.and_then(|text| text.parse().ok()));
     let mut signals = Signals::catch(&SIGNALS)?;
@@ -59,22 +57,22 @@ pub(crate) async fn run(client: Client, arguments: LockArguments) -> Outcome {
     }
 }
 
-/// The grace period, if it fits into the TTL.
+/// Returns the grace period: `asked`, or else the default. Fails if the TTL is too short for this grace period.
 fn grace(ttl: Duration, asked: Option<Duration>) -> Result<Duration, String> {
-    let default = |ttl: Duration| (ttl / 5).min(LONGEST_DEFAULT_GRACE);
+    let default = |ttl: Duration| (ttl / 5).min(MAX_DEFAULT_GRACE);
     let grace = asked.unwrap_or_else(|| default(ttl));
     if fits(ttl, grace + KILL_ALLOWANCE) {
         return Ok(grace);
     }
     let smallest = match asked {
         Some(grace) => smallest_ttl(grace + KILL_ALLOWANCE),
-        // The default grace grows with the TTL, so search for the smallest.
+        // The default grace period grows with the TTL, so search for the smallest TTL that is long enough.
         None => (1..)
             .map(Duration::from_millis)
             .find(|ttl| fits(*ttl, default(*ttl) + KILL_ALLOWANCE))
             .unwrap_or(Duration::MAX),
     };
-    let smallest = smallest.max(CLUSTERS_SMALLEST_TTL);
+    let smallest = smallest.max(DEFAULT_MIN_TTL);
     let hint = if asked.is_some() {
         ", or give a shorter --grace"
     } else {
@@ -102,15 +100,15 @@ async fn acquire(
     } else {
         arguments.wait
     };
-    let in_mode =
+    let with_mode =
         |request: LockRequest| match (arguments.shared, arguments.permits, arguments.limit) {
             (true, ..) => request.shared(),
             (false, Some(permits), Some(limit)) => request.permits(permits, limit),
             _ => request,
         };
-    let mut request = in_mode(client.lock(arguments.name.as_str()));
+    let mut request = with_mode(client.lock(arguments.name.as_str()));
     for other in &arguments.others {
-        request = in_mode(request.and(other.as_str()));
+        request = with_mode(request.and(other.as_str()));
     }
     request = request
         .ttl(arguments.ttl)
@@ -120,7 +118,7 @@ async fn acquire(
     if let Some(owner) = arguments.owner.clone().or_else(default_owner) {
         request = request.owner(owner);
     }
-    let lock = acquire_in_mode(request, wait);
+    let lock = acquire_with_retries(request, wait);
     let waiting = output::explain_wait(async {
         let why = match why_waiting(client, arguments).await {
             Some(why) => format!(": {why}"),
@@ -133,7 +131,7 @@ async fn acquire(
         loop {
             let signal = signals.next().await;
             match signal {
-                // While we are stopped, our request stays in the cluster's queue.
+                // While this process is stopped, its request stays in the cluster's queue.
                 libc::SIGTSTP => terminal::stop_self(),
                 libc::SIGCHLD | libc::SIGCONT | libc::SIGWINCH => {}
                 signal => return signal,
@@ -174,11 +172,11 @@ async fn acquire(
     Err(Failure::new(status, message).report())
 }
 
-/// Acquires the lock. While others use it in another mode or with another limit, as during a rolling deployment, the
-/// cluster does not let us into the queue. Then this asks again until the wait is over. Nobody loses a place by that:
-/// those who wait with the new limit can only begin when the last holder with the old one has gone, and then share the
-/// permits.
-async fn acquire_in_mode(request: LockRequest, wait: Duration) -> Result<LockGuard, Error> {
+/// Acquires the lock, and retries after a mode mismatch until `wait` is over. The cluster does not queue a request
+/// while other clients use the lock in another mode or with another limit, as during a rolling deployment. Retrying
+/// instead of queueing is not unfair: clients with the new limit can only begin when the last holder with the old limit
+/// has gone, and then they share the permits.
+async fn acquire_with_retries(request: LockRequest, wait: Duration) -> Result<LockGuard, Error> {
     let end = Instant::now() + wait;
     loop {
         let left = end.saturating_duration_since(Instant::now());
@@ -198,7 +196,7 @@ fn quote_names(arguments: &LockArguments) -> String {
     quoted.join(", ")
 }
 
-/// Whether somebody else has the lock. After a restore, nobody has.
+/// Whether the error means that somebody else holds the lock. During the wait after a restore, nobody holds it.
 fn is_held_by_others(error: &Error) -> bool {
     let code = error.code();
     let is_taken = matches!(code, Some(ErrorCode::LockHeld | ErrorCode::WaitTimeout));
@@ -206,7 +204,7 @@ fn is_held_by_others(error: &Error) -> bool {
 }
 
 async fn why_waiting(client: &Client, arguments: &LockArguments) -> Option<String> {
-    let look = async {
+    let lookup = async {
         for name in arguments.names() {
             let view = client.lock_view(name).await.ok()?.lock;
             if let Some(holder) = view.holders.first() {
@@ -219,7 +217,7 @@ async fn why_waiting(client: &Client, arguments: &LockArguments) -> Option<Strin
         }
         None
     };
-    tokio::time::timeout(HOLDER_TIMEOUT, look).await.ok()?
+    tokio::time::timeout(HOLDER_TIMEOUT, lookup).await.ok()?
 }
 
 fn held_by(owner: Option<&Owner>, lease: &LeaseId) -> String {
@@ -243,7 +241,7 @@ fn describe_error(error: &Error, arguments: &LockArguments, wait: Duration) -> S
             let reason = problem.holder_lease_id.as_ref().map(named);
             let delay = || describe_delay(problem.reason.as_ref(), problem.retry_after_ms);
             let reason = reason.or_else(delay);
-            // What follows is advice for those who use the HTTP API.
+            // After the first semicolon, the detail has advice for users of the HTTP API. Leave that out.
             let detail = || problem.detail.split(';').take(1).collect();
             let reason = reason.unwrap_or_else(detail);
             if wait.is_zero() {
@@ -275,9 +273,9 @@ fn describe_error(error: &Error, arguments: &LockArguments, wait: Duration) -> S
     }
 }
 
-/// Says in which other mode a lock is in use.
+/// Explains a mode mismatch: with which limit the lock is in use, and which limit this command asks for.
 async fn describe_mismatch(client: &Client, arguments: &LockArguments, error: &Error) -> String {
-    let look = async {
+    let lookup = async {
         for name in arguments.names() {
             let view = client.lock_view(name).await.ok()?.lock;
             if view.limit != arguments.limit && !view.holders.is_empty() {
@@ -290,7 +288,7 @@ async fn describe_mismatch(client: &Client, arguments: &LockArguments, error: &E
         Some(limit) => format!("with --limit {limit}"),
         None => "without --permits".to_owned(),
     };
-    match tokio::time::timeout(HOLDER_TIMEOUT, look).await {
+    match tokio::time::timeout(HOLDER_TIMEOUT, lookup).await {
         Ok(Some((name, limit))) => format!(
             "\"{name}\" is in use {}, and this command asks for it {}. Use the same limit as the others, until nobody \
              holds the lock or waits for it",
@@ -304,7 +302,7 @@ async fn describe_mismatch(client: &Client, arguments: &LockArguments, error: &E
     }
 }
 
-/// Why, and for how long, nobody can acquire a lock that has no holder.
+/// Explains why, and for how long, nobody can acquire a lock that has no holder.
 fn describe_delay(reason: Option<&BlockReason>, remaining_ms: Option<u64>) -> Option<String> {
     let left = output::time(remaining_ms?);
     Some(match reason? {
@@ -324,7 +322,7 @@ fn describe_delay(reason: Option<&BlockReason>, remaining_ms: Option<u64>) -> Op
     })
 }
 
-/// `user@host:pid`, if that is a valid owner.
+/// Returns `user@host:pid`, if that is a valid owner.
 fn default_owner() -> Option<Owner> {
     // cron sets only LOGNAME.
     let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
@@ -356,8 +354,8 @@ mod tests {
             let smallest = smallest.split(", ").next().unwrap();
             let smallest = duration::parse(smallest).unwrap();
             assert!(grace(smallest, asked).is_ok(), "{message}");
-            assert!(smallest >= CLUSTERS_SMALLEST_TTL, "{message}");
-            if smallest > CLUSTERS_SMALLEST_TTL {
+            assert!(smallest >= DEFAULT_MIN_TTL, "{message}");
+            if smallest > DEFAULT_MIN_TTL {
                 assert!(grace(smallest - ms(1), asked).is_err(), "{message}");
             }
         }

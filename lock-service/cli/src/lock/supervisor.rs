@@ -20,11 +20,11 @@ use crate::shell_hook::start_hook;
 use crate::signals::{self, END, Signals};
 use crate::watchdog::Watchdog;
 
-/// How long the rest of the group may take to end after the command.
+/// After the command has ended, the other processes of its group have this long to end by themselves.
 const LINGER: Duration = Duration::from_millis(100);
 /// How long killed processes may take to disappear.
-const CONFIRMATION: Duration = Duration::from_secs(1);
-/// How long to wait for proof that the service manager has signalled the command as well.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for proof that the service manager has sent a signal to the command too.
 const GROUP_SIGNAL_WAIT: Duration = Duration::from_millis(250);
 /// How long to wait for a cluster that does not confirm a release at once.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(7);
@@ -41,7 +41,7 @@ pub(super) async fn run(
     let started = match Supervisor::start(client, &held, arguments, grace, signals) {
         Ok(supervisor) => supervisor,
         Err(error) => {
-            // It may run on another machine, so no minimum hold must remain.
+            // The command did not run and may be tried on another machine, so cancel: this also ends the minimum hold.
             give_back(client, held, LockGuard::cancel).await;
             let program = arguments.command.first().cloned().unwrap_or_default();
             let (status, why) = match error.kind() {
@@ -91,12 +91,12 @@ struct Supervisor {
     deadline: BootTime,
     stage: Stage,
     lost: bool,
-    /// When the command has run for too long. The lock is kept until all its processes are gone.
+    /// When `--maximum-hold` is over. Even then, the lock is kept until all processes of the group are gone.
     maximum_end: Option<BootTime>,
     has_overrun: bool,
-    /// The last signal that should end the command.
+    /// The last SIGHUP, SIGINT or SIGTERM that this process has received.
     end_signal: Option<i32>,
-    /// A signal of the service manager, which may have sent it to the command as well, and when to pass it on.
+    /// Signals from the service manager, each with the time to pass it on. See `decide_delayed_signals`.
     delayed_signals: Vec<(i32, BootTime)>,
     environment: Vec<(&'static str, String)>,
     on_lost: Option<String>,
@@ -112,7 +112,7 @@ impl Supervisor {
         signals: Signals,
     ) -> io::Result<Option<Self>> {
         let environment = vec![
-            ("PALISADE_LOCK", name_of(held)),
+            ("PALISADE_LOCK", first_lock_name(held)),
             ("PALISADE_FENCING_TOKEN", held.token_unchecked().to_string()),
             ("PALISADE_LOCKS", serde_json::to_string(held.holds())?),
             ("PALISADE_ENDPOINTS", client.endpoints().iter().join(",")),
@@ -162,17 +162,17 @@ impl Supervisor {
         }))
     }
 
-    /// Runs until no process of the group is left, or until that cannot be confirmed.
+    /// Supervises the group until none of its processes is left, or until processes have survived SIGKILL.
     async fn wait_until_gone(&mut self, held: &LockGuard) {
-        // Reports changes since the start immediately.
+        // If the lock's state has changed since the command started, `state` reports that immediately.
         let mut state = held.watch();
         while !matches!(self.stage, Stage::Gone | Stage::Stuck) {
-            let next = self.next_step();
+            let next = self.next_check_at();
             let signal = tokio::select! {
                 // The loss of the lock has priority.
                 biased;
                 loss = held.lost(), if !self.lost => {
-                    self.lose(&loss);
+                    self.handle_loss(&loss);
                     None
                 }
                 () = self.timer.sleep_until(next) => None,
@@ -202,17 +202,17 @@ impl Supervisor {
                 self.stop_command("the command has run for longer than --maximum-hold");
             }
             self.decide_delayed_signals();
-            self.look_at_children(held);
-            self.advance();
+            self.reap_children(held);
+            self.advance_stage();
         }
     }
 
-    /// When to check again if there is no event.
-    fn next_step(&self) -> BootTime {
+    /// Returns when the loop must check again if no event wakes it earlier.
+    fn next_check_at(&self) -> BootTime {
         let soon = BootTime::now() + CHECK_INTERVAL;
         match self.stage {
             _ if !self.delayed_signals.is_empty() => soon,
-            // SIGCHLD reports the end of the command. This is only a safeguard.
+            // SIGCHLD reports the end of the command, so the check after 60 s is only a safeguard.
             Stage::Running => {
                 let safeguard = BootTime::now() + Duration::from_secs(60);
                 let end = self.maximum_end.filter(|_| !self.has_overrun);
@@ -223,10 +223,10 @@ impl Supervisor {
         }
     }
 
-    /// The lock is lost: the group has the grace period to end.
-    fn lose(&mut self, loss: &Loss) {
+    /// Stops the command because the lock is lost. The group has the grace period to end.
+    fn handle_loss(&mut self, loss: &Loss) {
         self.lost = true;
-        // Otherwise the command is being stopped, and ends before anybody else can have the lock.
+        // After an overrun, the command is already being stopped, and ends before anybody else can get the lock.
         if !self.has_overrun {
             self.stop_command(&format!("LOCK LOST: {loss}"));
         }
@@ -243,7 +243,7 @@ impl Supervisor {
     }
 
     fn terminate(&mut self) {
-        // The local deadline includes the stop time, so SIGKILL must not come later than this.
+        // The local deadline leaves just enough time for the grace period, so never count it from a later moment.
         let kill_at = BootTime::now().min(self.deadline) + self.grace;
         if let Stage::Terminated(_) | Stage::Killed(_) = self.stage {
             return;
@@ -253,15 +253,15 @@ impl Supervisor {
         self.set_deadline(kill_at);
     }
 
-    /// Passes on signals of the service manager, unless it has sent them to the command itself. systemd does that by
-    /// default (`KillMode=control-group`), and programs can take the second SIGTERM as an order to skip their clean-up.
+    /// Passes on each signal of the service manager, unless the command has already received it. By default, systemd
+    /// signals all processes (`KillMode=control-group`), and a second SIGTERM makes some programs skip their clean-up.
     ///
-    /// The proof is that the watchdog, which is in the same control group, has got the signal.
+    /// If the watchdog has received the signal and is in the command's control group, the command has received it too.
     fn decide_delayed_signals(&mut self) {
         for (signal, pass_on_at) in std::mem::take(&mut self.delayed_signals) {
             if self.watchdog.has_pending(signal) && self.group.shares_cgroup_with(self.watchdog.pid)
             {
-                // A message makes the watchdog forget the signal.
+                // Any message makes the watchdog discard its pending signals, so that the next signal can be detected.
                 self.set_deadline(self.kill_at());
             } else if pass_on_at.is_reached() {
                 self.pass_on(signal);
@@ -300,11 +300,11 @@ impl Supervisor {
         }
     }
 
-    fn look_at_children(&mut self, held: &LockGuard) {
+    fn reap_children(&mut self, held: &LockGuard) {
         let changes = self.group.reap(self.watchdog.pid);
         if changes.watchdog_died {
             say("the watchdog was killed; starting another");
-            self.watchdog.has_died();
+            self.watchdog.mark_dead();
             self.restart_watchdog();
         }
         if changes.stopped && self.stage == Stage::Running {
@@ -315,8 +315,8 @@ impl Supervisor {
         }
     }
 
-    /// The command was stopped. If a shell can continue us, we stop too and give it the terminal. Otherwise we
-    /// keep renewing the lock.
+    /// Handles a command that was stopped, for example by Ctrl-Z. If a shell can continue this process, takes the
+    /// terminal back and stops this process too. Otherwise this process keeps renewing the lock.
     fn handle_stop(&mut self, held: &LockGuard) {
         let Some(terminal) = self
             .terminal
@@ -329,18 +329,17 @@ impl Supervisor {
         terminal.take_back_from(self.group.id);
         say(format_args!(
             "stopped: \"{}\" is not renewed while stopped. In {} s it is lost and the command is killed",
-            name_of(held),
+            first_lock_name(held),
             (self.deadline + self.grace).remaining().as_secs()
         ));
         terminal::stop_self();
-        // Now somebody has continued us. The deadline is checked by the clock, and the caught SIGCONT continues
-        // the command.
+        // This process has been continued. The loop checks the deadline, and passes SIGCONT on to the command.
     }
 
-    fn advance(&mut self) {
+    fn advance_stage(&mut self) {
         match self.stage {
             Stage::Running if self.group.ended.is_some() => {
-                // After SIGTERM, the others may still be cleaning up, and another SIGTERM can end that.
+                // After SIGTERM, the other processes may still be cleaning up. A second SIGTERM could interrupt them.
                 let linger = match self.end_signal {
                     Some(libc::SIGTERM) => LINGER.max(self.grace),
                     _ => LINGER,
@@ -353,7 +352,7 @@ impl Supervisor {
             }
             Stage::Terminated(kill_at) if kill_at.is_reached() => {
                 self.group.signal(libc::SIGKILL);
-                self.stage = Stage::Killed(BootTime::now() + CONFIRMATION);
+                self.stage = Stage::Killed(BootTime::now() + KILL_TIMEOUT);
             }
             Stage::Killed(end) if end.is_reached() => self.stage = Stage::Stuck,
             _ => {}
@@ -390,7 +389,7 @@ impl Supervisor {
         }
         let lost = self.lost || !held.is_held();
         if self.stage == Stage::Stuck {
-            // Leave the watchdog: it kills the group again when its pipe closes.
+            // Do not dismiss the watchdog: it kills the group again when its pipe closes.
             held.abandon();
             let why = if self.group.is_forbidden() {
                 "still runs, because it belongs to another user"
@@ -428,19 +427,19 @@ impl Supervisor {
     }
 }
 
-/// Gives the lock back with [`LockGuard::release`] or [`LockGuard::cancel`]. Reports a failure, unless the client still
-/// succeeds in the background.
+/// Gives the lock back with [`LockGuard::release`] or [`LockGuard::cancel`]. Reports a failure, unless the client's
+/// retries in the background succeed.
 async fn give_back<T>(
     client: &Client,
     held: LockGuard,
     how: impl AsyncFnOnce(LockGuard) -> Result<T, Error>,
 ) {
-    let (name, ttl) = (name_of(&held), held.ttl());
+    let (name, ttl) = (first_lock_name(&held), held.ttl());
     let Err(error) = how(held).await else {
         return;
     };
-    let is_open = matches!(error, Error::Unknown { .. } | Error::Unavailable { .. });
-    if is_open && client.settle(RELEASE_TIMEOUT).await {
+    let is_retried = matches!(error, Error::Unknown { .. } | Error::Unavailable { .. });
+    if is_retried && client.settle(RELEASE_TIMEOUT).await {
         return;
     }
     say(format_args!(
@@ -449,8 +448,7 @@ async fn give_back<T>(
     ));
 }
 
-/// The name of the first lock.
-fn name_of(held: &LockGuard) -> String {
+fn first_lock_name(held: &LockGuard) -> String {
     let first = held.holds().first();
     first.map(|hold| hold.lock.to_string()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! The controlling terminal: the command's group has it while the command runs.
+//! Gives the controlling terminal to the command's process group while the command runs, and takes it back.
 
 use std::fs::{File, OpenOptions};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::unistd::{Pid, getpgid, getpgrp, getppid, getsid, tcgetpgrp, tcsetpgrp};
 
-/// The controlling terminal. Our process group was in its foreground.
+/// The controlling terminal. Our process group was in its foreground when it was opened.
 #[derive(Debug)]
 pub(super) struct Terminal(File);
 
@@ -21,7 +21,7 @@ impl Terminal {
         (tcgetpgrp(&tty).ok()? == getpgrp()).then_some(Self(tty))
     }
 
-    /// Its descriptor, for [`set_foreground`] in a forked child.
+    /// Returns the file descriptor, which a forked child passes to [`set_foreground`].
     pub(super) fn descriptor(&self) -> RawFd {
         self.0.as_raw_fd()
     }
@@ -36,7 +36,7 @@ impl Terminal {
         tcgetpgrp(&self.0) == Ok(getpgrp())
     }
 
-    /// Takes the terminal back from a group, unless another group has it.
+    /// Takes the terminal back, but only if `group` is in its foreground.
     pub(super) fn take_back_from(&self, group: Pid) {
         if tcgetpgrp(&self.0) == Ok(group) {
             self.give_to(getpgrp());
@@ -46,7 +46,7 @@ impl Terminal {
 
 /// Puts a group into the foreground of a terminal. Async-signal-safe: it only makes system calls.
 pub(super) fn set_foreground(terminal: BorrowedFd<'_>, group: Pid) -> nix::Result<()> {
-    // Otherwise SIGTTOU stops a background process that calls `tcsetpgrp`.
+    // Block SIGTTOU, because this signal would stop a background process that calls `tcsetpgrp`.
     let ttou = SigSet::from(Signal::SIGTTOU);
     ttou.thread_block()?;
     let given = tcsetpgrp(terminal, group);
@@ -58,12 +58,12 @@ pub(super) fn set_foreground(terminal: BorrowedFd<'_>, group: Pid) -> nix::Resul
 pub(super) fn has_job_control() -> bool {
     let parent = getppid();
     let same_session = getsid(Some(parent)).is_ok_and(|session| getsid(None) == Ok(session));
-    // A parent in our own group is stopped together with us.
+    // If the parent is in our own process group, it is stopped together with us.
     same_session && getpgid(Some(parent)).is_ok()
 }
 
-/// Interrupts our whole process group. Ctrl-C reached only the command's group, which had the terminal. Without
-/// palisade, it would also reach the script that runs us.
+/// Sends SIGINT to our whole process group. Ctrl-C has reached only the command's group, which had the terminal.
+/// Without palisade, Ctrl-C would also have reached the script that runs us.
 pub(super) fn interrupt_own_group() {
     let _ = killpg(getpgrp(), Signal::SIGINT);
 }
@@ -71,7 +71,7 @@ pub(super) fn interrupt_own_group() {
 /// Stops our whole process group, as the terminal would, until somebody continues it.
 pub(super) fn stop_self() {
     if has_job_control() {
-        // We catch SIGTSTP. SIGSTOP has the same effect and cannot be caught.
+        // This process catches SIGTSTP, so send SIGSTOP, which has the same effect and cannot be caught.
         let _ = killpg(getpgrp(), Signal::SIGSTOP);
     }
 }

@@ -1,4 +1,4 @@
-//! Watches the app, by its process or its health check.
+//! Watches the app: either whether its process runs, or whether it passes its HTTP health check.
 
 use std::error::Error;
 use std::os::fd::OwnedFd;
@@ -21,13 +21,13 @@ use crate::arguments::SidecarArguments;
 use crate::duration;
 use crate::exit::say;
 
-/// Failed checks in a row after which the app is unhealthy. A single failure can be bad luck.
+/// The app is unhealthy after this many failed checks in a row. A single failure can be bad luck.
 const FAILURES_TO_BE_UNHEALTHY: u32 = 2;
-/// How often to check, and how long the app may take to answer, by default. Many apps answer one request at a time.
+/// The default interval and timeout of the check. The timeout is longer because many apps serve one request at a time.
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_REDIRECTS: usize = 10;
-/// How much of an answer is read, so that the app can send it to its end.
+/// The check reads up to this many bytes of a response body, so that the app can finish sending the body.
 const MAX_BODY_BYTES: usize = 64 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) enum HealthState {
     Ended,
 }
 
-/// Watches the app until this is dropped. Without a check, the app is always healthy.
+/// Watches the app until this value is dropped. Without `--health-url` and `--pid`, the app always counts as healthy.
 pub(super) struct Health {
     state: watch::Receiver<HealthState>,
     _check: JoinSet<()>,
@@ -60,14 +60,15 @@ impl Health {
                 }
                 sender.send_replace(HealthState::Unhealthy);
                 let interval = arguments.health_interval.unwrap_or(INTERVAL);
-                // Without --health-timeout, the interval is also the time limit.
+                // Without --health-timeout, a given --health-interval is also the timeout.
                 let timeout = arguments.health_timeout.or(arguments.health_interval);
                 let check = HttpCheck::new(uri, timeout.unwrap_or(TIMEOUT));
                 let shortest = Duration::from_millis(10);
                 tasks.spawn(check.run(interval.max(shortest), sender));
             }
             (None, Some(number)) => {
-                let process = open(number).map_err(|error| format!("--pid {number}: {error}"))?;
+                let process =
+                    open_pidfd(number).map_err(|error| format!("--pid {number}: {error}"))?;
                 tasks.spawn(async move {
                     // The descriptor becomes readable when the process ends.
                     sender.send_replace(match process.readable().await {
@@ -104,8 +105,8 @@ impl Health {
     }
 }
 
-/// Opens a descriptor of the process. Unlike a process id, it never refers to another process later.
-fn open(number: i32) -> std::io::Result<AsyncFd<OwnedFd>> {
+/// Opens a pidfd for the process. Unlike a process id, a pidfd never refers to another process later.
+fn open_pidfd(number: i32) -> std::io::Result<AsyncFd<OwnedFd>> {
     let pid = Pid::from_raw(number).ok_or(std::io::ErrorKind::InvalidInput)?;
     let descriptor = pidfd_open(pid, PidfdFlags::empty())?;
     #[expect(
@@ -117,7 +118,7 @@ fn open(number: i32) -> std::io::Result<AsyncFd<OwnedFd>> {
     Ok(process)
 }
 
-/// Asks the app over HTTP whether it is well, as Kubernetes does: any status from 200 to 399 is good, and redirects are
+/// Checks the app's health over HTTP, as Kubernetes does: any status from 200 to 399 is good, and redirects are
 /// followed as long as they lead to the app itself.
 struct HttpCheck {
     client: Client<HttpConnector, Empty<Bytes>>,
@@ -127,7 +128,7 @@ struct HttpCheck {
 
 impl HttpCheck {
     fn new(uri: Uri, timeout: Duration) -> Self {
-        // Each check has a connection of its own: an app that accepts none is unhealthy.
+        // Each check opens a new connection, so that an app that accepts no connections counts as unhealthy.
         let mut client = Client::builder(TokioExecutor::new());
         let client = client.pool_max_idle_per_host(0).build_http();
         Self {
@@ -173,7 +174,7 @@ impl HttpCheck {
             let response = response.map_err(|error| root_cause(&error))?;
             let (head, body) = response.into_parts();
             tokio::spawn(tokio::time::timeout(self.timeout, async {
-                // The body is only read to its end, because the status has already decided.
+                // Read and discard the body. Only the status decides the result.
                 let _ = Limited::new(body, MAX_BODY_BYTES).collect().await;
             }));
             if head.status.is_success() {
@@ -193,7 +194,7 @@ impl HttpCheck {
     }
 }
 
-/// Where a redirect leads, if that is the same server.
+/// Returns the target of a redirect, or `None` if the target is on another server.
 fn redirect_target(from: &Uri, location: &str) -> Option<Uri> {
     let authority = from.authority()?;
     let location = location.split('#').next()?;
@@ -217,7 +218,7 @@ fn redirect_target(from: &Uri, location: &str) -> Option<Uri> {
     format!("http://{authority}{path}").parse().ok()
 }
 
-/// "Connection refused" helps more than "client error (Connect)".
+/// Returns the innermost error, because "Connection refused" helps more than "client error (Connect)".
 fn root_cause(error: &dyn Error) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
     causes.last().unwrap_or(error).to_string()
@@ -230,7 +231,7 @@ mod tests {
 
     use super::*;
 
-    /// An app that answers each connection with these bytes, and closes it.
+    /// Starts an app that answers each connection with `answer` and closes it. If `answer` is empty, the app redirects.
     async fn app(answer: &'static str, pause: Duration) -> Uri {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("http://{}/health", listener.local_addr().unwrap());

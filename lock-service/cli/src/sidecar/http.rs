@@ -26,7 +26,7 @@ use crate::text::unix_time;
 
 /// The pause after a failed `accept`, for example without free file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
-/// The oldest connection is closed for a new one, so that hooks and the cluster always get file descriptors.
+/// At this limit, a new connection closes the oldest. This leaves file descriptors for hooks and the client.
 const MAX_CONNECTIONS: usize = 256;
 /// How often an event stream without events sends a comment.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -76,7 +76,7 @@ pub(super) async fn serve(listener: TcpListener, leader: Arc<LeaderTracker>) {
     }
 }
 
-/// The answer of the Kubernetes leader-elector sidecar, with an empty name if nobody leads.
+/// Answers in the format of the Kubernetes leader-elector sidecar. The name is empty if nobody leads.
 async fn show_name(State(leader): Leader) -> Answer {
     match leader.current_status().await {
         Status::Leader(leader) => (StatusCode::OK, Json(json!({ "name": leader.name }))),
@@ -132,7 +132,6 @@ async fn stream_events(
     Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE))
 }
 
-/// Everything that is known about a leader.
 pub(super) fn leader_json(leader: &KnownLeader) -> Value {
     let age = leader.age();
     json!({

@@ -1,8 +1,8 @@
 //! Tracks the leader of the election, and decides what the sidecar may report.
 //!
-//! If this candidate leads, the sidecar reports that until the local deadline, by the clock. About other
-//! leaders it reports the result of a linearizable read that began after the question. Without either, the
-//! leader is unknown.
+//! While this candidate leads, the sidecar reports it as the leader until the local deadline, without asking the
+//! cluster. Otherwise the sidecar reports the result of a linearizable read that began after the app's request. If
+//! there is no such result, the leader is unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use crate::arguments::SidecarArguments;
 use crate::exit::say;
 
-/// How long an answer may wait for the cluster.
+/// How long a request of the app may wait for the cluster.
 const READ_LIMIT: Duration = Duration::from_secs(2);
 /// How often to check whether a deadline has passed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -41,7 +41,7 @@ pub(super) struct KnownLeader {
     pub(super) name: String,
     pub(super) token: FencingToken,
     pub(super) value: Option<LockValue>,
-    /// Whether it is this candidate.
+    /// Whether the leader is this candidate.
     pub(super) is_self: bool,
     /// When the leader was elected, on this machine's clock.
     since: BootTime,
@@ -53,8 +53,7 @@ impl KnownLeader {
     }
 }
 
-/// This candidate's own leadership.
-struct Own {
+struct OwnLeadership {
     leadership: Leadership,
     since: BootTime,
 }
@@ -66,7 +65,7 @@ pub(super) struct LeaderTracker {
     max_age: Duration,
     period: Duration,
     ttl: Duration,
-    own: Mutex<Option<Own>>,
+    own: Mutex<Option<OwnLeadership>>,
     newest: Mutex<Option<Observation>>,
     /// Held while asking the cluster, so that concurrent callers share one read.
     reading: tokio::sync::Mutex<()>,
@@ -94,11 +93,11 @@ impl LeaderTracker {
 
     pub(super) fn begin_leading(&self, leadership: Leadership) {
         let since = BootTime::now();
-        *self.own.lock() = Some(Own { leadership, since });
+        *self.own.lock() = Some(OwnLeadership { leadership, since });
         self.changed.notify_waiters();
     }
 
-    /// From now on, nobody is told that this candidate leads.
+    /// Stops reporting that this candidate leads. Returns the leadership, so that the caller can resign.
     pub(super) fn step_down(&self) -> Option<Leadership> {
         let own = self.own.lock().take();
         self.changed.notify_waiters();
@@ -110,7 +109,7 @@ impl LeaderTracker {
         own.as_ref().is_some_and(|own| own.leadership.is_leader())
     }
 
-    /// The leader without asking the cluster. Ignores reads that were sent before `not_before`.
+    /// Returns the known leader without asking the cluster. Ignores reads that were sent before `not_before`.
     fn status_since(&self, not_before: BootTime) -> Status {
         if let Some(own) = &*self.own.lock()
             && let Ok(token) = own.leadership.token()
@@ -133,8 +132,8 @@ impl LeaderTracker {
         if leader.id.as_ref() == Some(&self.id) {
             return Status::SameId;
         }
-        let rates = leader.remaining * CLOCK_RATE_DIFFERENCE_PERCENT / 100;
-        if (found.sent + leader.remaining.saturating_sub(rates)).is_reached() {
+        let drift = leader.remaining * CLOCK_RATE_DIFFERENCE_PERCENT / 100;
+        if (found.sent + leader.remaining.saturating_sub(drift)).is_reached() {
             return Status::Unknown;
         }
         let since = found.sent.elapsed_since_boot().saturating_sub(leader.age);
@@ -147,7 +146,7 @@ impl LeaderTracker {
         })
     }
 
-    /// The leader at this moment. Asks the cluster unless this candidate leads, or the last read is recent enough.
+    /// Returns the current leader. Asks the cluster, unless this candidate leads or the last read is recent enough.
     pub(super) async fn current_status(&self) -> Status {
         let now = BootTime::now().elapsed_since_boot();
         let not_before = BootTime::since_boot(now.saturating_sub(self.max_age));
@@ -184,9 +183,9 @@ impl LeaderTracker {
     pub(super) async fn observe(self: Arc<Self>) {
         let mut observations = std::pin::pin!(self.election.observe(self.period));
         let mut succeeded = true;
-        // After an outage or a restart, the other candidate can be our own old lease. Nobody renews that, so it ends
-        // after its TTL, or after twice that if the cluster gets a new leader meanwhile.
-        let mut namesake = Namesake::new(self.ttl * 2);
+        // After an outage or a restart, our own old lease can look like another candidate with our id. Nobody renews
+        // the old lease, so it ends after its TTL, or after two TTLs if the cluster gets a new leader meanwhile.
+        let mut duplicate = DuplicateId::new(self.ttl * 2);
         while let Some(observation) = observations.next().await {
             let had_succeeded = std::mem::replace(&mut succeeded, observation.is_ok());
             match observation {
@@ -198,7 +197,7 @@ impl LeaderTracker {
                     let has_namesake = leader.is_some_and(|leader| {
                         leader.has_namesake && leader.id == Some(self.id.clone())
                     });
-                    if namesake.is_news(has_namesake, found.sent) {
+                    if duplicate.should_report(has_namesake, found.sent) {
                         say(format_args!(
                             "two candidates have the id \"{}\": give every sidecar its own --id",
                             self.id
@@ -207,8 +206,8 @@ impl LeaderTracker {
                     self.record(found);
                 }
                 Err(error) => {
-                    // Leases do not expire during an outage.
-                    namesake.since = None;
+                    // Leases do not expire during an outage, so start measuring the time again.
+                    duplicate.since = None;
                     if had_succeeded {
                         say(format_args!("cannot read who leads: {error}. Retrying."));
                     }
@@ -218,12 +217,12 @@ impl LeaderTracker {
     }
 
     pub(super) async fn publish(self: Arc<Self>) {
-        // One failed read does not make the leader unknown.
-        let patience = self.period * 2 + READ_LIMIT;
+        // Accept a read from two periods ago, so that one failed read does not make the leader unknown.
+        let max_read_age = self.period * 2 + READ_LIMIT;
         loop {
             let changed = self.changed.notified();
             let now = BootTime::now().elapsed_since_boot();
-            let status = self.status_since(BootTime::since_boot(now.saturating_sub(patience)));
+            let status = self.status_since(BootTime::since_boot(now.saturating_sub(max_read_age)));
             if !is_same(&self.published.borrow(), &status) {
                 if let Status::Leader(leader) = &status
                     && !leader.is_self
@@ -242,36 +241,36 @@ impl LeaderTracker {
     }
 }
 
-/// Another candidate with the same id.
-struct Namesake {
-    /// How long our own old lease can look like one.
-    patience: Duration,
+/// Detects another candidate that has the same id as this candidate.
+struct DuplicateId {
+    /// How long our own old lease can exist and look like such a candidate.
+    old_lease_time: Duration,
     since: Option<BootTime>,
     is_reported: bool,
 }
 
-impl Namesake {
-    fn new(patience: Duration) -> Self {
+impl DuplicateId {
+    fn new(old_lease_time: Duration) -> Self {
         Self {
-            patience,
+            old_lease_time,
             since: None,
             is_reported: false,
         }
     }
 
-    /// Whether to report the namesake, which happens once. `at` is when the cluster was asked.
-    fn is_news(&mut self, is_there: bool, at: BootTime) -> bool {
+    /// Returns true once, when the duplicate has existed longer than an old lease can. `at` is the time of the read.
+    fn should_report(&mut self, is_there: bool, at: BootTime) -> bool {
         if !is_there {
-            *self = Self::new(self.patience);
+            *self = Self::new(self.old_lease_time);
             return false;
         }
         let since = *self.since.get_or_insert(at);
-        let is_other = at.saturating_since(since) > self.patience;
+        let is_other = at.saturating_since(since) > self.old_lease_time;
         is_other && !std::mem::replace(&mut self.is_reported, true)
     }
 }
 
-/// Whether both name the same leader. The computed age differs a little between reads.
+/// Whether two statuses name the same leader. Ignores the age, because it differs a little between reads.
 fn is_same(one: &Status, other: &Status) -> bool {
     match (one, other) {
         (Status::Leader(one), Status::Leader(other)) => {
@@ -286,10 +285,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_news_reports_a_namesake_once_it_outlives_an_old_lease() {
+    fn duplicate_id_is_reported_once_it_outlives_an_old_lease() {
         let at = |seconds| BootTime::since_boot(Duration::from_secs(seconds));
-        let mut namesake = Namesake::new(Duration::from_secs(30));
-        for (is_there, seconds, is_news) in [
+        let mut duplicate = DuplicateId::new(Duration::from_secs(30));
+        for (is_there, seconds, expected) in [
             (true, 100, false),
             (true, 130, false),
             (false, 131, false),
@@ -297,8 +296,8 @@ mod tests {
             (true, 171, true),
             (true, 172, false),
         ] {
-            let is_reported = namesake.is_news(is_there, at(seconds));
-            assert_eq!(is_reported, is_news, "{seconds}");
+            let is_reported = duplicate.should_report(is_there, at(seconds));
+            assert_eq!(is_reported, expected, "{seconds}");
         }
     }
 }

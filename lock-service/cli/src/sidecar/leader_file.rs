@@ -1,7 +1,7 @@
 //! Writes the leader to a file, for apps that cannot use HTTP.
 //!
-//! If the sidecar is paused, the file can name another leader who no longer leads. But it never names this candidate
-//! after its leadership, because then the watchdog removes the file.
+//! If the sidecar is paused, the file can name another candidate that no longer leads. But the file never names this
+//! candidate after its leadership has ended, because then the watchdog removes the file.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) async fn keep_current(path: PathBuf, mut published: watch::Receiver<S
         let changed = published.changed();
         let ended = match reported {
             None => changed.await.is_err(),
-            // Without a change, try the same again.
+            // After a failure, try again soon, even if the leader does not change.
             Some(_) => tokio::time::timeout(RETRY, changed)
                 .await
                 .is_ok_and(|changed| changed.is_err()),

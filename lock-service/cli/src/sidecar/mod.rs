@@ -1,7 +1,7 @@
 //! `palisade sidecar`: takes part in an election on behalf of an app, and reports the leader over HTTP.
 //!
-//! This module campaigns and resigns. `leader` tracks who leads, `http` and `leader_file` report it, `health`
-//! watches the app, and `on_lost` makes it stop leading.
+//! This module campaigns and resigns. `leader` tracks who leads. `http`, `leader_file` and `on_leader` report the
+//! leader. `health` watches the app, and `on_lost` tells the app to stop leading.
 
 mod health;
 mod http;
@@ -30,14 +30,14 @@ use on_lost::OnLost;
 
 /// How long resigning may take. After that, the leadership ends with its TTL.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause before running for election again if the watchdog has ended. Another one could end at once, too.
+/// The pause before running for election again if the watchdog has ended. The next watchdog could end at once too.
 const WATCHDOG_PAUSE: Duration = Duration::from_secs(1);
 /// How long an app may be unhealthy before the sidecar reports that it does not run for election.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
-/// How often to read the leader if there are no events.
+/// The sidecar reads the leader at least this often, even if there are no events.
 const LONGEST_OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
-/// Runs until it gets a signal or its app ends.
+/// Runs the sidecar until it gets SIGINT or SIGTERM, or until the app's process ends.
 pub(crate) async fn run(client: Client, arguments: SidecarArguments) -> Outcome {
     if !fits(arguments.ttl, arguments.stop_time) {
         return Err(Failure::usage(format_args!(
@@ -129,7 +129,7 @@ impl Sidecar {
                 Err(error) => break Err(error.into()),
             }
         };
-        // The clean-up may take longer than a supervisor waits.
+        // Report a failure first, because a supervisor may kill this process during the clean-up.
         let status = end.unwrap_or_else(Failure::report);
         self.tasks.shutdown().await;
         self.client.settle(RESIGN_TIMEOUT).await;
@@ -217,7 +217,7 @@ impl Sidecar {
             }
         };
         let leadership = self.leader.step_down();
-        // Another candidate may lead only after this command has ended.
+        // Run --on-lost before resigning, so that the app stops before another candidate can lead.
         if let Some(on_lost) = on_lost
             && timeout(self.arguments.stop_time, on_lost.run())
                 .await

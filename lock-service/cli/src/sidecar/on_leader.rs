@@ -1,4 +1,4 @@
-//! Runs `--on-leader` whenever another leader is known, or when nobody leads any more.
+//! Runs `--on-leader` whenever the leader changes, or when nobody leads any more.
 
 use futures::StreamExt;
 use lock_client::LockName;
@@ -8,20 +8,20 @@ use tokio_stream::wrappers::WatchStream;
 use super::leader::Status;
 use crate::shell_hook::run_hook;
 
-/// Runs the commands one after the other, so that the last one is about the newest leader. A leader that is unknown for a
-/// while is no news.
+/// Runs the command for one change at a time, so that its last run is about the newest leader. It does not count as a
+/// change if the leader is unknown for a while.
 pub(super) async fn run(command: String, election: LockName, published: watch::Receiver<Status>) {
     let mut statuses = WatchStream::new(published);
-    let mut told = None;
+    let mut reported = None;
     while let Some(status) = statuses.next().await {
         let (token, name, value) = match status {
             Status::Leader(leader) => (Some(leader.token), leader.name, leader.value),
-            // Before the first leader, it is no news that nobody leads.
-            Status::Nobody if told.is_some() => (None, String::new(), None),
+            // Report that nobody leads only after a leader has been reported.
+            Status::Nobody if reported.is_some() => (None, String::new(), None),
             Status::Nobody | Status::SameId | Status::Unknown => continue,
         };
-        if told != Some(token) {
-            told = Some(token);
+        if reported != Some(token) {
+            reported = Some(token);
             let environment = [
                 ("PALISADE_ELECTION", election.to_string()),
                 ("PALISADE_LEADER", name),

@@ -18,7 +18,7 @@ pub(super) struct OnLost<'a> {
     leader_file: Option<&'a Path>,
     environment: &'a [(&'static str, String)],
     watchdog: Watchdog,
-    /// The end of the watchdog, and whether it has run the command.
+    /// Resolves when the watchdog has ended. The value is true if the watchdog has run the command.
     end: Shared<BoxFuture<'static, bool>>,
 }
 
@@ -53,7 +53,7 @@ impl<'a> OnLost<'a> {
         self.end.clone().await;
     }
 
-    /// Runs the command now, unless it has run, and waits for its end.
+    /// Runs the command now, unless it has already run, and waits for its end.
     pub(super) async fn run(self) {
         // This closes the pipe, so the watchdog runs the command.
         drop(self.watchdog);

@@ -1,5 +1,4 @@
-//! `palisade` reads access tokens and names of files as the tables in `tests/inputs/` demand of all
-//! programs.
+//! Tests that `palisade` reads access tokens and file names as the shared tables in `tests/inputs/` specify.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -16,7 +15,7 @@ use crate::support::{palisade_of, stderr};
 const ACCESS_TOKENS: &str = include_str!("../../../../tests/inputs/access-tokens.json");
 const FILE_NAMES: &str = include_str!("../../../../tests/inputs/file-names.json");
 
-/// A cluster that answers nothing else, so that each command is short.
+/// Starts a cluster that refuses every request, so that each command ends quickly.
 fn cluster() -> FakeServer {
     FakeServer::start(|_| problem("forbidden"))
 }
@@ -30,7 +29,7 @@ fn leases(server: &FakeServer, home: &Path) -> Command {
     command
 }
 
-/// The access token that was sent last, or the error of a command that sent nothing.
+/// Returns the access token of the newest request. If the command sent no request, returns its error message.
 fn sent(
     server: &FakeServer,
     path: &str,

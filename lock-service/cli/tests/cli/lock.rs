@@ -1,4 +1,4 @@
-//! `palisade lock` as its users see it: what the command gets, exit statuses, signals.
+//! Tests `palisade lock` as its users see it: the command's environment, exit statuses and signals.
 
 use std::fs::Permissions;
 use std::io::Write;
@@ -240,7 +240,7 @@ fn lock_passes_signals_to_the_command() {
     }
 }
 
-/// A process that the kernel shows as `systemd`, and that can signal others.
+/// A process that the kernel shows as `systemd`, and that sends signals to other processes.
 struct ServiceManager(Child);
 
 impl ServiceManager {
@@ -288,7 +288,7 @@ fn lock_passes_a_sigterm_of_systemd_once() {
         }
         let received = || std::fs::read_to_string(&got).unwrap();
         wait_until("the command gets the signal", || !received().is_empty());
-        // A second SIGTERM would come after a moment.
+        // Wait, because a wrong second SIGTERM would come with a delay.
         std::thread::sleep(Duration::from_millis(500));
         assert_eq!(received(), "TERM\n", "sent to all: {is_sent_to_all}");
         // A later SIGTERM is passed on too.
@@ -304,7 +304,7 @@ fn lock_gives_the_group_time_after_a_sigterm() {
     let server = healthy();
     let folder = tempfile::tempdir().unwrap();
     let got = folder.path().join("got");
-    // The shell ends at once, and its child after a clean-up that a second SIGTERM would end.
+    // The shell ends at once. Its child first does a clean-up, which a second SIGTERM would interrupt.
     let script = format!(
         "sh -c 'trap \"echo TERM >> {0}; sleep 0.5; echo clean >> {0}; exit\" TERM; : > {0}; \
                 while :; do sleep 0.01; done' & wait",

@@ -1,4 +1,4 @@
-//! `palisade login`: which cluster other commands then use, and with which access token.
+//! Tests which cluster and which access token the other commands use after `palisade login`.
 
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
@@ -51,7 +51,7 @@ fn login_makes_options_unnecessary() {
     named.env("PALISADE_CLUSTER", "other");
     assert_ends(&lock(named), 0, &[]);
     assert_eq!(other.requests("/v1/acquire").len(), 1);
-    // With the variables that `palisade lock` gives to its command.
+    // Both variables may be set if they name the same cluster, as inside a command of `palisade lock`.
     let mut inner = palisade_of(home);
     inner
         .env("PALISADE_CLUSTER", "other")

@@ -1,5 +1,5 @@
-//! The promise that matters most: when the lock is lost, or palisade is, no process of the command's
-//! group runs when the cluster may grant the lock to another.
+//! Tests the most important promise: if the lock is lost or palisade dies, all processes of the command's group end
+//! before the cluster may grant the lock to another client.
 
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -19,9 +19,8 @@ use crate::support::{
 const TTL_MS: u64 = 5_000;
 const OPTIONS: [&str; 4] = ["--ttl", "5s", "--grace", "500ms"];
 
-/// A cluster that grants at once, never answers a renewal, and notes when the acquire came. The
-/// acquire comes after it was sent, so the cluster keeps the lock at least until a TTL after the
-/// *sending*.
+/// Starts a cluster that grants at once, never answers a renewal, and records when the acquire arrived. A real cluster
+/// would keep the lock for one TTL after this time, which is later than the time when the acquire was sent.
 fn deaf_cluster() -> (FakeServer, Arc<Mutex<u128>>) {
     let came = Arc::new(Mutex::new(0));
     let note = Arc::clone(&came);

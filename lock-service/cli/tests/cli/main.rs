@@ -1,4 +1,4 @@
-//! The built `palisade` against a scripted server. One module for each subject, in one binary, which links once.
+//! Tests the built `palisade` against a scripted server. All modules form one binary, so that linking happens once.
 
 #![cfg(test)]
 

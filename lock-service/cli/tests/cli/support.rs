@@ -1,4 +1,4 @@
-//! Starts the built `palisade` against a scripted server and looks at the processes it makes.
+//! Starts the built `palisade` against a scripted server, and inspects the processes that it creates.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 use crate::fake_server::FakeServer;
 
-/// How long a condition may take to come true before the test gives up. No promise of the product.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+/// How long a test waits for a condition before it fails. This is not a time limit that the product promises.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Runs `palisade` so that it ignores no signal, even if `nohup` has started these tests.
+/// Builds a command that runs `palisade` with no signal ignored, even if `nohup` has started these tests.
 pub fn palisade(endpoint: &str) -> Command {
     let mut command = Command::new("env");
     command
@@ -27,7 +27,7 @@ pub fn palisade(endpoint: &str) -> Command {
     command
 }
 
-/// `palisade` for a user with this home directory and no variables.
+/// Builds a `palisade` command for a user with this home directory and without `PALISADE_ENDPOINTS`.
 pub fn palisade_of(home: &Path) -> Command {
     let mut palisade = palisade("");
     palisade.env_remove("PALISADE_ENDPOINTS").env("HOME", home);
@@ -35,7 +35,7 @@ pub fn palisade_of(home: &Path) -> Command {
     palisade
 }
 
-/// Runs `palisade` with the arguments in this line to its end.
+/// Runs `palisade` with the arguments in `line`, and waits for its end.
 pub fn run(server: &FakeServer, line: &str) -> Output {
     let mut palisade = palisade(&server.endpoint);
     palisade.args(line.split_whitespace()).output().unwrap()
@@ -80,7 +80,7 @@ pub fn start(server: &FakeServer, options: &[&str], command: &[&str]) -> Running
     Running(Some(palisade.spawn().unwrap()))
 }
 
-/// A running `palisade`, which does not outlive a test that fails.
+/// A running `palisade`. Dropping this value kills the process, so it does not outlive a test that fails.
 pub struct Running(Option<Child>);
 
 impl Running {
@@ -106,7 +106,7 @@ impl Drop for Running {
     }
 }
 
-/// The whole answer to `GET /`.
+/// Sends `GET /`, and returns the whole response with its headers.
 pub fn http_get(address: &str) -> String {
     let mut connection = TcpStream::connect(address).unwrap();
     let request = format!("GET / HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
@@ -143,14 +143,13 @@ pub fn send(signal: Signal, pid: u32) {
     kill(Pid::from_raw(pid.cast_signed()), signal).unwrap();
 }
 
-/// Whether a process exists and is more than a zombie.
+/// Whether a process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat.rsplit(") ").next().unwrap_or_default();
     !state.is_empty() && !state.starts_with(['Z', 'X'])
 }
 
-/// The direct children of a process.
 pub fn children(pid: u32) -> Vec<u32> {
     let path = format!("/proc/{pid}/task/{pid}/children");
     let children = std::fs::read_to_string(path).unwrap_or_default();
@@ -164,15 +163,15 @@ pub fn command_line(pid: u32) -> String {
 }
 
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "never came true: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// A command that writes the process ids of itself and of a grandchild. Then both write the time
-/// into files again and again. Both can ignore SIGTERM.
+/// A command of two processes: a child of `palisade` and a grandchild. It writes both process ids into files. Then both
+/// processes append the time to files again and again. They can be made to ignore SIGTERM.
 pub struct Family {
     folder: tempfile::TempDir,
 }
@@ -209,7 +208,7 @@ impl Family {
         self.folder.path().join(name)
     }
 
-    /// Waits until both run, and returns their process ids.
+    /// Waits until both processes run, and returns their ids.
     fn pids(&self) -> [u32; 2] {
         let beats = |name: &str| beats(&self.file(&format!("{name}.beat"))).len();
         wait_until("both run", || beats("child") > 0 && beats("grandchild") > 0);
@@ -219,7 +218,7 @@ impl Family {
         })
     }
 
-    /// When either of them was last seen running, in nanoseconds of the wall clock.
+    /// Returns the last time that either process wrote, in nanoseconds of the wall clock.
     pub fn last_beat(&self) -> u128 {
         let last = |name| *beats(&self.file(name)).last().unwrap();
         last("child.beat").max(last("grandchild.beat"))
@@ -227,7 +226,7 @@ impl Family {
 }
 
 impl Drop for Family {
-    /// The two processes do not outlive a test that fails.
+    /// Kills the two processes, so that they do not outlive a test that fails.
     fn drop(&mut self) {
         for name in ["child", "grandchild"] {
             let Ok(pid) = std::fs::read_to_string(self.file(name)) else {
@@ -247,7 +246,7 @@ fn beats(path: &Path) -> Vec<u128> {
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// The wall clock, in nanoseconds, as `date +%s%N` has it.
+/// Returns the wall-clock time in nanoseconds, like `date +%s%N`.
 #[expect(
     clippy::disallowed_methods,
     reason = "compared with what `date` prints in the same test"

@@ -1,4 +1,4 @@
-//! `palisade lock` on a terminal: the command is in its foreground, and gets what is typed there.
+//! Tests `palisade lock` on a terminal: the command runs in the foreground, and receives the keyboard input.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::fake_server::{FakeServer, answer, cancelled, healthy, queued};
 use crate::support::{cluster_of, exit_status, held_by, wait_until};
 
-/// `palisade` as the leader of a session with a terminal of its own, and what appears on it.
+/// A shell script that runs as the leader of a session with its own terminal, and the output on this terminal.
 struct OnTerminal {
     child: Child,
     keyboard: File,
@@ -24,7 +24,7 @@ struct OnTerminal {
 }
 
 impl OnTerminal {
-    /// Runs a shell script on the terminal, in which `palisade` is on the path.
+    /// Runs a shell script on the terminal. The script finds `palisade` in its `PATH`.
     fn start(server: &FakeServer, script: &str) -> Self {
         let pty = openpty(None, None).unwrap();
         let (master, slave) = (File::from(pty.master), File::from(pty.slave));
@@ -34,7 +34,7 @@ impl OnTerminal {
             .unwrap();
         let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
         command
-            // A shell cannot trap a signal that it was started to ignore, as `nohup make test &` starts these tests.
+            // Reset the signals: a shell cannot trap a signal that was ignored at its start, as under `nohup`.
             .args(["--ctty", "env", "--default-signal"])
             .args(["bash", "--norc", "-c", script])
             .env("PATH", path);
@@ -69,7 +69,7 @@ impl OnTerminal {
         self.keyboard.write_all(text.as_bytes()).unwrap();
     }
 
-    /// The exit status, as a shell shows it, and what is on the screen.
+    /// Waits for the end. Returns the exit status, as a shell shows it, and the text on the screen.
     fn wait_for_end(&mut self) -> (Option<i32>, String) {
         let has_ended = || self.child.try_wait().unwrap().is_some();
         wait_until("the session's leader ends", has_ended);
@@ -81,7 +81,7 @@ impl OnTerminal {
 }
 
 impl Drop for OnTerminal {
-    /// Nothing in the session outlives a test that fails, stopped processes neither.
+    /// Kills all processes of the session, including stopped ones, so that none outlives a test that fails.
     fn drop(&mut self) {
         let leader = Pid::from_raw(self.child.id().cast_signed());
         for entry in std::fs::read_dir("/proc").unwrap() {
@@ -217,7 +217,7 @@ fn control_z_stops_the_job_and_the_shell_continues_it() {
     let mut terminal = OnTerminal::start(&healthy(), script);
     terminal.wait_for("started");
     terminal.type_in("\u{1a}");
-    // 128 and SIGSTOP, by which palisade stops itself.
+    // 147 is 128 plus SIGSTOP, the signal with which palisade stops itself.
     terminal.wait_for("stopped with 147");
     terminal.type_in("again\n");
     terminal.wait_for("got again");

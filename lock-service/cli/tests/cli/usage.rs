@@ -1,4 +1,4 @@
-//! Help, manual pages, wrong arguments, and commands of operators against a scripted server.
+//! Tests help, manual pages, wrong arguments, and the commands for operators against a scripted server.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -20,10 +20,10 @@ use crate::support::{
     stdout, wait_until,
 };
 
-/// Nobody listens there.
+/// An endpoint at which no server listens.
 const NOBODY: &str = "http://127.0.0.1:1";
 
-/// What it printed.
+/// Runs `palisade`, checks that it succeeds, and returns its standard output.
 fn print(arguments: &[&str]) -> String {
     let output = palisade(NOBODY).args(arguments).output().unwrap();
     assert!(output.status.success(), "{arguments:?}: {output:?}");
@@ -79,7 +79,7 @@ fn manual_has_a_page_for_each_command() {
         .collect();
     let count = format!("{} pages in", pages.len());
     assert!(said.starts_with(&count), "{said}");
-    // Help lists commands between two headings, each indented by two.
+    // The help lists the commands after the heading "Commands:", each indented by two spaces.
     let commands_of = |help: String| {
         let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
         let commands = commands.take_while(|line| !line.is_empty());
@@ -106,7 +106,7 @@ fn manual_has_a_page_for_each_command() {
     assert_eq!(promote, read("palisade-members-promote.1"));
     assert!(promote.contains(".TH palisade-members-promote 1"));
     assert!(print(&["man", "lock"]).contains("reports/nightly \\-\\-ttl 30s \\-\\- ./make"));
-    // Pages name each other, so each of them must be there.
+    // Every page that another page refers to must exist.
     for page in &pages {
         for name in read(page).split("palisade\\-").skip(1) {
             let Some((name, _)) = name.split_once("(1)") else {
@@ -118,7 +118,7 @@ fn manual_has_a_page_for_each_command() {
     }
 }
 
-/// Command lines, and what is said about them. Between two spaces is an empty argument.
+/// Wrong command lines, each with a part of its error message. Two spaces in a row stand for an empty argument.
 const WRONG: [(&str, &str); 50] = [
     ("lok a", "'lock'"),
     ("unlock a", "palisade force-release"),
@@ -340,7 +340,7 @@ fn files_with_secrets_are_private() {
             tokens.insert(std::fs::read_to_string(path).unwrap());
         }
     }
-    // The file as a shell creates it for `> FILE`.
+    // Create the file as a shell does for `> FILE`.
     let file = File::create(&printed).unwrap();
     file.set_permissions(Permissions::from_mode(0o644)).unwrap();
     // Not every file system knows when a file was created.

@@ -1,4 +1,4 @@
-//! What a program's disk does: notes what is durable, before that changes and when the program syncs.
+//! The simulated disk of a program. It saves durable bytes before they change, and records what syncs make durable.
 //!
 //! The program gets no errors except those of its system calls, and the failing syncs or full disk that the test asked
 //! for. If the model cannot continue, the disk gives up: it writes a line to stderr, and
@@ -8,9 +8,9 @@
 //!
 //! # Order
 //!
-//! A change is noted before the kernel makes it. If a sync of the same file begins in between, the cut may keep the
-//! change although it was not synced, as a real disk may. A change that a program makes after a sync, and all that it
-//! makes in one thread, has its right place.
+//! A change is recorded before the kernel makes it. If a sync of the same file begins between these two moments, the
+//! cut may keep the change although it was not synced, as a real disk may. The order is always right for a change that
+//! the program makes after a sync, and for all calls of one thread.
 
 mod sync;
 
@@ -34,28 +34,28 @@ pub use sync::Fsync;
 /// The bytes of a file that a call will change.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Span {
-    /// This many, from the descriptor's position.
+    /// This many bytes, from the descriptor's position.
     Here(u64),
-    /// This many, from an offset.
+    /// An offset, and the number of bytes from there.
     At(u64, u64),
-    /// All, from an offset.
+    /// All bytes from this offset to the end of the file.
     From(u64),
 }
 
 /// The disk of the programs that use a directory.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
-    /// With symbolic links resolved.
+    /// The watched directory, with symbolic links resolved.
     pub(crate) directory: PathBuf,
     device: u64,
     pub(crate) hard_links: HardLinks,
     pub(crate) durable: Mutex<Durable>,
-    /// Every program that runs has a copy.
+    /// Counts the running programs: each of them holds a clone of this `Arc`.
     programs: Arc<()>,
     pub(crate) fsync: Mutex<Fsync>,
     pub(crate) is_full: AtomicBool,
     pub(crate) keeps_names: AtomicBool,
-    /// How many syncs and writes went otherwise than without the faults that the test asked for.
+    /// How many syncs and writes were affected by the faults that the test asked for.
     pub(crate) disturbed_syncs: AtomicU64,
     pub(crate) refused_writes: AtomicU64,
     /// A program has opened a file for synchronous writes.
@@ -64,11 +64,11 @@ pub(crate) struct Disk {
 }
 
 /// The largest file whose changes through `mmap` can be undone. Each sync copies it.
-const MOST_MAPPED_BYTES: u64 = 256 << 20;
+const MAX_MAPPED_BYTES: u64 = 256 << 20;
 
-/// The largest part of a file that was not written yet when something behind it was written synchronously. A larger one
-/// is space that the program reserved.
-const MOST_SKIPPED_BYTES: u64 = 16 << 20;
+/// A synchronous write may begin after the durable end of a file. The cut fills a gap of up to this size with zeros. A
+/// larger gap counts as space that the program reserved.
+const MAX_SKIPPED_BYTES: u64 = 16 << 20;
 
 impl Disk {
     pub(crate) fn new(directory: PathBuf, device: u64, hard_links: HardLinks) -> Result<Disk> {
@@ -82,17 +82,17 @@ impl Disk {
         Ok(disk)
     }
 
-    /// The state in which everything that is there now is durable.
+    /// Returns a state in which the whole present content of the directory is durable.
     pub(crate) fn survey(&self) -> Result<Durable> {
         let folder = &self.hard_links.folder;
         fs::create_dir(folder).map_err(Error::io("creating", folder))?;
         let mut durable = Durable::default();
-        let noted = self.note_all(&mut durable, &self.directory);
+        let noted = self.mark_all_durable(&mut durable, &self.directory);
         noted.map_err(Error::io("reading everything in", &self.directory))?;
         Ok(durable)
     }
 
-    fn note_all(&self, durable: &mut Durable, directory: &Path) -> io::Result<()> {
+    fn mark_all_durable(&self, durable: &mut Durable, directory: &Path) -> io::Result<()> {
         let entries = self.hard_links.list(directory)?;
         for entry in &entries {
             let path = directory.join(OsStr::from_bytes(&entry.name));
@@ -102,7 +102,7 @@ impl Disk {
                     let known = DurableFile::with_length(length_bytes);
                     durable.files.insert(file, known);
                 }
-                EntryKind::Directory { .. } => self.note_all(durable, &path)?,
+                EntryKind::Directory { .. } => self.mark_all_durable(durable, &path)?,
                 EntryKind::Symlink { .. } => {}
             }
         }
@@ -115,7 +115,7 @@ impl Disk {
         Ok(())
     }
 
-    /// A program starts. It runs until all copies of what this returns are dropped.
+    /// Registers a new program. The program counts as running until all clones of the returned `Arc` are dropped.
     pub(crate) fn attach(&self) -> Arc<()> {
         self.durable.lock().report.processes += 1;
         self.programs.clone()
@@ -134,21 +134,21 @@ impl Disk {
         }
     }
 
-    /// The value; `None` after the disk gave up.
+    /// Returns the value of `result`. After an error, the disk gives up and this returns `None`.
     fn unwrap_or_give_up<T>(&self, doing: &str, result: io::Result<T>) -> Option<T> {
         let give_up = |error| self.give_up(&format!("{doing}: {error}"));
         result.map_err(give_up).ok()
     }
 
-    /// Keeps the durable bytes in `span`, which are about to change.
+    /// Saves the durable bytes in `span`, which are about to change.
     pub(crate) fn before_change(&self, descriptor: &Path, span: Span) {
         if let Some(file) = self.regular_file(descriptor) {
-            let kept = self.keep_bytes(descriptor, file, span);
+            let kept = self.save_bytes(descriptor, file, span);
             self.unwrap_or_give_up("keeping what is about to be overwritten", kept);
         }
     }
 
-    fn keep_bytes(&self, descriptor: &Path, file: Inode, span: Span) -> io::Result<()> {
+    fn save_bytes(&self, descriptor: &Path, file: Inode, span: Span) -> io::Result<()> {
         let mut durable = self.durable.lock();
         let at = durable.next_moment();
         let known = durable.files.get_mut(&file);
@@ -163,11 +163,11 @@ impl Disk {
             Span::At(start, count) => (start, start.saturating_add(count)),
             Span::From(start) => (start, u64::MAX),
         };
-        self.keep_range(known, file, offset..end, at)
+        self.save_range(known, file, offset..end, at)
     }
 
-    /// Keeps the durable bytes of a file in a range, as they are at this moment.
-    fn keep_range(
+    /// Saves a copy of the file's durable bytes in `range`, as they are at this moment.
+    fn save_range(
         &self,
         known: &mut DurableFile,
         file: Inode,
@@ -176,37 +176,37 @@ impl Disk {
     ) -> io::Result<()> {
         let (offset, end) = (range.start, range.end.min(known.protected_bytes));
         if offset < end {
-            // Through its hard link, because the program's own descriptor may be write-only.
+            // Read through the hard link, because the program's own descriptor may be write-only.
             let mut content = File::open(self.hard_links.path(file))?;
             content.seek(SeekFrom::Start(offset))?;
             let mut bytes = Vec::new();
-            // The file may be shorter than its durable part. Its truncation kept the rest.
+            // The file may be shorter than its durable part. The rest was saved when the file was truncated.
             content.take(end - offset).read_to_end(&mut bytes)?;
             known.overwritten.push(Overwritten { offset, bytes, at });
         }
         Ok(())
     }
 
-    /// The program will change a file through `mmap`, which nobody sees. So all of it is kept, at every sync.
+    /// Prepares for writes through `mmap`. These are invisible, so the whole file is saved now and at every sync.
     pub(crate) fn before_mapping(&self, descriptor: &Path) -> io::Result<()> {
         let Some(file) = self.regular_file(descriptor) else {
             return Ok(());
         };
         let mut durable = self.durable.lock();
         let at = durable.next_moment();
-        if let Some(known) = self.known(&mut durable, descriptor, file)?
+        if let Some(known) = self.track_file(&mut durable, descriptor, file)?
             && !known.is_mapped
         {
             known.is_mapped = true;
-            self.keep_mapped(known, file, at)?;
+            self.save_mapped(known, file, at)?;
         }
         Ok(())
     }
 
-    /// Gives up if a program can write to a file through a mapping that only `mprotect` made writable: nobody has seen what was
-    /// there before.
+    /// Gives up if a program can write to a file through a mapping that only `mprotect` made writable. The earlier
+    /// content of such a file was not saved.
     pub(crate) fn check_mappings(&self, process: u32) {
-        // It may have ended.
+        // The process may have ended.
         let maps = fs::read_to_string(format!("/proc/{process}/maps")).unwrap_or_default();
         let durable = self.durable.lock();
         let is_unseen = |line: &str| {
@@ -230,22 +230,22 @@ impl Disk {
         }
     }
 
-    /// Keeps what is durable of a file that the program has mapped.
-    fn keep_mapped(&self, known: &mut DurableFile, file: Inode, at: u64) -> io::Result<()> {
-        if known.protected_bytes > MOST_MAPPED_BYTES {
+    /// Saves all durable bytes of a file that the program has mapped.
+    fn save_mapped(&self, known: &mut DurableFile, file: Inode, at: u64) -> io::Result<()> {
+        if known.protected_bytes > MAX_MAPPED_BYTES {
             return Err(io::Error::other(format!(
                 "the program writes through mmap to a file of {} MiB, and {} can be followed",
                 known.protected_bytes >> 20,
-                MOST_MAPPED_BYTES >> 20
+                MAX_MAPPED_BYTES >> 20
             )));
         }
-        self.keep_range(known, file, 0..u64::MAX, at)
+        self.save_range(known, file, 0..u64::MAX, at)
     }
 
     /// Whether a write on this descriptor is durable when it ends.
     pub(crate) fn writes_through(&self, descriptor: &Path) -> bool {
         self.has_synchronous_files.load(Ordering::Relaxed)
-            && self.lies_below(descriptor)
+            && self.is_in_directory(descriptor)
             && flags_and_position(descriptor).is_some_and(|(flags, _)| flags & libc::O_DSYNC != 0)
     }
 
@@ -257,7 +257,7 @@ impl Disk {
         let length_bytes = fs::metadata(descriptor)?.len();
         let mut durable = self.durable.lock();
         let at = durable.next_moment();
-        let Some(known) = self.known(&mut durable, descriptor, file)? else {
+        let Some(known) = self.track_file(&mut durable, descriptor, file)? else {
             return Ok(());
         };
         let (start, count) = match span {
@@ -268,8 +268,8 @@ impl Disk {
         // Several threads may append at once.
         let start = start.unwrap_or(length_bytes.max(known.length_bytes));
         let skipped = known.length_bytes..start.min(length_bytes);
-        if !skipped.is_empty() && skipped.end - skipped.start <= MOST_SKIPPED_BYTES {
-            // It was written and not synced. The file is longer now, and the disk has nothing there yet.
+        if !skipped.is_empty() && skipped.end - skipped.start <= MAX_SKIPPED_BYTES {
+            // The gap was written but not synced. After a cut, it is part of the file but contains only zeros.
             let bytes = vec![0; (skipped.end - skipped.start) as usize];
             let offset = skipped.start;
             known.overwritten.push(Overwritten { offset, bytes, at });
@@ -285,14 +285,14 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether an open file is a regular one on the directory's file system. Nothing else can matter.
+    /// Whether an open file is a regular file on the directory's file system. A cut affects no other files.
     pub(crate) fn may_matter(&self, descriptor: &Path) -> bool {
         self.regular_file(descriptor).is_some()
     }
 
     /// Whether the disk is full and an open file is under the directory. Then a call that needs space fails.
     pub(crate) fn refuses_space(&self, descriptor: &Path) -> bool {
-        let refuses = self.is_full.load(Ordering::Relaxed) && self.lies_below(descriptor);
+        let refuses = self.is_full.load(Ordering::Relaxed) && self.is_in_directory(descriptor);
         let count = refuses.into();
         self.refused_writes.fetch_add(count, Ordering::Relaxed);
         refuses
@@ -305,21 +305,21 @@ impl Disk {
     }
 
     /// Whether an open file is under the directory, or was before it was unlinked.
-    pub(crate) fn lies_below(&self, descriptor: &Path) -> bool {
+    pub(crate) fn is_in_directory(&self, descriptor: &Path) -> bool {
         // The path of an unlinked file ends in ` (deleted)`, which does not matter here.
         let path = fs::read_link(descriptor);
-        // The program may have closed it, or have ended.
+        // The program may have closed the file, or may have ended.
         path.is_ok_and(|path| path.starts_with(&self.directory))
     }
 
-    /// The inode of an open file, if it is a regular one on the directory's file system.
+    /// Returns the inode of an open file, if it is a regular file on the directory's file system.
     fn regular_file(&self, descriptor: &Path) -> Option<Inode> {
         let metadata = fs::metadata(descriptor).ok()?;
         let is_ours = metadata.is_file() && metadata.dev() == self.device;
         is_ours.then(|| Inode(metadata.ino()))
     }
 
-    /// Whether changes of an open file would have to be undone.
+    /// Whether an open file has durable bytes, which a cut would have to restore.
     pub(crate) fn is_durable(&self, descriptor: &Path) -> bool {
         self.regular_file(descriptor).is_some_and(|file| {
             let durable = self.durable.lock();
@@ -329,7 +329,7 @@ impl Disk {
     }
 }
 
-/// How a file was opened, and the position of its descriptor.
+/// Returns the flags with which a file was opened, and the position of its descriptor.
 fn flags_and_position(descriptor: &Path) -> Option<(i32, u64)> {
     let process = descriptor.parent()?.parent()?;
     let info = fs::read_to_string(process.join("fdinfo").join(descriptor.file_name()?)).ok()?;
@@ -341,7 +341,7 @@ fn flags_and_position(descriptor: &Path) -> Option<(i32, u64)> {
     Some((flags, field("pos:")?.parse().ok()?))
 }
 
-/// Where the next `write` on this descriptor goes. `None` if it always appends, or cannot seek.
+/// Returns the offset of the next `write` on this descriptor. `None` if the descriptor always appends, or cannot seek.
 fn cursor(descriptor: &Path) -> Option<u64> {
     let (flags, position) = flags_and_position(descriptor)?;
     (flags & libc::O_APPEND == 0).then_some(position)

@@ -1,7 +1,7 @@
 //! Notes what each sync makes durable, and makes syncs slow or fail if the test asks for it.
 
 use super::{Disk, own_descriptor};
-use crate::durable::{DirectoryId, Durable, DurableFile, Entry, EntryKind, Inode, files};
+use crate::durable::{DirectoryId, Durable, DurableFile, Entry, EntryKind, Inode, files_among};
 use crate::hard_links::directory_id;
 use std::fs::{self, File};
 use std::io;
@@ -11,8 +11,8 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A program with this in its environment has syncs that lie, unless the test asked for something else.
-const LIES: &[u8] = b"POWER_CUT_FSYNC=lie";
+/// If a program has this in its environment, its syncs act as [`Fsync::Lie`], unless the test asked for another fault.
+const LIE_VARIABLE: &[u8] = b"POWER_CUT_FSYNC=lie";
 
 /// What `fsync` and `fdatasync` do for files and directories under the cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,7 +34,7 @@ enum Target {
     Directory(DirectoryId),
 }
 
-/// What a sync found when it began, and that moment.
+/// The moment at which a sync began, and what the sync covers.
 type Begun = (u64, Covered);
 
 enum Covered {
@@ -43,7 +43,7 @@ enum Covered {
 }
 
 impl Disk {
-    /// Syncs an open file or directory for a thread, or behaves as the test asked for.
+    /// Syncs an open file or directory for the program's `thread`, or injects the fault that the test asked for.
     pub(crate) fn sync(&self, file: &File, only_data: bool, thread: u32) -> io::Result<()> {
         let descriptor = own_descriptor(file);
         let mut begun = None;
@@ -103,16 +103,16 @@ impl Disk {
             }
             _ => return None,
         };
-        (is_known || self.lies_below(descriptor)).then_some(target)
+        (is_known || self.is_in_directory(descriptor)).then_some(target)
     }
 
-    /// A synchronous write begins. Returns the answer if it is not made.
+    /// Injects the requested fault into a synchronous write. The result has the same meaning as that of `disturb`.
     pub(crate) fn disturb_write(&self, descriptor: &Path, thread: u32) -> Option<io::Result<()>> {
         let target = self.sync_target(descriptor)?;
         self.disturb(descriptor, target, thread)
     }
 
-    /// Behaves as the test asked for. Returns the answer to a sync that is not made.
+    /// Injects the fault that the test asked for. Returns the result of a faked sync, or `None` if the sync must run.
     fn disturb(&self, descriptor: &Path, target: Target, thread: u32) -> Option<io::Result<()>> {
         let fsync = match &mut *self.fsync.lock() {
             Fsync::FailAfter(more @ 1..) => {
@@ -126,7 +126,7 @@ impl Disk {
         let lies = || {
             environment()
                 .split(|byte| *byte == 0)
-                .any(|variable| variable == LIES)
+                .any(|variable| variable == LIE_VARIABLE)
         };
         let fsync = match fsync {
             Fsync::Honest if lies() => Fsync::Lie,
@@ -145,15 +145,15 @@ impl Disk {
                 Some(Ok(()))
             }
             Fsync::FailAfter(_) => {
-                let noted = self.fail(descriptor, target);
+                let noted = self.mark_failed(descriptor, target);
                 self.unwrap_or_give_up("keeping a file", noted);
                 Some(Err(io::Error::from_raw_os_error(libc::EIO)))
             }
         }
     }
 
-    /// What is known about a file, from now on. `None` if it has no name any more: then nothing of it can survive.
-    pub(super) fn known<'d>(
+    /// Starts to track a file if necessary, and returns its state. `None` if it has no name, so that it cannot survive.
+    pub(super) fn track_file<'d>(
         &self,
         durable: &'d mut Durable,
         descriptor: &Path,
@@ -165,24 +165,28 @@ impl Disk {
         Ok(Some(durable.files.entry(file).or_default()))
     }
 
-    /// The entries of an open directory, whose files are known from now on. `None` if it was removed.
-    fn entries(&self, durable: &mut Durable, descriptor: &Path) -> io::Result<Option<Vec<Entry>>> {
+    /// Lists an open directory, and starts to track its files. Returns `None` if the directory was removed.
+    fn track_entries(
+        &self,
+        durable: &mut Durable,
+        descriptor: &Path,
+    ) -> io::Result<Option<Vec<Entry>>> {
         let entries = match self.hard_links.list(descriptor) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             entries => entries?,
         };
-        for file in files(&entries) {
+        for file in files_among(&entries) {
             durable.files.entry(file).or_default();
         }
         Ok(Some(entries))
     }
 
-    /// A sync begins. `None` if nothing that it covers can survive.
+    /// Records that a sync begins. Returns `None` if nothing that the sync covers can survive.
     fn begin_sync(&self, descriptor: &Path, target: Target) -> io::Result<Option<Begun>> {
         let mut durable = self.durable.lock();
         let covers = match target {
             Target::File(file) => {
-                let Some(known) = self.known(&mut durable, descriptor, file)? else {
+                let Some(known) = self.track_file(&mut durable, descriptor, file)? else {
                     return Ok(None);
                 };
                 let length_bytes = fs::metadata(descriptor)?.len();
@@ -191,7 +195,7 @@ impl Disk {
                 Covered::File(file, length_bytes)
             }
             Target::Directory(directory) => {
-                let Some(entries) = self.entries(&mut durable, descriptor)? else {
+                let Some(entries) = self.track_entries(&mut durable, descriptor)? else {
                     return Ok(None);
                 };
                 durable.directory_syncs_running += 1;
@@ -200,11 +204,11 @@ impl Disk {
         };
         let at = durable.next_moment();
         if let Covered::File(file, _) = covers {
-            // What the program writes from now on through `mmap` is not covered.
+            // The sync does not cover what the program writes through `mmap` from now on, so save the file.
             let now = durable.next_moment();
             let known = durable.files.get_mut(&file);
             if let Some(known) = known.filter(|known| known.is_mapped) {
-                self.keep_mapped(known, file, now)?;
+                self.save_mapped(known, file, now)?;
             }
         }
         Ok(Some((at, covers)))
@@ -222,7 +226,7 @@ impl Disk {
         let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
         let target = match covers {
             Covered::File(file, length_bytes) => {
-                // The sync keeps it from being forgotten.
+                // The entry exists: a file is not forgotten while one of its syncs runs.
                 let known = durable.files.entry(file).or_default();
                 known.syncs_running -= 1;
                 if result.is_ok() && !known.failed {
@@ -237,8 +241,8 @@ impl Disk {
             Covered::Directory(directory, mut entries) => {
                 durable.directory_syncs_running -= 1;
                 if result.is_ok() && keeps_names {
-                    // Otherwise those of files that were synced meanwhile would be forgotten.
-                    let now = self.entries(durable, descriptor)?;
+                    // List the directory again, or the names of files that were synced meanwhile would be lost.
+                    let now = self.track_entries(durable, descriptor)?;
                     entries = now.unwrap_or(entries);
                 }
                 let known = durable.directories.entry(directory).or_default();
@@ -246,7 +250,7 @@ impl Disk {
                     known.synced_at = began;
                     let before = std::mem::replace(&mut known.entries, entries);
                     durable.report.syncs += 1;
-                    for file in files(&before) {
+                    for file in files_among(&before) {
                         self.forget_if_gone(durable, file)?;
                     }
                 }
@@ -255,7 +259,7 @@ impl Disk {
         };
         drop(guard);
         match errno {
-            Some(libc::EIO | libc::ENOSPC | libc::EDQUOT) => self.fail(descriptor, target),
+            Some(libc::EIO | libc::ENOSPC | libc::EDQUOT) => self.mark_failed(descriptor, target),
             _ => Ok(()),
         }
     }
@@ -293,10 +297,10 @@ impl Disk {
     fn forget_if_gone(&self, durable: &mut Durable, file: Inode) -> io::Result<()> {
         let known = durable.files.get(&file);
         let mut directories = durable.directories.values();
-        // A running sync of another directory may be about to list it.
+        // A running sync of another directory may be about to list the file.
         if known.is_none_or(|known| known.syncs_running > 0)
             || durable.directory_syncs_running > 0
-            || directories.any(|known| files(&known.entries).any(|listed| listed == file))
+            || directories.any(|known| files_among(&known.entries).any(|listed| listed == file))
             || self.hard_links.has_other_names(file)?
         {
             return Ok(());
@@ -305,11 +309,11 @@ impl Disk {
         self.hard_links.remove(file)
     }
 
-    /// A sync failed, so later ones do not count.
-    fn fail(&self, descriptor: &Path, target: Target) -> io::Result<()> {
+    /// Records that a sync failed. Later syncs of the same file or directory make nothing durable.
+    fn mark_failed(&self, descriptor: &Path, target: Target) -> io::Result<()> {
         let mut durable = self.durable.lock();
         match target {
-            Target::File(file) => match self.known(&mut durable, descriptor, file)? {
+            Target::File(file) => match self.track_file(&mut durable, descriptor, file)? {
                 Some(known) => known.failed = true,
                 None => return Ok(()),
             },
@@ -329,8 +333,7 @@ mod tests {
     use crate::disk::Span;
     use std::os::unix::fs::FileExt;
 
-    /// Calls the disk directly, to change a file while a sync of it runs. A process could only do
-    /// that by chance.
+    /// Calls the disk directly, to change a file during a sync of this file. A process could only do that by chance.
     struct ByHand {
         folder: tempfile::TempDir,
         cut: Cut,
