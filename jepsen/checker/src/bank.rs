@@ -1,9 +1,9 @@
-//! Transfers between accounts: whatever happens, the money must neither grow nor shrink.
+//! Checks histories of transfers between accounts: the total amount of money must never change.
 //!
 //! | function | argument | `ok` answer |
 //! |---|---|---|
 //! | `transfer` | `{:from, :to, :amount}` | anything |
-//! | `read` | | the balances by account, of all that were ever used |
+//! | `read` | | a map from account to balance, with every account that was ever used |
 //!
 //! Every account begins with the same [`INITIAL_BALANCE`]. A transfer must fail if `from` has less than `amount`.
 
@@ -12,11 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::check_report::{CheckReport, name};
 use crate::{EventIndex, History, Malformed, Operation, OperationOutcome, Value};
 
-/// What an account has before the first transfer.
 pub const INITIAL_BALANCE: i64 = 10;
 
-/// Every read shows the money that there was in the beginning, and no account below zero. All operations must be on
-/// banks, each with its own key.
+/// Checks that every read shows the initial total of money, and no account below zero. All operations of the history
+/// must be bank operations. Each bank has its own key.
 pub fn bank(history: &History) -> Result<CheckReport, Malformed> {
     let promise =
         "every read shows all the money that there was in the beginning, and no account below zero";
@@ -49,8 +48,8 @@ pub fn bank(history: &History) -> Result<CheckReport, Malformed> {
     Ok(report.conclude("no read of a bank succeeded"))
 }
 
-/// Acknowledged transfers are in what later reads show. A bank that forgets them all still has its money. Without
-/// `sees_newest`, only reads count that began after the last event `healed`: before that, they may come from an old copy.
+/// Checks that reads include all earlier acknowledged transfers: [`bank`] would pass if all transfers were lost. If
+/// `sees_newest` is false, reads may be stale during faults, so only reads after the last event named `healed` count.
 pub fn lost_transfers(history: &History, healed: &str, sees_newest: bool) -> CheckReport {
     let promise = "every transfer that succeeded is in what later reads show";
     let mut report = CheckReport::new("acknowledged transfers", promise);
@@ -113,7 +112,7 @@ struct Transfer {
     to: u64,
     amount: i64,
     begun: EventIndex,
-    /// Where it had certainly happened.
+    /// The event that acknowledged the transfer; `None` if the outcome is unknown.
     certain_from: Option<EventIndex>,
 }
 
@@ -169,7 +168,7 @@ mod tests {
 
     #[test]
     fn lost_transfers_finds_a_forgotten_transfer() {
-        // If reads may be old, and if they see the newest state.
+        // Each case is judged twice: first with `sees_newest` false, then with `sees_newest` true.
         let cases = r#"
             # a read that has it
                 heal-all

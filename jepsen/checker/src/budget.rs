@@ -1,14 +1,14 @@
 //! The limits of a check. The crate has no clock: the caller enforces a deadline through [`Budget::stop`].
 
-/// The limits of a check. A check that reaches one ends as *unknown*.
+/// The limits of a check. A check that reaches a limit ends with the verdict *unknown*.
 #[derive(Clone, Copy)]
 pub struct Budget<'a> {
-    /// The most steps of the specification for one partition. The same history under the same limit
-    /// always gets the same verdict.
+    /// The maximum number of specification steps for one partition. With the same limit, the same history always gets
+    /// the same verdict.
     pub steps: u64,
-    /// The most bytes of memory for all partitions together. Each worker has an equal share.
+    /// The maximum memory for all partitions together. Each worker thread gets an equal share.
     pub memory_bytes: u64,
-    /// Called now and then by every worker. The check ends when it returns `true`.
+    /// Every worker thread calls this function regularly. The check ends when the function returns `true`.
     pub stop: &'a (dyn Fn() -> bool + Sync),
 }
 
@@ -33,7 +33,7 @@ pub enum UnknownReason {
         /// One worker's share of the limit.
         limit_bytes: u64,
     },
-    /// [`Budget::stop`].
+    /// [`Budget::stop`] returned `true`.
     #[error("not decided within the time limit; allow more time")]
     Stopped,
     #[error("{calls} calls are pending at once, more than the {limit} that the search can track")]

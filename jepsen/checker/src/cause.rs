@@ -1,4 +1,4 @@
-//! Names what is wrong with an answer that no order explains, and the change that it contradicts.
+//! Classifies an answer that no order of operations explains, and finds the change that the answer contradicts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use crate::{History, Operation, OperationId, OperationOutcome, Value};
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq)]
 #[strum(serialize_all = "lowercase")]
 pub enum Mistake {
-    /// It misses a change that had succeeded, and so do later answers of every node.
+    /// The answer lacks a change that had succeeded. Later answers of every node lack the change too.
     Lost,
-    /// It misses a change that had succeeded, and a later answer has it.
+    /// The answer lacks a change that had succeeded, but a later answer contains the change.
     Stale,
-    /// It misses a change that had succeeded, and no later answer tells whether that is lost: to call it lost would be a
-    /// false accusation.
+    /// The answer lacks a change that had succeeded, and later answers do not show whether the change is lost. It is
+    /// displayed as `stale`, because `lost` could be a false accusation.
     #[strum(to_string = "stale")]
     Missing,
-    /// It has what nobody wrote.
+    /// The answer contains a value that nobody wrote.
     #[strum(to_string = "out of thin air")]
     OutOfThinAir,
-    /// It has something twice that was done once.
+    /// The answer shows that one change took effect twice.
     #[strum(to_string = "applied twice")]
     AppliedTwice,
 }
@@ -29,8 +29,7 @@ pub enum Mistake {
 /// A mistake, and the change that the answer contradicts, if there is one.
 pub type Cause = (Mistake, Option<OperationId>);
 
-/// What is wrong with the answer of an operation on a register, set, list or queue. `None` if it has no such simple
-/// name.
+/// Classifies the wrong answer of an operation on a register, set, list or queue. `None` if no [`Mistake`] fits.
 pub fn cause(history: &History, wrong: OperationId) -> Option<Cause> {
     let wrong = history.operation(wrong);
     let answer = wrong.answer()?;
@@ -56,13 +55,13 @@ struct Object<'h> {
     key: &'h Option<Value>,
 }
 
-/// Whether one operation ended before another one began.
+/// Whether `one` succeeded before `other` began.
 fn is_before(one: &Operation, other: &Operation) -> bool {
     one.completion.is_some_and(|end| end < other.invocation) && one.answer().is_some()
 }
 
-/// What a change of a register leaves there.
-fn find_changed_value(change: &Operation) -> Option<&Value> {
+/// The value that a `write` or `cas` stores in the register.
+fn written_value(change: &Operation) -> Option<&Value> {
     match &*change.function {
         "cas" => change.input.as_list()?.get(1),
         _ => Some(&change.input),
@@ -75,7 +74,7 @@ impl<'h> Object<'h> {
         operations.filter(|operation| operation.key == *self.key)
     }
 
-    /// The changes that may have happened.
+    /// The operations of this object that call one of `functions` and did not fail.
     fn changes<'f>(&self, functions: &'f [&str]) -> impl Iterator<Item = &'h Operation> {
         self.operations().filter(|operation| {
             let failed = matches!(operation.outcome, OperationOutcome::Fail(_));
@@ -83,7 +82,7 @@ impl<'h> Object<'h> {
         })
     }
 
-    /// The reads that began after an operation had ended, with their answers.
+    /// The successful reads that began after the operation `than` had ended, with their answers.
     fn later_reads(&self, than: &'h Operation) -> impl Iterator<Item = (&'h Operation, &'h Value)> {
         let is_later = move |read: &&Operation| &*read.function == "read" && is_before(than, read);
         let later = self.operations().filter(is_later);
@@ -94,8 +93,8 @@ impl<'h> Object<'h> {
         self.history.event(operation.invocation).node.as_ref()
     }
 
-    /// Whether a change that `wrong` misses is lost, or only missing from an old copy. `shows` tells of a later answer
-    /// whether the change, or a newer one, is there; `None` if the answer says nothing.
+    /// Decides whether the change that `wrong` lacks is lost, or only missing from an old copy. `shows` returns whether
+    /// a later answer contains this change or a newer change, or `None` if that answer does not tell.
     fn lost_or_stale(
         &self,
         wrong: &'h Operation,
@@ -113,7 +112,7 @@ impl<'h> Object<'h> {
             return Mistake::Missing;
         }
         nodes_without.insert(self.node(wrong));
-        // A single node can have an old copy. But if no node that was asked has the change, it is lost.
+        // One node may have an old copy. The change is lost only if every node that clients asked lacks it.
         let operations = self.history.operations().iter();
         let asked: BTreeSet<_> = operations.map(|operation| self.node(operation)).collect();
         if nodes_without == asked {
@@ -125,19 +124,19 @@ impl<'h> Object<'h> {
 
     fn register(&self, wrong: &'h Operation, seen: &Value) -> Option<Cause> {
         let writes = || self.changes(&["write", "cas"]);
-        let of_seen = writes().find(|write| find_changed_value(write) == Some(seen));
+        let of_seen = writes().find(|write| written_value(write) == Some(seen));
         if !seen.is_nil() && of_seen.is_none_or(|write| wrong.completion < Some(write.invocation)) {
             return Some((Mistake::OutOfThinAir, None));
         }
-        // The last write that the answer should have seen, or a later one.
+        // The last write that succeeded before `wrong` began, and that replaced the value that `wrong` saw.
         let replaces = |write: &&Operation| of_seen.is_none_or(|of_seen| is_before(of_seen, write));
         let missed = writes()
             .filter(|write| is_before(write, wrong))
             .filter(replaces)
             .max_by_key(|write| write.completion)?;
-        // A newer value says nothing: the missed one was replaced, whether it was lost or not.
+        // A newer value proves nothing: it has replaced the missed value, whether that value was lost or not.
         let mistake = self.lost_or_stale(wrong, |later| match later {
-            later if Some(later) == find_changed_value(missed) => Some(true),
+            later if Some(later) == written_value(missed) => Some(true),
             later if later == seen => Some(false),
             _ => None,
         });
@@ -187,7 +186,7 @@ mod tests {
     use crate::format::Format;
     use crate::lock_checks::tests::history;
 
-    /// Calls, the name of what is wrong with the third one's answer, and the number of the call that it contradicts.
+    /// Each row has: the calls, the mistake in the third call's answer, and the index of the contradicted call.
     const WRONG: &str = "
         write 7 -> nil, write 8 -> nil, read nil -> 7, read nil -> 8   | stale 1
         write 7 -> nil, write 8 -> nil, read nil -> 7, read nil -> 7   | lost 1

@@ -1,5 +1,5 @@
-//! From a history to a report: partitions the history by object, decides the partitions in parallel, and
-//! explains the results. `search` makes the decisions.
+//! Checks a history and builds the report. It splits the history into partitions by object, runs `search` on the
+//! partitions in parallel, and explains the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -14,9 +14,9 @@ use crate::{
 
 /// Decides whether a history is linearizable with respect to a model.
 ///
-/// Partitions of the history that share no object are decided separately, on as many threads as there are
-/// processors. Their number does not affect the report, unless [`Budget::stop`] or the memory limit, of which each
-/// thread has an equal share, ends the check.
+/// Partitions of the history that share no object are checked separately, on one thread per processor. The number of
+/// threads affects the report only if [`Budget::stop`] or the memory limit ends the check. Each thread gets an equal
+/// share of the memory limit.
 ///
 /// # Example
 ///
@@ -55,7 +55,7 @@ pub fn check<M: Model>(
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(part) = parts.get(index) else { return };
-            // No other thread has taken this part.
+            // `set` cannot fail: each index goes to only one thread.
             let _ = decided[index].set(check_part(model, history, part, &budget));
         }
     };
@@ -68,20 +68,20 @@ pub fn check<M: Model>(
     let partitions = decided.collect::<Result<Vec<_>, _>>()?;
     Ok(Report {
         model: model.name(),
-        verdict: whole_verdict(&partitions),
+        verdict: combined_verdict(&partitions),
         partitions,
     })
 }
 
-/// Objects that operations connect, and these operations.
+/// A partition: operations that are connected by the objects that they share, and these objects.
 #[derive(Default)]
 pub(crate) struct Part {
     objects: Vec<Value>,
     pub(crate) operations: Vec<OperationId>,
 }
 
-/// Groups the operations by the objects that they share, directly or through others. Returns the groups by their first
-/// operations.
+/// Groups operations that share an object, directly or through other operations. The groups are sorted by their first
+/// operation.
 pub(crate) fn partition<M: Model>(model: &M, history: &History) -> Result<Vec<Part>, Malformed> {
     let mut parts: Vec<Part> = Vec::new();
     let mut part_of: BTreeMap<Value, usize> = BTreeMap::new();
@@ -97,7 +97,7 @@ pub(crate) fn partition<M: Model>(model: &M, history: &History) -> Result<Vec<Pa
             });
             let own = own.get_or_insert(other);
             if *own != other {
-                // The smaller part moves, so that few objects move often.
+                // Merge the smaller part into the larger part, so that each object moves only a few times.
                 let size = |at: usize| parts[at].objects.len() + parts[at].operations.len();
                 let (from, to) = if size(other) < size(*own) {
                     (other, *own)
@@ -124,7 +124,7 @@ pub(crate) fn partition<M: Model>(model: &M, history: &History) -> Result<Vec<Pa
     Ok(parts)
 }
 
-fn whole_verdict(partitions: &[PartitionReport]) -> Verdict {
+fn combined_verdict(partitions: &[PartitionReport]) -> Verdict {
     let violations = partitions.iter().filter_map(|part| match &part.verdict {
         Verdict::Invalid(violation) => Some(violation),
         _ => None,
@@ -148,7 +148,7 @@ fn check_part<M: Model>(
     let mut verdict = check_operations(model, history, part, &part.operations, budget)?;
     if verdict.is_unknown() {
         let budget = Budget {
-            steps: STEPS_OF_GROUP,
+            steps: MAX_STEPS_PER_GROUP,
             memory_bytes: budget.memory_bytes,
             stop: &|| false,
         };
@@ -167,8 +167,8 @@ fn check_part<M: Model>(
     })
 }
 
-/// The maximum number of steps for a small group of operations.
-const STEPS_OF_GROUP: u64 = 10_000;
+/// The step limit for each group of [`Model::groups`].
+const MAX_STEPS_PER_GROUP: u64 = 10_000;
 
 fn check_operations<M: Model>(
     model: &M,
@@ -199,7 +199,7 @@ fn check_operations<M: Model>(
     })
 }
 
-/// Describes the calls of a legal order with the state after each; also returns the last state.
+/// Applies the calls of a legal order. Returns a description of each call and its result, and the final state.
 fn replay<S: Specification>(
     problem: &mut Problem<S>,
     order: &[u32],
@@ -221,8 +221,8 @@ fn replay<S: Specification>(
     (linearized, state)
 }
 
-/// Says of every call that could come after these, and before the stuck one returns, why it does not help. The stuck call
-/// comes first.
+/// Explains a dead end: for each call that could follow `order` before the call `stuck` returns, says why that call
+/// does not help. The stuck call is listed first.
 fn explain_dead_end<S: Specification>(
     problem: &mut Problem<S>,
     stuck: u32,

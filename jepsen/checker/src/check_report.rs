@@ -15,12 +15,12 @@ pub enum Conclusion {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The operations that show it, the earliest first.
+    /// The operations that show the finding, the earliest first.
     pub operations: Vec<OperationId>,
     pub words: String,
 }
 
-/// The result of a check. It must be used, or the check would have no effect.
+/// The result of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct CheckReport {
@@ -30,17 +30,17 @@ pub struct CheckReport {
     pub conclusion: Conclusion,
     /// The number of cases examined: grants, writes, requests or events.
     pub examined: usize,
-    /// The first [`CheckReport::MOST_FINDINGS`] findings against the promise. Some checks are controls, which must find
-    /// something: they pass because of their findings.
+    /// The first [`CheckReport::MOST_FINDINGS`] findings. Usually a finding breaks the promise. But some checks are
+    /// controls, which are expected to find something: a control passes because of its findings.
     pub findings: Vec<Finding>,
-    /// The number of findings, including those not kept.
+    /// The total number of findings, including those that did not fit into `findings`.
     pub findings_in_all: usize,
 }
 
 impl CheckReport {
     pub const MOST_FINDINGS: usize = 25;
 
-    /// A report without findings. Give it a conclusion with [`CheckReport::conclude`].
+    /// Creates a report without findings. Call [`CheckReport::conclude`] to set its conclusion.
     pub fn new(name: &'static str, promise: &'static str) -> Self {
         CheckReport {
             name,
@@ -49,7 +49,7 @@ impl CheckReport {
         }
     }
 
-    /// Adds a finding, which these operations show.
+    /// Adds a finding. `operations` are the evidence, and `words` describe what is wrong.
     pub fn find(&mut self, operations: impl IntoIterator<Item = OperationId>, words: String) {
         self.findings_in_all += 1;
         if self.findings.len() < Self::MOST_FINDINGS {
@@ -60,7 +60,7 @@ impl CheckReport {
         }
     }
 
-    /// Fails if there are findings; otherwise passes, unless nothing was examined.
+    /// Sets the conclusion: `Fail` if there are findings, `Unknown` if nothing was examined, otherwise `Pass`.
     pub fn conclude(mut self, nothing_examined: &str) -> Self {
         self.conclusion = if self.findings_in_all > 0 {
             Conclusion::Fail

@@ -14,13 +14,13 @@ use crate::Value;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EventIndex(pub u32);
 
-/// The index of an operation among the operations of its history, by invocation, from 0.
+/// The index of an operation in its history, from 0. Operations are numbered in the order of invocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u32);
 
 #[derive(Clone, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Process {
-    /// A client. It has one operation at a time, besides those of unknown outcome, which stay pending.
+    /// A client. It runs one operation at a time, not counting operations of unknown outcome, which stay pending.
     Client(u64),
     /// Another process, such as `nemesis`. Its events are shown but not checked.
     Named(Arc<str>),
@@ -56,10 +56,10 @@ impl std::str::FromStr for Position {
 pub enum EventKind {
     Invoke,
     Ok,
-    /// It failed. What that proves depends on the [`FailMeaning`].
+    /// The operation failed. What that proves depends on the [`FailMeaning`].
     Fail,
-    /// Its outcome is unknown: it may take effect at any later time, or never. Also any event of a
-    /// [`Process::Named`].
+    /// The outcome is unknown: the operation may take effect at any later time, or never. Events of a
+    /// [`Process::Named`] also have this kind.
     Info,
 }
 
@@ -81,18 +81,18 @@ pub struct Event {
     pub node: Option<Arc<str>>,
     /// The client's id of the request, which also identifies it in a dumped log.
     pub request: Option<Arc<str>>,
-    /// The position in the replicated log at which the answer was made.
+    /// The position in the replicated log at which the system produced the answer.
     pub position: Option<Position>,
     /// The `:index` that was recorded with the event.
     pub recorded_index: Option<u64>,
     /// The line at which the event begins, from 1; 0 if the history was not read from text.
     pub line: u64,
-    /// The field by which the answer to an `acquire` or `release` may say no, although the program that recorded it wrote `ok`.
+    /// The field that suggests that an `acquire` or `release` failed, although the recording program wrote `ok`.
     pub refusal: Option<Arc<str>>,
 }
 
 impl Event {
-    /// An event with the required fields. All others are empty.
+    /// Creates an event from the required fields. The optional fields are empty.
     pub fn new(process: Process, kind: EventKind, function: &str, value: Value) -> Self {
         Event {
             process,
@@ -111,7 +111,7 @@ impl Event {
         }
     }
 
-    /// The client that it belongs to; `None` if it is an event of a named process.
+    /// The number of the event's client; `None` for an event of a named process.
     pub fn client(&self) -> Option<u64> {
         match self.process {
             Process::Client(number) => Some(number),
@@ -122,21 +122,21 @@ impl Event {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum FailMeaning {
-    /// Nothing: the operation did not happen. This is Jepsen's convention.
+    /// A failure proves nothing: the operation did not happen. This is Jepsen's convention.
     #[default]
     DidNotHappen,
-    /// The system had a reason to fail at some moment between invocation and completion, which the model checks.
-    /// A failed compare-and-set saw another value.
+    /// A failure proves that the system had a reason to fail at some moment between invocation and completion. The
+    /// model checks this reason. For example, a failed compare-and-set saw another value.
     Observation,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperationOutcome {
-    /// It took effect, with this answer.
+    /// The operation took effect, with this answer.
     Ok(Value),
-    /// It failed; see [`FailMeaning`]. The value is the completion's.
+    /// The operation failed; see [`FailMeaning`]. The value comes from the completion event.
     Fail(Value),
-    /// Unknown: it may take effect at any time after its invocation, or never.
+    /// The outcome is unknown: the operation may take effect at any time after its invocation, or never.
     Info,
 }
 
@@ -149,13 +149,13 @@ pub struct Operation {
     pub input: Value,
     pub outcome: OperationOutcome,
     pub invocation: EventIndex,
-    /// The event that ends it. An operation of unknown outcome has one if the client gave up, and none if the
-    /// history ended first.
+    /// The event that ends the operation. If the outcome is unknown, this is the event at which the client gave up, or
+    /// `None` if the history ended first.
     pub completion: Option<EventIndex>,
 }
 
 impl Operation {
-    /// The answer, if it succeeded.
+    /// The answer, if the operation succeeded.
     pub fn answer(&self) -> Option<&Value> {
         match &self.outcome {
             OperationOutcome::Ok(answer) => Some(answer),
@@ -163,14 +163,13 @@ impl Operation {
         }
     }
 
-    /// Its invocation, and its completion if there is one.
+    /// The invocation, followed by the completion if there is one.
     pub fn events(&self) -> impl Iterator<Item = EventIndex> + Clone + use<> {
         std::iter::once(self.invocation).chain(self.completion)
     }
 }
 
-/// How long the description of a problem may be.
-const MOST_CHARACTERS: usize = 400;
+const MAX_PROBLEM_CHARACTERS: usize = 400;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {problem}")]
@@ -181,10 +180,10 @@ pub struct Malformed {
 }
 
 impl Malformed {
-    /// An error at a line. A long problem is shortened: it may quote a whole file.
+    /// Creates an error at `line`. A long `problem` is shortened, because it may quote a whole file.
     pub fn new(line: u64, problem: impl Into<String>) -> Self {
         let mut problem = problem.into();
-        if let Some((end, _)) = problem.char_indices().nth(MOST_CHARACTERS) {
+        if let Some((end, _)) = problem.char_indices().nth(MAX_PROBLEM_CHARACTERS) {
             problem.truncate(end);
             problem.push('…');
         }
@@ -235,7 +234,7 @@ impl History {
             };
             let client = clients.entry(*number).or_insert(Client::Idle);
             *client = client
-                .follow(*number, at, &events, &mut operations)
+                .apply_event(*number, at, &events, &mut operations)
                 .map_err(|problem| malformed(format!("process {number} {problem}")))?;
         }
         Ok(History {
@@ -257,14 +256,14 @@ impl History {
         self.event(index).time_ns
     }
 
-    /// The last event of a named process with this function.
+    /// Finds the last event with this function that comes from a named process, such as the nemesis.
     pub fn last_remark(&self, function: &str) -> Option<EventIndex> {
         let is_it = |event: &Event| event.client().is_none() && &*event.function == function;
         let last = self.events.iter().rposition(is_it)?;
         Some(EventIndex(last as u32))
     }
 
-    /// All operations of clients, by invocation.
+    /// All operations of clients, in the order of invocation.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
@@ -286,7 +285,7 @@ impl History {
         self.completion(operation)?.error.as_ref()
     }
 
-    /// The client's id of the request: the invocation's, or else the completion's.
+    /// The client's id of the request. It comes from the invocation, or else from the completion.
     pub fn request(&self, operation: &Operation) -> Option<&Arc<str>> {
         let mut events = operation.events();
         events.find_map(|event| self.event(event).request.as_ref())
@@ -316,15 +315,15 @@ impl History {
     }
 }
 
-/// What a client does while a history is read.
+/// The state of a client while [`History::new`] goes through the events.
 enum Client {
     Idle,
     Busy(OperationId),
 }
 
 impl Client {
-    /// What the client does after an event. The error says why it cannot have this event.
-    fn follow(
+    /// Records an event in `operations`, and returns the client's next state, or why the event is not allowed.
+    fn apply_event(
         &self,
         number: u64,
         at: EventIndex,

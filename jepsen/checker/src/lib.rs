@@ -12,8 +12,8 @@
 //!
 //! # Histories
 //!
-//! A [`History`] is a list of [events](Event) in the order in which one observer saw them. Each event is an
-//! invocation or a completion by a client. [`mod@format`] reads and writes histories.
+//! A [`History`] is a list of [events](Event) in the order in which one observer saw them. Each event is the invocation
+//! or the completion of a client's operation. [`mod@format`] reads and writes histories.
 //!
 //! What a failed operation (`fail`) proves depends on the format: see [`FailMeaning`]. An operation of unknown
 //! outcome (`info`) may take effect at any time after its invocation, or never.
@@ -21,8 +21,8 @@
 //! # Verdicts
 //!
 //! * [`Verdict::Valid`]: the history is linearizable, and the report has an order that proves it.
-//! * [`Verdict::Invalid`]: it is not. The [`Violation`] names the shortest illegal prefix. For each state that can
-//!   be reached before it ends, it explains why no next call helps.
+//! * [`Verdict::Invalid`]: the history is not linearizable. The [`Violation`] names the shortest illegal prefix, and
+//!   lists states that are possible before its last event. For each state, it explains why no next call helps.
 //! * [`Verdict::Unknown`]: the check reached a limit of its [`Budget`] first. Deciding linearizability is
 //!   NP-complete (Gibbons and Korach 1997).
 //!

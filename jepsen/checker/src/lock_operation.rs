@@ -3,22 +3,22 @@
 //!
 //! | function | key | argument | `ok` answer |
 //! |---|---|---|---|
-//! | `acquire` | the lock | `{:mode, :permits, :limit, :lease, :owner, :ttl_ms}`, all optional | the token, or `{:token, :lease, :ttl_ms}`; `{:granted false}` while the request waits |
+//! | `acquire` | the lock | `{:mode, :permits, :limit, :lease, :owner, :ttl_ms}`, all optional | the fencing token, or `{:token, :lease, :ttl_ms}`; `{:granted false}` while the request waits |
 //! | `acquire` | none | `{:locks}`, and as above | `{:locks}` |
 //! | `renew` | | `{:lease}` | `{:ttl_ms}` |
-//! | `release` | the lock, or none with `:locks` | the token, or `{:lease, :owner, :token, :permits, :locks}` | `{:was_held}` |
+//! | `release` | the lock, or none with `:locks` | the fencing token, or `{:lease, :owner, :token, :permits, :locks}` | `{:was_held}` |
 //! | `cancel` | the lock, optional | `{:lease, :request_id}` | `{:was_held}` |
 //! | `revoke` | | `{:lease}` | |
 //!
-//! * Numbers and truth values may be text: `"7"`, `"false"`. `was-held` and `wasHeld` are `was_held`, `session` and
-//!   `lease_id` are `lease`, `holder` and `client` are `owner`, and `fence` and `fencing_token` are `token`.
-//! * `mode` is `exclusive` or `write` (the default), `shared` or `read`, or `permits`. `permits` is the number of permits
-//!   (default 1), and `limit` how many the lock has.
-//! * `locks` is a list of names, or of maps with `name` and, as above, `mode`, `permits`, `limit` and
-//!   `token`. Instead of the key, the argument may name the lock, as `lock`, `name` or `resource`. A history without names has one
-//!   lock.
-//! * The *holder* is the `lease`, or the `owner`, or the process. A client that names neither means the holder of its last
-//!   acquire. A lease that is renewed without `ttl_ms` keeps its own.
+//! * Numbers and booleans may be strings: `"7"`, `"false"`. Fields have aliases: `was-held` and `wasHeld` for `was_held`,
+//!   `session` and `lease_id` for `lease`, `holder` and `client` for `owner`, `fence` and `fencing_token` for `token`.
+//! * `mode` is `exclusive` (the default; alias `write`), `shared` (alias `read`), or `permits`. The field `permits` is
+//!   the number of permits to take (default 1), and `limit` is the number of permits that the lock has.
+//! * `locks` is a list of names, or of maps with `name` and optionally `mode`, `permits`, `limit` and `token`. An
+//!   operation without a key may name its lock in the argument, as `lock`, `name` or `resource`. If a history names no
+//!   locks, all operations are on one lock.
+//! * The *holder* is the `lease`, or else the `owner`, or else the process. If a client names neither lease nor owner,
+//!   it means the holder of its last acquire. A renewal without `ttl_ms` keeps the TTL of the lease.
 //! * The `error` of a failed operation is a code such as `lock_held`, or `{:code, :reason}`.
 
 use std::collections::HashMap;
@@ -36,7 +36,7 @@ pub enum LockFunction {
     Acquire,
     Renew,
     Release,
-    /// Withdraws an earlier acquire, and gives back what it was granted.
+    /// Withdraws an earlier acquire, and releases the locks that this acquire was granted.
     Cancel,
     Revoke,
 }
@@ -70,7 +70,7 @@ pub enum Holder {
     /// An owner that names no lease.
     #[display("owner {}", _0.to_plain_text())]
     Owner(Value),
-    /// A client that names neither.
+    /// A client that names neither a lease nor an owner.
     #[display("process {_0}")]
     Client(u64),
 }
@@ -78,10 +78,9 @@ pub enum Holder {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedLock {
     pub name: Value,
-    /// How it is to be held, or which permits are given back; `None` if the operation does not say.
+    /// The mode that an acquire requests, or the permits that a release gives back; `None` if not stated.
     pub mode: Option<Mode>,
-    /// The fencing token: of an acquire, the one that was granted; otherwise the one that the client
-    /// presents.
+    /// The fencing token that an acquire was granted, or that another operation presents.
     pub token: Option<u64>,
 }
 
@@ -99,11 +98,11 @@ pub enum LockAnswer {
         /// More about the error, if the answer says so.
         reason: Option<Arc<str>>,
     },
-    /// Unknown: it may have taken effect.
+    /// The outcome is unknown: the operation may have taken effect.
     Unknown,
 }
 
-/// The time to live of leases whose operations do not name one: Palisade's default.
+/// The TTL of a lease whose operations do not state a TTL. This is Palisade's default.
 pub const DEFAULT_TTL_MS: u64 = 15_000;
 
 /// The shortest time after which a lease may expire: its time to live, less the 1% by which the rates of two clocks may
@@ -118,18 +117,18 @@ pub struct LockOperation {
     pub client: u64,
     pub function: LockFunction,
     pub holder: Holder,
-    /// The client's id of the request; of a cancel, the id of the request to withdraw.
+    /// The client's id of the request. For a cancel, this is the id of the request to withdraw.
     pub request: Option<Arc<str>>,
-    /// The locks that it names. Empty if it is about everything that its holder has.
+    /// The locks that the operation names. Empty if the operation affects all locks of its holder.
     pub locks: Vec<NamedLock>,
     pub ttl_ms: Option<u64>,
     pub answer: LockAnswer,
     pub invoked: EventIndex,
-    /// Where it ends; `None` if its outcome is unknown.
+    /// The event that ends the operation; `None` if the outcome is unknown.
     pub completed: Option<EventIndex>,
 }
 
-/// Reads the operations of a history in order. It remembers as whom each client last acquired a lock, and the time to live
+/// Reads the lock operations of a history in order. It remembers the holder of each client's last acquire, and the TTL
 /// of each lease.
 #[derive(Debug)]
 pub struct LockReader<'h> {
@@ -252,12 +251,12 @@ impl<'h> LockReader<'h> {
     }
 }
 
-/// What may name a lock, beside its argument or in it.
+/// The fields that may name a lock, either in the event itself or inside its argument.
 pub(crate) const LOCK_NAMES: [&str; 10] = [
     "key", "lock", "name", "lockname", "lockkey", "lockid", "mutex", "resource", "object", "path",
 ];
 
-/// Fields, and other names that programs give them.
+/// Pairs of a field name and an alias that other programs use for it.
 pub(crate) const OTHER_NAMES: [(&str, &str); 12] = [
     ("lease", "lease_id"),
     ("lease", "session"),
@@ -273,7 +272,7 @@ pub(crate) const OTHER_NAMES: [(&str, &str); 12] = [
     ("token", "fence"),
 ];
 
-/// A field that is there and not nil, under any of its names, in any spelling: `was-held` and `wasHeld` are `was_held`.
+/// Finds a non-nil field by its name or an alias, in any spelling: `was_held` also finds `was-held` and `wasHeld`.
 pub(crate) fn find_field<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     let others = OTHER_NAMES.iter().filter(|(field, _)| *field == name);
     let mut names = std::iter::once(name).chain(others.map(|(_, other)| *other));
@@ -304,7 +303,7 @@ pub(crate) fn read_flag(value: &Value, name: &str) -> Result<Option<bool>, Strin
     find_field(value, name).map(flag).transpose()
 }
 
-/// Whether an answer has nothing in it, or a word for that, or for a failure. Other programs write `OK` or a number instead.
+/// Whether an answer is empty or negative: `nil`, `false`, a number up to 0, or a text such as `none` or `busy`.
 pub fn is_nothing(answer: &Value) -> bool {
     match answer {
         Value::Nil | Value::Bool(false) => true,
@@ -318,7 +317,7 @@ pub fn is_nothing(answer: &Value) -> bool {
     }
 }
 
-/// The word by which a text says no: `busy`, `not_acquired`, `already held by c0`.
+/// Finds the word that means "no" in a text such as `busy`, `not_acquired` or `already held by c0`.
 pub(crate) fn find_no(text: &str) -> Option<&'static str> {
     const WORDS: &str = "nil null none false f no n fail failed failure error busy held locked taken timeout timed denied \
                          rejected refused unavailable conflict queued waiting pending expired already not cannot unable \
@@ -329,12 +328,12 @@ pub(crate) fn find_no(text: &str) -> Option<&'static str> {
     all.find_map(|part| WORDS.split(' ').find(|word| is_same_name(word, part)))
 }
 
-/// A fencing token may stand alone instead of in a map.
+/// Reads a fencing token, which is either the value itself or its field `token`.
 fn token(value: &Value) -> Result<Option<u64>, String> {
     match value {
         Value::Integer(_) => read_number(&Value::map([("token".into(), value.clone())]), "token"),
         Value::Map(_) => read_number(value, "token"),
-        // Other words, such as OK, are no fencing token.
+        // A text that is not a number, such as `OK`, is not a fencing token.
         value => Ok(value.as_count()),
     }
 }

@@ -1,13 +1,13 @@
-//! Elements of sets and lists that a system had acknowledged and lost. The search for a linearization finds the same, but
-//! ends at the first wrong answer and does not count.
+//! Finds elements of sets and lists that a system acknowledged and then lost. The search for a linearization detects
+//! such a loss too, but it stops at the first wrong answer and does not count the lost elements.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check_report::{CheckReport, name};
 use crate::{History, Operation, Value};
 
-/// What `add` or `append` put into an object is in the last read of this object. Only reads count that began after the
-/// last event `healed`: before that, they may come from an old copy.
+/// Checks that the last read of an object contains every element that `add` or `append` put there before. Only reads
+/// after the last event named `healed` count, because earlier reads may come from an old copy.
 pub fn lost_elements(history: &History, healed: &str) -> CheckReport {
     let promise = "what was added is still there when all faults are over";
     let mut report = CheckReport::new("acknowledged elements", promise);

@@ -10,22 +10,21 @@ pub trait Model: Sync {
 
     fn name(&self) -> &'static str;
 
-    /// The objects that an operation touches. Operations on different objects are checked separately: a
-    /// history is linearizable exactly when its part for each object is (Herlihy and Wing's
-    /// locality).
+    /// The objects that an operation touches. Operations on different objects are checked separately, because a history
+    /// is linearizable exactly if the operations on each object are linearizable (Herlihy and Wing's locality).
     fn objects(&self, history: &History, operation: &Operation) -> Result<Vec<Value>, Malformed>;
 
-    /// The calls of some operations, given in the order of invocation, which share no object with any
-    /// other operation. An operation that proves nothing has no call. An operation may also cause
-    /// further calls, such as the expiry of the lease that it was granted.
+    /// Turns the operations of one partition into calls. `operations` is sorted by invocation. An operation that proves
+    /// nothing gets no call. An operation may also cause extra calls, such as the expiry of the lease that it was
+    /// granted.
     fn problem(
         &self,
         history: &History,
         operations: &[OperationId],
     ) -> Result<Problem<Self::Specification>, Malformed>;
 
-    /// Small groups of these operations, each of which is legal alone if all operations are. They are checked if all together
-    /// are too many to decide.
+    /// Returns small groups of `operations`, which are checked if the whole partition is too large to decide. If the
+    /// partition is linearizable, each group alone must be linearizable too.
     fn groups(&self, _history: &History, _operations: &[OperationId]) -> Vec<Vec<OperationId>> {
         Vec::new()
     }
@@ -51,9 +50,9 @@ pub trait Specification: Send {
         false
     }
 
-    /// Whether a call that is illegal in this state can become legal after other calls, none of which
-    /// [ignores the previous state](Specification::ignores_previous_state). The search backtracks when a pending call cannot.
-    /// `true` is always safe.
+    /// Whether a call that is illegal in this state can become legal after other calls, not counting calls that [ignore
+    /// the previous state](Specification::ignores_previous_state). The search backtracks as soon as a pending call
+    /// cannot become legal. `true` is always safe.
     fn can_become_legal(&mut self, _state: &Self::State, _call: &Self::Call) -> bool {
         true
     }
@@ -80,7 +79,7 @@ pub trait Specification: Send {
     /// Describes a call and its answer for people: `read -> 3`.
     fn describe_call(&self, call: &Self::Call) -> String;
 
-    /// Explains why `step` rejects this call in this state. Only called if it does.
+    /// Explains why `step` rejects this call in this state. The call must be illegal in this state.
     fn refusal(&self, state: &Self::State, call: &Self::Call) -> String;
 }
 
@@ -93,7 +92,7 @@ impl Moment {
         Moment(2 * u64::from(event.0) + 1)
     }
 
-    /// Between an event and the one before it.
+    /// The moment between `event` and the previous event.
     pub fn just_before(event: EventIndex) -> Self {
         Moment(2 * u64::from(event.0))
     }
@@ -107,8 +106,7 @@ impl Moment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Origin {
     Operation(OperationId),
-    /// No client requested it. It follows from an operation, as a lease's expiry follows from its
-    /// grant.
+    /// No client requested the call. It follows from this operation, as a lease's expiry follows from its grant.
     Derived(OperationId),
 }
 
@@ -128,8 +126,8 @@ pub struct TimedCall<C> {
     pub origin: Origin,
     /// The call takes effect after this moment.
     pub invoked: Moment,
-    /// The call takes effect before this moment. `None` if it is pending: it takes effect at any later
-    /// time, or never.
+    /// The call takes effect before this moment. `None` if the call is pending: it then takes effect at any later time,
+    /// or never.
     pub returned: Option<Moment>,
 }
 
@@ -142,8 +140,8 @@ pub struct Problem<S: Specification> {
 }
 
 impl<S: Specification> Problem<S> {
-    /// The calls as they stood at a moment, with their indexes in the whole problem. A call that
-    /// returned later is pending.
+    /// Returns the calls that were invoked before `end`, and their indexes in the whole problem. A call that returned
+    /// after `end` becomes pending.
     pub(crate) fn calls_until(&self, end: Moment) -> (Vec<u32>, Vec<TimedCall<S::Call>>) {
         let calls = (0u32..).zip(&self.calls);
         let invoked = calls.filter(|(_, timed)| timed.invoked < end);

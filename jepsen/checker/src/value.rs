@@ -1,4 +1,4 @@
-//! The values in histories: what EDN and JSON have in common, with an order and a hash.
+//! The values in histories: the data types that EDN and JSON have in common. Values can be sorted and hashed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ pub enum Value {
     #[default]
     Nil,
     Bool(bool),
-    /// A whole number. Larger ones than an `i64` holds are read as [`Value::Decimal`].
+    /// A whole number. A number that does not fit into an `i64` is read as [`Value::Decimal`].
     #[from]
     Integer(i64),
-    /// Any other number, exactly, because rounding must not make two stored values equal. [`Value::number`] writes equal
-    /// numbers equally.
+    /// Any other number, as exact text, because rounding could make two different values equal. [`Value::number`] gives
+    /// equal numbers the same text.
     Decimal(Arc<str>),
     Text(Arc<str>),
     /// An EDN keyword or symbol, without the colon. In JSON it becomes a string.
@@ -38,7 +38,7 @@ impl Value {
         Value::Keyword(name.into())
     }
 
-    /// The number that a text writes: `1`, `1.0` and `10e-1` are the same. `None` if it is no decimal number.
+    /// Parses a decimal number, or returns `None`. `1`, `1.0` and `10e-1` give the same value.
     pub fn number(text: &str) -> Option<Self> {
         if let Ok(number) = text.parse() {
             return Some(Value::Integer(number));
@@ -55,7 +55,7 @@ impl Value {
             return None;
         }
         let significant = digits.trim_end_matches('0');
-        // The number is 0.SIGNIFICANT times this power of ten, but for leading zeros.
+        // Adjust `exponent` so that the number is `significant` times 10 to the power of `exponent`.
         let dropped = (digits.len() - significant.len()) as i64;
         let exponent = exponent.checked_sub(fraction.len() as i64)?;
         let exponent = exponent.checked_add(dropped)?;
@@ -64,12 +64,12 @@ impl Value {
         let zeros = |count: i64| "0".repeat(count as usize);
         let text = match exponent {
             _ if count == 0 => return Some(Value::Integer(0)),
-            0..=MOST_ZEROS => format!("{sign}{significant}{}", zeros(exponent)),
-            LEAST_EXPONENT..0 if count > -exponent => {
+            0..=MAX_ZEROS => format!("{sign}{significant}{}", zeros(exponent)),
+            MIN_EXPONENT..0 if count > -exponent => {
                 let (whole, fraction) = significant.split_at((count + exponent) as usize);
                 format!("{sign}{whole}.{fraction}")
             }
-            LEAST_EXPONENT..0 => format!("{sign}0.{}{significant}", zeros(-exponent - count)),
+            MIN_EXPONENT..0 => format!("{sign}0.{}{significant}", zeros(-exponent - count)),
             _ => format!("{sign}{significant}e{exponent}"),
         };
         Some(match text.parse() {
@@ -78,7 +78,7 @@ impl Value {
         })
     }
 
-    /// The whole number from 0 that this is, or that this text writes.
+    /// Converts a number, or a text that contains a number, to a `u64`; `None` if it is negative or not whole.
     pub fn as_count(&self) -> Option<u64> {
         match self {
             Value::Integer(number) => u64::try_from(*number).ok(),
@@ -88,7 +88,7 @@ impl Value {
         }
     }
 
-    /// A map of these entries. The error is a key that two of them have.
+    /// Creates a map. If two entries have the same key, returns that key as the error.
     pub fn unique_map(mut entries: Vec<(Value, Value)>) -> Result<Self, Value> {
         entries.sort_by(|(one, _), (other, _)| one.cmp(other));
         let same = entries.windows(2).find(|pair| pair[0].0 == pair[1].0);
@@ -102,7 +102,7 @@ impl Value {
         Value::List(items.into_iter().collect())
     }
 
-    /// A map value. If several entries have the same key, the last one counts.
+    /// Creates a map. If several entries have the same key, the last entry wins.
     pub fn map(entries: impl IntoIterator<Item = (Value, Value)>) -> Self {
         let sorted: std::collections::BTreeMap<_, _> = entries.into_iter().collect();
         Value::Map(sorted.into_iter().collect())
@@ -112,7 +112,7 @@ impl Value {
         matches!(self, Value::Nil)
     }
 
-    /// The number, if this is a whole one.
+    /// The number, if this value is a [`Value::Integer`].
     pub fn as_integer(&self) -> Option<i64> {
         match self {
             Value::Integer(number) => Some(*number),
@@ -128,7 +128,7 @@ impl Value {
         }
     }
 
-    /// A string or a keyword as it reads, and any other value as EDN.
+    /// The text of a string or a keyword, without quotes or colon. Any other value is formatted as EDN.
     pub fn to_plain_text(&self) -> String {
         self.as_str().map_or_else(|| self.to_string(), String::from)
     }
@@ -140,7 +140,7 @@ impl Value {
         }
     }
 
-    /// The entries of a map; none if this is not a map.
+    /// The entries of a map; empty if this is not a map.
     pub(crate) fn entries(&self) -> &[(Value, Value)] {
         match self {
             Value::Map(entries) => entries,
@@ -148,14 +148,14 @@ impl Value {
         }
     }
 
-    /// The value of a map's keyword or string `name`; `None` if this is not a map.
+    /// Looks up the keyword or string `name` in a map; `None` if it is missing or this is not a map.
     pub fn field(&self, name: &str) -> Option<&Value> {
         let mut entries = self.entries().iter();
         let (_, value) = entries.find(|(key, _)| key.as_str() == Some(name))?;
         Some(value)
     }
 
-    /// The names of a map's fields; none if this is not a map.
+    /// The names of a map's fields; empty if this is not a map.
     pub(crate) fn field_names(&self) -> impl Iterator<Item = &str> {
         self.entries().iter().filter_map(|(name, _)| name.as_str())
     }
@@ -170,7 +170,7 @@ impl Value {
     }
 }
 
-/// Whether two names have the same letters and digits.
+/// Whether two names have the same letters and digits, ignoring case and all other characters.
 pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = u8> {
         let letters = name.bytes().filter(u8::is_ascii_alphanumeric);
@@ -179,9 +179,9 @@ pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
     letters(one).eq(letters(other))
 }
 
-/// Numbers with more zeros than this at their end, or a smaller exponent, are written with an exponent.
-const MOST_ZEROS: i64 = 40;
-const LEAST_EXPONENT: i64 = -40;
+/// A number is written with an exponent if it ends in more than `MAX_ZEROS` zeros, or its exponent is too small.
+const MAX_ZEROS: i64 = 40;
+const MIN_EXPONENT: i64 = -40;
 
 impl From<&str> for Value {
     fn from(text: &str) -> Self {
@@ -208,7 +208,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// The same as [`Display`](fmt::Display): EDN is its own debug form.
+/// Prints EDN, as [`Display`](fmt::Display) does.
 impl fmt::Debug for Value {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{self}")
@@ -225,7 +225,7 @@ fn write_edn_string(out: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
             '\n' => out.write_str("\\n")?,
             '\r' => out.write_str("\\r")?,
             '\t' => out.write_str("\\t")?,
-            // Otherwise, control characters would reach the terminal.
+            // Escape control characters, so that they do not reach the terminal.
             other if other.is_control() => write!(out, "\\u{:04x}", u32::from(other))?,
             other => out.write_char(other)?,
         }

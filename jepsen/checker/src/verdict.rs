@@ -1,4 +1,4 @@
-//! The result of a check, with everything needed to explain it. Plain data; `explain` and `html` present it.
+//! The result of a check, with everything needed to explain it. The modules `explain` and `html` present this data.
 
 use strum::{EnumIs, IntoStaticStr};
 
@@ -8,8 +8,8 @@ use crate::{EventIndex, OperationId, Origin, UnknownReason, Value};
 #[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Verdict {
     Valid {
-        /// An order of all calls that took effect: the proof. Empty in the verdict on a whole history, whose partitions
-        /// have one each.
+        /// The proof: an order of all calls that took effect. In the verdict on a whole history it is empty, because
+        /// each partition has its own linearization.
         linearization: Vec<LinearizedCall>,
     },
     Invalid(Box<Violation>),
@@ -30,12 +30,12 @@ pub struct Violation {
     pub objects: Vec<Value>,
     /// The operation whose completion cannot be explained.
     pub stuck: OperationId,
-    /// The completion of `stuck`: the last event of the partition's shortest illegal prefix. The events
-    /// before it are linearizable; with it, they are not. (If the check reached a limit while it looked
-    /// for the shortest prefix, this is the shortest that is known to be illegal.)
+    /// The completion of `stuck`: the last event of the partition's shortest illegal prefix. Without this event, the
+    /// prefix is linearizable. (If the check reached a limit while it looked for the shortest prefix, this is the end
+    /// of the shortest prefix that is known to be illegal.)
     pub prefix_end: EventIndex,
-    /// Orders of calls that explain everything before `prefix_end` and cannot be continued: one for each
-    /// state that can be reached, the longest first. Empty if none was found within the budget.
+    /// Orders of calls that explain everything before `prefix_end` and cannot be continued, the longest first. There is
+    /// one order for each reachable state, up to 16. Empty if no order was found within the budget.
     pub partial_linearizations: Vec<PartialLinearization>,
 }
 
@@ -45,7 +45,7 @@ pub struct PartialLinearization {
     /// The calls that took effect, in order.
     pub calls: Vec<LinearizedCall>,
     pub state: String,
-    /// Every call that could come next, and why it does not help; the stuck operation first.
+    /// Every call that could come next, and why it does not help. The stuck operation is listed first.
     pub alternatives: Vec<Alternative>,
 }
 
@@ -53,22 +53,22 @@ pub struct PartialLinearization {
 pub struct Alternative {
     pub origin: Origin,
     pub call: String,
-    /// The state after it, in which the stuck operation is illegal too. Or why the call is illegal itself, as in `the
-    /// register holds 3, not 4`.
+    /// `Ok` has the state after the call, in which the stuck operation is still illegal. `Err` says why the call itself
+    /// is illegal, such as `the register holds 3, not 4`.
     pub leads_to: Result<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub model: &'static str,
-    /// Invalid if any partition is (the violation with the earliest `prefix_end`); otherwise unknown if
-    /// any partition is; otherwise valid.
+    /// If any partition is invalid, this is the violation with the earliest `prefix_end`. Otherwise the verdict is
+    /// unknown if any partition is unknown, and valid if all partitions are valid.
     pub verdict: Verdict,
-    /// The partitions, by their first operation.
+    /// The partitions, sorted by their first operation.
     pub partitions: Vec<PartitionReport>,
 }
 
-/// The result for operations on objects that belong together.
+/// The result for one partition: a group of operations that shares no object with other operations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionReport {
     /// The objects, sorted. `[nil]` for operations without a key.

@@ -1,4 +1,4 @@
-//! Presents reports as text for a terminal. `html` draws them as pages.
+//! Presents reports as text for a terminal. The module `html` presents them as web pages.
 
 mod text;
 
@@ -22,7 +22,7 @@ pub fn operation_words(history: &History, id: OperationId) -> String {
     }
 }
 
-/// Names the objects; `None` for a history without keys.
+/// Lists the names of the objects; `None` for a history without keys.
 pub(crate) fn objects_words(objects: &[Value]) -> Option<String> {
     let named = objects.iter().filter(|object| !object.is_nil());
     let named: Vec<String> = named.map(ToString::to_string).collect();
@@ -33,7 +33,7 @@ pub(crate) fn objects_words(objects: &[Value]) -> Option<String> {
     }
 }
 
-/// Where an event is in its input: `line 7`, or `event 6` if it has no line.
+/// Describes where an event is in the input: `line 7`, or `event 6` if the event has no line number.
 pub(crate) fn place_words(history: &History, event: EventIndex) -> String {
     let recorded = history.event(event);
     match (recorded.line, recorded.recorded_index) {
@@ -44,7 +44,7 @@ pub(crate) fn place_words(history: &History, event: EventIndex) -> String {
     }
 }
 
-/// Where a call comes from: `#2, process 3, line 12 to line 15`.
+/// Describes where a call comes from: `#2, process 3, line 12 to line 15`.
 pub(crate) fn origin_words(history: &History, origin: Origin) -> String {
     let id = origin.operation();
     let operation = history.operation(id);
@@ -60,7 +60,7 @@ pub(crate) fn origin_words(history: &History, origin: Origin) -> String {
     format!("{follows}#{}, process {}, {place}", id.0, operation.client)
 }
 
-/// Why a call that could come next does not help.
+/// Explains why a call that could come next does not make the stuck operation legal.
 pub(crate) fn why_words(leads_to: &Result<String, String>) -> String {
     match leads_to {
         Err(reason) => format!("refused: {reason}"),

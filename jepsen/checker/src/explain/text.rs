@@ -1,4 +1,4 @@
-//! Reports as text for a terminal.
+//! Formats reports as text for a terminal.
 
 use itertools::Itertools;
 
@@ -8,14 +8,14 @@ use crate::{
     History, LinearizedCall, Origin, PartialLinearization, Report, Value, Verdict, Violation,
 };
 
-/// The most calls that are shown before the stuck one. A page has more.
+/// The maximum number of calls that are shown before the stuck call. The HTML page shows more.
 const CALLS_SHOWN: usize = 12;
-/// The most dead ends that are shown, besides the first.
+/// The maximum number of dead ends that are shown in addition to the first dead end.
 const DEAD_ENDS_SHOWN: usize = 4;
 const ALTERNATIVES_SHOWN: usize = 20;
 
-/// The verdict. An invalid one is explained: the shortest illegal prefix, the longest partial linearization, the
-/// state after it, and why no next call helps.
+/// Formats the verdict. For an invalid history, it adds the shortest illegal prefix, the longest partial linearization,
+/// the state after that linearization, and why no next call helps.
 pub fn report_text(history: &History, report: &Report) -> String {
     let model = report.model;
     let mut lines = match &report.verdict {
@@ -23,7 +23,7 @@ pub fn report_text(history: &History, report: &Report) -> String {
         Verdict::Unknown(reason) => vec![format!("unknown: {reason}")],
         Verdict::Invalid(violation) => violation_lines(history, model, violation),
     };
-    // Ends the last line.
+    // The empty string makes `join` end the text with a line break.
     lines.push(String::new());
     lines.join("\n")
 }
@@ -90,7 +90,7 @@ fn add_dead_end(lines: &mut Vec<String>, history: &History, end: &PartialLineari
     }
 }
 
-/// An anomaly of transactions: its name, the transactions, and why it is one.
+/// Formats an anomaly: its name, the transactions involved, and the explanation.
 pub fn anomaly_text(history: &History, anomaly: &Anomaly) -> String {
     let mut lines = vec![anomaly.kind.to_string()];
     for (number, id) in (1..).zip(&anomaly.operations) {
@@ -105,7 +105,7 @@ pub fn anomaly_text(history: &History, anomaly: &Anomaly) -> String {
     lines.join("\n  ")
 }
 
-/// A step of a transaction. Of a long list, the end is shown.
+/// Formats a step of a transaction. If the step read a long list, only the last elements are shown.
 fn step_words(step: &Value) -> String {
     const SHOWN: usize = 5;
     let Some([function, list, value]) = step.as_list() else {
@@ -122,7 +122,7 @@ fn step_words(step: &Value) -> String {
     }
 }
 
-/// The verdict on transactions, and every anomaly: first those that the isolation forbids.
+/// Formats the verdict on transactions and all anomalies. The anomalies that `isolation` forbids come first.
 pub fn transactions_text(
     history: &History,
     report: &TransactionReport,

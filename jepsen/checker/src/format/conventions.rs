@@ -1,5 +1,5 @@
-//! Decides what recorded histories leave open: the order of their events, and where their keys are. Refuses a history that
-//! can mean two things.
+//! Works out what recorded histories do not state clearly: the order of the events, and where the keys are. Rejects
+//! ambiguous histories.
 
 use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
@@ -12,8 +12,8 @@ use super::names::strip_colon;
 use crate::lock_operation::{LOCK_NAMES, LockFunction, find_field};
 use crate::{Event, EventKind, History, Malformed, Process, Value};
 
-/// Sorts events by their `index`, or else by their `time`, if all have one. `None` if they are in this order
-/// already, or have neither.
+/// Sorts the events by `index` if all events have an index, or else by `time` if all have a time. Returns them with a
+/// note for the user. `None` if the events are already sorted, or cannot be sorted.
 pub(super) fn sorted(events: &[Event]) -> Option<(Vec<Event>, &'static str)> {
     let indexes: Option<Vec<u64>> = events.iter().map(|event| event.recorded_index).collect();
     if let Some(indexes) = indexes {
@@ -31,9 +31,9 @@ pub(super) fn sorted(events: &[Event]) -> Option<(Vec<Event>, &'static str)> {
     Some((reorder(events, &order), "events sorted by time"))
 }
 
-/// Whether completions have times of their own. Some programs repeat that of the invocation, which says nothing about
-/// the order of other operations.
-pub(super) fn has_ends(history: &History) -> bool {
+/// Whether completions have their own times. Some programs copy the time of the invocation into the completion, and
+/// such a time says nothing about the order relative to other operations.
+pub(super) fn has_completion_times(history: &History) -> bool {
     history.operations().iter().any(|operation| {
         let began = history.time_ns(operation.invocation);
         let ended = history.completion(operation);
@@ -41,7 +41,7 @@ pub(super) fn has_ends(history: &History) -> bool {
     })
 }
 
-/// The order in which these numbers rise; `None` if they do.
+/// The indexes of `numbers`, sorted by number; `None` if `numbers` is already sorted.
 fn find_rising_order(numbers: &[u64]) -> Option<Vec<usize>> {
     if numbers.is_sorted() {
         return None;
@@ -54,8 +54,8 @@ fn reorder(events: &[Event], order: &[usize]) -> Vec<Event> {
     order.iter().map(|at| events[*at].clone()).collect()
 }
 
-/// Nobody knows the order of events with the same time. This one claims least: operations overlap if they can, while
-/// each process keeps its order.
+/// Orders events that have the same time. Their true order is unknown, so this picks the order that assumes least:
+/// operations overlap wherever they can, and the events of each process keep their order.
 fn put_invocations_first(events: &[Event], same_time: &mut [usize]) {
     let mut rounds: HashMap<&Process, u32> = HashMap::new();
     let mut keyed: Vec<(u32, usize)> = Vec::with_capacity(same_time.len());
@@ -75,13 +75,12 @@ fn put_invocations_first(events: &[Event], same_time: &mut [usize]) {
     }
 }
 
-/// What clients requested.
 fn invocations(events: &[Event]) -> impl Iterator<Item = &Event> + Clone {
     let clients = events.iter().filter(|event| event.client().is_some());
     clients.filter(|event| event.kind == EventKind::Invoke)
 }
 
-/// The two values of a tuple.
+/// The key and the value of a `[key value]` tuple, if the event has no `key` field.
 fn read_tuple(event: &Event) -> Option<(&Value, &Value)> {
     match event.value.as_list() {
         Some([key, value]) if event.key.is_none() && !key.is_nil() => Some((key, value)),
@@ -89,8 +88,8 @@ fn read_tuple(event: &Event) -> Option<(&Value, &Value)> {
     }
 }
 
-/// Moves the keys of `[key value]` tuples to their own field. Jepsen's `independent` wraps every value in one, also
-/// the missing value of a read, which shows that it is no value with two parts.
+/// Moves the key of each `[key value]` tuple to the field `key`, and returns whether it did. Jepsen's `independent`
+/// wraps even the `nil` argument of a read, so `[key nil]` tells such tuples from ordinary lists of two values.
 pub(super) fn split_tuples(events: &mut [Event]) -> bool {
     let wraps_nothing = |event: &Event| {
         &*event.function != "cas" && read_tuple(event).is_some_and(|pair| pair.1.is_nil())
@@ -112,7 +111,7 @@ pub(super) fn split_tuples(events: &mut [Event]) -> bool {
     true
 }
 
-/// Gives a number to each client that has a name: a process that invokes something, other than the nemesis.
+/// Numbers the clients that have names: processes that invoke something, except the nemesis. `true` if there are any.
 pub(super) fn number_clients(recorded: &mut [Recorded]) -> bool {
     let mut numbers: HashMap<Arc<str>, u64> = HashMap::new();
     let clients = recorded
@@ -138,7 +137,6 @@ pub(super) fn number_clients(recorded: &mut [Recorded]) -> bool {
     !numbers.is_empty()
 }
 
-/// Refuses a history that can mean two things.
 pub(super) fn check(events: &[Event]) -> Result<(), Malformed> {
     check_keys(events)?;
     check_spelling_of_keys(events)?;
@@ -146,7 +144,7 @@ pub(super) fn check(events: &[Event]) -> Result<(), Malformed> {
     check_types(events)
 }
 
-/// Refuses a history in which only some operations say what they use: the others would be about another object.
+/// Rejects a history in which only some operations have a key. Those without a key would count as another object.
 fn check_keys(events: &[Event]) -> Result<(), Malformed> {
     let data = [
         "read", "write", "cas", "get", "put", "append", "add", "enqueue", "dequeue",
@@ -168,7 +166,7 @@ fn check_keys(events: &[Event]) -> Result<(), Malformed> {
     Ok(())
 }
 
-/// What an operation uses, if it uses one thing.
+/// The key or lock that an operation names; `None` if it names no single object.
 fn key_of(event: &Event) -> Option<&Value> {
     let is_of_lock = event.function.parse::<LockFunction>().is_ok();
     let mut inside = LOCK_NAMES.iter().filter(|_| is_of_lock);
@@ -176,7 +174,7 @@ fn key_of(event: &Event) -> Option<&Value> {
     event.key.as_ref().or_else(inside)
 }
 
-/// Refuses a history that names one thing in two ways, such as `1` and `"1"`: they would be two.
+/// Rejects a history that spells one key in two ways, such as `1` and `"1"`: they would count as two objects.
 fn check_spelling_of_keys(events: &[Event]) -> Result<(), Malformed> {
     let mut known: HashMap<&Value, &Event> = HashMap::new();
     for event in invocations(events) {
@@ -189,7 +187,7 @@ fn check_spelling_of_keys(events: &[Event]) -> Result<(), Malformed> {
     }
     let mut by_words: HashMap<String, &Value> = HashMap::new();
     for (key, event) in known.into_iter().sorted_by_key(|(_, event)| event.line) {
-        let other = *by_words.entry(words_without_quotes(key)).or_insert(key);
+        let other = *by_words.entry(normalised_text(key)).or_insert(key);
         if other != key {
             let problem = format!(
                 "the `{}` uses {key}, and other operations {other}: write it in the same way wherever it stands",
@@ -201,7 +199,7 @@ fn check_spelling_of_keys(events: &[Event]) -> Result<(), Malformed> {
     Ok(())
 }
 
-/// Refuses a history in which only some events of clients have times, and those are not in order.
+/// Rejects a history in which only some client events have times, if these times are not in order.
 fn check_times(events: &[Event]) -> Result<(), Malformed> {
     let clients = || events.iter().filter(|event| event.client().is_some());
     let has_order = clients().all(|event| event.recorded_index.is_some());
@@ -215,19 +213,17 @@ fn check_times(events: &[Event]) -> Result<(), Malformed> {
     }
 }
 
-/// Refuses a history in which a value was written in one way and read in another, such as `1` and `"1"`. Whoever recorded the
-/// history did that, not the system.
+/// Rejects a history in which a value is written as one type and read as another type, such as `1` and `"1"`. This is a
+/// mistake of the program that recorded the history, not of the system under test.
 fn check_types(events: &[Event]) -> Result<(), Malformed> {
     let written: HashSet<&Value> = invocations(events).flat_map(written_values).collect();
     let Some(example) = written.iter().filter(|value| !value.is_nil()).min() else {
         return Ok(());
     };
     let kinds: HashSet<&str> = written.iter().map(|value| kind_of(value)).collect();
-    // Only needed if there is an answer that nobody wrote.
+    // This map is needed only if an answer contains a value that nobody wrote.
     let by_words = LazyCell::new(|| {
-        let words = written
-            .iter()
-            .map(|value| (words_without_quotes(value), *value));
+        let words = written.iter().map(|value| (normalised_text(value), *value));
         HashMap::<String, &Value>::from_iter(words)
     });
     let has_elements = |event: &Event| matches!(&*event.function, "add" | "append");
@@ -240,10 +236,10 @@ fn check_types(events: &[Event]) -> Result<(), Malformed> {
     for event in answers {
         let answers = read_values(event, has_elements).into_iter();
         for answer in answers.filter(|answer| !answer.is_nil() && !written.contains(answer)) {
-            // Strings by key begin empty.
+            // In the `kv` model, every key begins as an empty string, so a `get` may answer `""`.
             let is_nil = &*event.function != "get"
                 && matches!(answer.as_str(), Some("" | "null" | "nil" | "None" | "NULL"));
-            let meant = match by_words.get(&words_without_quotes(answer)) {
+            let meant = match by_words.get(&normalised_text(answer)) {
                 _ if is_nil => "nil".to_owned(),
                 Some(value) => value.to_string(),
                 None if kinds.contains(kind_of(answer)) => continue,
@@ -259,7 +255,6 @@ fn check_types(events: &[Event]) -> Result<(), Malformed> {
     Ok(())
 }
 
-/// What an invocation writes.
 fn written_values(event: &Event) -> Vec<&Value> {
     match &*event.function {
         "write" | "put" | "add" | "append" | "enqueue" => vec![&event.value],
@@ -276,7 +271,7 @@ fn written_values(event: &Event) -> Vec<&Value> {
     }
 }
 
-/// What an answer says was written: the elements of a list that grows, or the value itself.
+/// The values in an answer that somebody must have written: the elements of a set or list, or the answer itself.
 fn read_values(event: &Event, has_elements: bool) -> Vec<&Value> {
     let steps = match &*event.function {
         "txn" => event.value.as_list().unwrap_or_default(),
@@ -293,13 +288,12 @@ fn read_values(event: &Event, has_elements: bool) -> Vec<&Value> {
     contents.flat_map(split_value).collect()
 }
 
-/// The elements of a list, or the value itself.
 fn split_value(value: &Value) -> std::slice::Iter<'_, Value> {
     let elements = value.as_list().unwrap_or(std::slice::from_ref(value));
     elements.iter()
 }
 
-/// What values of one kind have in common, however they are written.
+/// The type of a value. Integers and decimals count as one type, and so do strings and keywords.
 fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Nil => "nil",
@@ -311,8 +305,8 @@ fn kind_of(value: &Value) -> &'static str {
     }
 }
 
-/// The same for `7`, `"7"` and `"7.0"`, and for `["a"]` and `[:a]`.
-fn words_without_quotes(value: &Value) -> String {
+/// Returns the same text for `7`, `"7"` and `"7.0"`, and the same text for `["a"]` and `[:a]`.
+fn normalised_text(value: &Value) -> String {
     let Some(text) = value.as_str() else {
         return value.to_string().replace(['"', ':'], "");
     };

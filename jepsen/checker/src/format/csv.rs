@@ -1,14 +1,13 @@
-//! Tables, as spreadsheets write them: a header with the names of the fields, then a row for each event.
+//! Reads CSV as spreadsheets write it: a header with the names of the fields, then one row for each event.
 
 use super::fields::{self, Recorded};
 use super::json;
 use crate::{Malformed, Value};
 
-/// What may separate cells.
 const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
 
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
-    // Excel writes the delimiter into a line of its own.
+    // Excel may name the delimiter in an extra first line: `sep=;`.
     if let Some((first, rest)) = text.split_once('\n')
         && first.starts_with("sep=")
     {
@@ -49,7 +48,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
     Ok(events)
 }
 
-/// What a cell says: a JSON value such as `3` or `[1, 2]`, or else text.
+/// Reads a cell as a JSON value, such as `3` or `[1, 2]`, or else as text.
 fn cell_value(cell: &str) -> Value {
     let value = json::read_value(cell);
     value.unwrap_or_else(|_| match cell {

@@ -1,11 +1,12 @@
-//! EDN, as far as histories need it: <https://github.com/edn-format/edn>. Tags are ignored, and sets become lists.
+//! Reads and writes the part of EDN that histories need: <https://github.com/edn-format/edn>. Tags are ignored, and
+//! sets become lists.
 
 use std::io::{self, Write};
 
 use super::fields::{self, Recorded};
 use crate::{History, Malformed, Value};
 
-/// How deep values may nest. The reader is recursive, and histories are flat.
+/// The limit protects the stack, because the reader is recursive. Real histories nest only a few levels deep.
 const MAX_DEPTH: usize = 64;
 
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
@@ -15,7 +16,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
     };
     let mut events = Vec::new();
     reader.skip_space(0)?;
-    // A vector or list of events, or just events.
+    // The events may be enclosed in a vector or a list.
     let closing = match reader.peek() {
         Some('[') => Some(']'),
         Some('(') => Some(')'),
@@ -93,7 +94,7 @@ impl<'t> Reader<'t> {
         Some(character)
     }
 
-    /// Skips white space, commas, comments and discarded values, between values of this depth.
+    /// Skips white space, commas, comments and discarded values. `depth` is the current nesting depth.
     fn skip_space(&mut self, depth: usize) -> Result<(), Malformed> {
         // `#_ #_ 1 2` discards two values.
         let mut discarded = 0u64;
@@ -164,7 +165,6 @@ impl<'t> Reader<'t> {
         }
     }
 
-    /// Reads up to the end of a token.
     fn token(&mut self) -> &'t str {
         let ends = |character: char| {
             character.is_whitespace()

@@ -1,6 +1,5 @@
-//! The log of Jepsen's etcd test, with a line for each event of one cas-register:
-//! `INFO  jepsen.util - PROCESS  :TYPE  :F  VALUE`. Instead of its value, a completion may have an error such as
-//! `:timed-out`.
+//! Reads the log of Jepsen's etcd test. Each line is one event of a single cas-register:
+//! `INFO  jepsen.util - PROCESS  :TYPE  :F  VALUE`. In a completion, `VALUE` may be an error such as `:timed-out`.
 
 use super::edn;
 use super::fields::Recorded;

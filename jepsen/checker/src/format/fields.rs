@@ -1,4 +1,4 @@
-//! The fields of an event, which EDN and JSON have in common.
+//! Converts between an [`Event`] and its map of fields. The EDN, JSON and CSV formats share this code.
 
 use std::sync::Arc;
 
@@ -9,16 +9,15 @@ use crate::lock_operation::LockFunction;
 use crate::value::is_same_name;
 use crate::{Event, EventKind, Malformed, Process, Value};
 
-/// An event as it was read.
 pub(super) struct Recorded {
     pub(super) event: Event,
-    /// In any unit.
+    /// The time as the input has it. Its unit is not known yet.
     pub(super) time: Value,
-    /// The fields that nothing reads, and that may matter.
+    /// The fields that the checker does not understand, but that may affect the verdict.
     pub(super) unread: Vec<(Arc<str>, Value)>,
 }
 
-/// Functions that models know. Some programs write them in other letters.
+/// The functions that the models know. They are recognised in upper and lower case.
 const FUNCTIONS: [&str; 15] = [
     "read", "write", "cas", "get", "put", "append", "add", "enqueue", "dequeue", "txn", "acquire",
     "release", "renew", "cancel", "revoke",
@@ -148,7 +147,7 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         value,
         error: optional("error").cloned(),
         time_ns: None,
-        // Other programs may mean something else by it.
+        // A `node` that is not a string is no error: other programs may use this field for something else.
         node: optional("node").and_then(Value::as_str).map(Arc::from),
         request: words("request")?,
         position: position.transpose()?,
@@ -165,7 +164,7 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
     })
 }
 
-/// The HTTP status of an error, and its field: `{"status": 409}`, `{"http_code": "409 Conflict"}`.
+/// Finds an HTTP error status and its field name: `{"status": 409}`, `{"http_code": "409 Conflict"}`.
 fn find_http_status(fields: &Value) -> Option<(&str, u64)> {
     let mut entries = fields.entries().iter();
     entries.find_map(|(name, value)| {
@@ -180,17 +179,17 @@ fn find_http_status(fields: &Value) -> Option<(&str, u64)> {
     })
 }
 
-/// What an operation did that was answered with this HTTP status. After a timeout or an error of the server, nobody knows.
+/// The outcome of an operation that got this HTTP status. After a timeout or a server error, the outcome is unknown.
 fn outcome_of_http_status(status: u64, function: &str) -> EventKind {
     match status {
         408 | 500.. => EventKind::Info,
-        // There is nothing to read.
+        // The read succeeded, and found nothing.
         404 if matches!(function, "read" | "get" | "dequeue") => EventKind::Ok,
         _ => EventKind::Fail,
     }
 }
 
-/// The fields of an event, in reading order. `name` turns a type, a function or a process name into a value.
+/// Lists the fields of an event for output. `name` turns a type, a function or a process name into a value.
 pub(super) fn fields(
     event: &Event,
     name: impl Fn(&Arc<str>) -> Value,

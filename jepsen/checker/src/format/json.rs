@@ -1,4 +1,4 @@
-//! JSON: events one after the other, one on each line or with line breaks within them, or an array of events.
+//! Reads and writes histories as JSON.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::fields::{self, Recorded};
 use crate::{Event, History, Malformed, Value};
 
-/// Reads events, which may be in an array, and may have line breaks within them, as `jq` writes them.
+/// Reads a sequence or an array of events. An event may span several lines, as in the output of `jq`.
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
     let mut cursor = Cursor {
         rest: text,
@@ -18,7 +18,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
     };
     let is_array = cursor.take('[');
     let mut events = Vec::new();
-    // Whether there is one value on each line. Then an error belongs to the line itself, and not to what follows it.
+    // True while every value has its own line. An error is then reported at the line where its value begins.
     let mut has_lines = true;
     loop {
         // Some programs end their lines with a comma.
@@ -70,10 +70,10 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
     }
 }
 
-/// What begins each value of a JSON text sequence (RFC 7464).
+/// The character before each value of a JSON text sequence (RFC 7464).
 const RECORD_SEPARATOR: char = '\u{1e}';
 
-/// The events, if a value is an object around them: `{"history": [...]}`.
+/// Returns the list of events if `value` is an object that wraps them: `{"history": [...]}`.
 fn list_of_events(value: &Value) -> Option<&[Value]> {
     if value.field_in_any_spelling("process").is_some() {
         return None;
@@ -87,7 +87,6 @@ fn list_of_events(value: &Value) -> Option<&[Value]> {
     list.as_list()
 }
 
-/// The part of a text that has not been read.
 struct Cursor<'t> {
     rest: &'t str,
     line: u64,
@@ -104,7 +103,7 @@ impl Cursor<'_> {
         self.advance(self.rest.len() - self.rest.trim_start().len());
     }
 
-    /// Reads this letter, if it comes next, and the space around it.
+    /// Skips white space, then `letter` and more white space if `letter` comes next. Returns whether it came next.
     fn take(&mut self, letter: char) -> bool {
         self.skip_space();
         let is_next = self.rest.starts_with(letter);
@@ -140,7 +139,7 @@ impl Serialize for Value {
             Value::Nil => serializer.serialize_unit(),
             Value::Bool(truth) => serializer.serialize_bool(*truth),
             Value::Integer(number) => serializer.serialize_i64(*number),
-            // Other numbers, such as ratios, become strings.
+            // Numbers that JSON cannot express, such as ratios, become strings.
             Value::Decimal(number) => match RawValue::from_string(number.to_string()) {
                 Ok(number) => number.serialize(serializer),
                 Err(_) => serializer.serialize_str(number),
@@ -159,13 +158,13 @@ pub fn read_value(text: &str) -> Result<Value, String> {
     serde_json::from_str(text).map_err(|error| format!("this is no JSON value: {error}"))
 }
 
-/// How deep values may nest. Reading is recursive, and histories are flat.
+/// The limit protects the stack, because reading is recursive. Real histories nest only a few levels deep.
 const MAX_DEPTH: usize = 64;
 
 /// Numbers keep all their digits, and a repeated field is an error.
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // Only the text of a number is exact.
+        // Take the raw text, because parsing a number as a float would round it.
         let raw = <&'de RawValue>::deserialize(deserializer)?.get();
         let read = match raw.as_bytes().first() {
             Some(b'[' | b'{') if depth(raw) > MAX_DEPTH => {
@@ -180,7 +179,7 @@ impl<'de> Deserialize<'de> for Value {
             Some(b'n') => Ok(Value::Nil),
             _ => Ok(Value::number(raw).unwrap_or_else(|| Value::Decimal(raw.into()))),
         };
-        // The position is one within this value.
+        // Remove the position from the message: it is relative to this value, not to the file.
         read.map_err(|error| {
             let error = error.to_string();
             let (words, _) = error.split_once(" at line ").unwrap_or((&error, ""));
@@ -189,7 +188,7 @@ impl<'de> Deserialize<'de> for Value {
     }
 }
 
-/// How deep lists and objects nest in a JSON text.
+/// The deepest nesting of arrays and objects in a JSON text.
 fn depth(text: &str) -> usize {
     let (mut depth, mut deepest, mut in_string, mut is_escaped) = (0usize, 0, false, false);
     for byte in text.bytes() {
@@ -209,7 +208,6 @@ fn depth(text: &str) -> usize {
     deepest
 }
 
-/// Reads the fields of an object.
 struct Object;
 
 impl<'de> Visitor<'de> for Object {

@@ -1,5 +1,5 @@
-//! Operations on locks as programs write them: with arguments and answers beside `value`, and with an `ok` that says that
-//! nothing was acquired.
+//! Normalises lock operations that other programs recorded. Such programs may put arguments and answers next to `value`
+//! instead of inside it, and may write `ok` although the answer says that nothing was acquired.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use crate::lock_operation::{
 use crate::value::is_same_name;
 use crate::{EventKind, Value};
 
-/// Fields of arguments and answers.
+/// The fields that the arguments and answers of lock operations may have.
 const FIELDS: [&str; 10] = [
     "lease", "owner", "token", "ttl_ms", "mode", "permits", "limit", "locks", "granted", "was_held",
 ];
 
-/// Fields that say whether an operation succeeded, with its function if they say that of one only: a release can answer that
-/// the lock is not `locked` any more.
+/// Fields that say whether an operation succeeded. Some have this meaning for only one function, which is named next to
+/// them. For example, `locked: false` is a failure for an acquire, but a success for a release.
 const SUCCESS: [(&str, Option<&str>); 8] = [
     ("acquired", Some("acquire")),
     ("locked", Some("acquire")),
@@ -30,10 +30,10 @@ const SUCCESS: [(&str, Option<&str>); 8] = [
 
 const ERRORS: [&str; 3] = ["error", "err", "exception"];
 
-/// Sentences about how an operation went.
+/// Fields with free text about the outcome of an operation.
 const REMARKS: [&str; 2] = ["message", "msg"];
 
-/// Whether this is a field of an operation on locks.
+/// Whether `name` is a known field of lock operations.
 pub(super) fn is_known(name: &str) -> bool {
     let others = OTHER_NAMES.iter().map(|(_, other)| other);
     let mut known = FIELDS
@@ -46,7 +46,7 @@ pub(super) fn is_known(name: &str) -> bool {
     known.any(|known| is_same_name(known, name))
 }
 
-/// What an answer says about success: its value, the remarks in it, and whether it has what a successful operation answers.
+/// Lists the parts of an answer that may show success or failure: its value, its remarks, and its result fields.
 pub(super) fn answers(answer: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let results = answer.entries().iter().filter_map(|(name, value)| {
         let name = name.as_str()?;
@@ -66,7 +66,7 @@ pub(super) fn answers(answer: &Value) -> impl Iterator<Item = (&str, &Value)> {
         };
         is_result.then_some((name, value))
     });
-    // If a part says no, the whole does not say yes.
+    // Leave out the whole answer if it has a `value` or a part that says no: a map would count as a yes.
     let mut parts = answer.entries().iter();
     let has_answer =
         parts.any(|(name, part)| name.as_str() == Some("value") || says_no_in_words(part));
@@ -79,7 +79,7 @@ fn says_no_in_words(answer: &Value) -> bool {
 }
 
 /// Moves the fields of nested maps into `value`. Many programs log the whole answer of a service, such as
-/// `{"response": {"acquired": false}}`, or write it as JSON in a text. If a name is there twice, the outer one counts.
+/// `{"response": {"acquired": false}}`, also as a JSON string. If a name occurs twice, the outer field wins.
 pub(super) fn unwrap_nested(event: &Value) -> Value {
     let (mut values, mut nested, mut beside) = (Vec::new(), Vec::new(), Vec::new());
     for (name, field) in event.entries() {
@@ -103,7 +103,7 @@ pub(super) fn unwrap_nested(event: &Value) -> Value {
         collect_fields(&map, &mut inside);
     }
     if !inside.is_empty() {
-        // The last one of a name counts.
+        // `Value::map` keeps the last entry of each name, so put outer fields and non-nil fields last.
         inside.reverse();
         inside.sort_by_key(|(_, field)| !field.is_nil());
         beside.push(("value".into(), Value::map(inside)));
@@ -111,7 +111,7 @@ pub(super) fn unwrap_nested(event: &Value) -> Value {
     Value::map(beside)
 }
 
-/// The fields of a map, and then those of the maps in it.
+/// Appends the plain fields of `map` to `fields`, and then the fields of its nested maps.
 fn collect_fields(map: &Value, fields: &mut Vec<(Value, Value)>) {
     let mut nested = Vec::new();
     for (name, field) in map.entries() {
@@ -125,7 +125,8 @@ fn collect_fields(map: &Value, fields: &mut Vec<(Value, Value)>) {
     }
 }
 
-/// A map that only groups fields, also if it is JSON in a text or the only row of a table. An owner or an error can be a map itself.
+/// Returns `field` as a map if it only groups other fields. The map may be a JSON string, or the only element of a
+/// list. Known fields such as `owner` and `error` are not unwrapped, because their own value may be a map.
 fn read_nested(name: &Value, field: &Value) -> Option<Value> {
     let name = name.as_str()?;
     let is_lock = LOCK_NAMES[1..].iter().any(|lock| is_same_name(lock, name));
@@ -140,16 +141,15 @@ fn read_nested(name: &Value, field: &Value) -> Option<Value> {
     matches!(map, Value::Map(_)).then_some(map)
 }
 
-/// An event on locks as its fields say it.
 pub(super) struct LockEvent {
     pub(super) lock: Option<Value>,
     pub(super) value: Value,
     pub(super) kind: EventKind,
-    /// The field by which an `ok` release says no. It may have failed, or the lock was not held.
+    /// The field in which an `ok` release says no. Either the release failed, or the lock was not held.
     pub(super) refusal: Option<Arc<str>>,
 }
 
-/// Reads the fields of an event on locks. `None` if its function is about something else.
+/// Reads the fields of a lock event. `None` if `function` is not a lock function.
 pub(super) fn read(fields: &Value, function: &str, kind: EventKind) -> Option<LockEvent> {
     function.parse::<LockFunction>().ok()?;
     let value = fields.field_in_any_spelling("value").cloned();
@@ -172,7 +172,7 @@ pub(super) fn read(fields: &Value, function: &str, kind: EventKind) -> Option<Lo
     })
 }
 
-/// The milliseconds of a duration with a unit, such as `"ttl": "15s"` or `"leaseTime": "2m"`.
+/// Converts a TTL with a unit, such as `"ttl": "15s"` or `"leaseTime": "2m"`, to milliseconds.
 pub(super) fn read_lifetime(name: &str, duration: &Value) -> Option<Value> {
     let lower = name.to_ascii_lowercase();
     let is_lifetime = lower.starts_with("ttl") || lower.starts_with("lease");
@@ -183,7 +183,7 @@ pub(super) fn read_lifetime(name: &str, duration: &Value) -> Option<Value> {
     Some(Value::Integer(i64::try_from(duration.as_millis()).ok()?))
 }
 
-/// Adds the fields beside `value` to it. A value that is no map keeps its name.
+/// Merges the lock fields next to `value` into `value`. If `value` is not a map, it becomes the entry `value`.
 fn with_fields_beside(value: Value, fields: &Value) -> Value {
     // The lock and the error have fields of their own in the event.
     let is_field = |name: &str| {
@@ -206,13 +206,13 @@ fn with_fields_beside(value: Value, fields: &Value) -> Value {
     }
 }
 
-/// The entry of a value that is no map, in a map. A number is a fencing token.
+/// The map entries for a `value` that is not a map: `value`, and also `token` if it is a whole number from 0.
 fn name_value(value: &Value) -> impl Iterator<Item = (Value, Value)> + use<> {
     let token = value.as_count().map(|_| ("token".into(), value.clone()));
     std::iter::once(("value".into(), value.clone())).chain(token)
 }
 
-/// The field by which an answer says no: it is `false`, or an error.
+/// The name of the field in which an answer says no: a field that is `false`, or that holds an error.
 fn find_refusal<'a>(function: &str, answer: &'a Value) -> Option<&'a str> {
     let says_no = |(name, of): &(&'static str, Option<&str>)| {
         let is_no = of.is_none_or(|of| of == function)

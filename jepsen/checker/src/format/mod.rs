@@ -9,13 +9,14 @@
 //!
 //! # Fields of EDN and JSON events
 //!
-//! `process`, `type` (`invoke`, `ok`, `fail`, `info`) and `f` are required. A `process` is a number, or a name; events of
-//! `nemesis` are shown but not checked. `value`, `key`, `error`, `time` (nanoseconds, unless it is certainly another
-//! [`TimeUnit`]), `node`, `index`, `request` (a string) and `position` (`"index.ordinal"`) are optional. Other fields are
-//! ignored, unless they look like a misspelled one. Operations on locks may have `lock` or `name` in place of `key`.
+//! `process`, `type` (`invoke`, `ok`, `fail`, `info`) and `f` are required. A `process` is a number or a name. Events
+//! of `nemesis` are shown but not checked. `value`, `key`, `error`, `time`, `node`, `index`, `request` (a string) and
+//! `position` (`"index.ordinal"`) are optional. `time` is in nanoseconds, unless it clearly has another [`TimeUnit`].
+//! Other fields are ignored, unless they look like a misspelling of a field above. Lock operations may have `lock` or
+//! `name` in place of `key`.
 //!
-//! Events that are out of order are sorted by `index`, or else by `time`, if all have one. If all values are
-//! `[key value]` tuples, as Jepsen's `independent` makes them, the keys are moved to `key`.
+//! Events that are out of order are sorted by `index`, or else by `time`, if all events have that field. If all values
+//! are `[key value]` tuples, as Jepsen's `independent` makes them, the keys are moved to `key`.
 
 mod conventions;
 mod csv;
@@ -47,7 +48,7 @@ pub use unread::{Doubt, UnclearField};
 #[strum(serialize_all = "lowercase", parse_err_ty = String, parse_err_fn = unknown_format)]
 pub enum Format {
     Edn,
-    /// A JSON object on each line, or an array of them.
+    /// One JSON object on each line, or one array of objects.
     #[strum(to_string = "jsonl")]
     JsonLines,
     /// A table with a header, as spreadsheets write it.
@@ -59,12 +60,11 @@ pub enum Format {
 #[derive(Clone, Debug)]
 pub struct Reading {
     pub history: History,
-    /// What was changed to read it: `events sorted by time`.
+    /// Notes on how the input was adjusted, such as `events sorted by time`.
     pub notes: Vec<String>,
-    /// The units that its times can have, first the one that was used. Several if that is in doubt, and none if there are
-    /// no times.
+    /// The possible units of the times. The first unit was used. Empty if the history has no times.
     pub time_units: Vec<TimeUnit>,
-    /// Fields that may change the verdict, and that were ignored, by line.
+    /// Fields that were ignored although they may change the verdict, sorted by line.
     pub unclear_fields: Vec<UnclearField>,
 }
 
@@ -83,8 +83,8 @@ impl Format {
         read.map(|read| read.history)
     }
 
-    /// Reads a history that another program wrote, and refuses one that can mean two things. Without a unit, that of the times
-    /// is recognised.
+    /// Reads a history that another program wrote, and rejects it if it is ambiguous. If `time_unit` is `None`, the
+    /// unit is guessed from the times.
     pub fn read_with(
         self,
         input: &[u8],
@@ -130,10 +130,10 @@ impl Format {
             notes.push("keys from [key value] tuples".to_owned());
         }
         check(&events)?;
-        // An order in which a process would answer before it asks is not the right one.
+        // Keep the original order if sorting makes the history malformed, such as a completion before its invocation.
         let sorted = conventions::sorted(&events).and_then(|(sorted, note)| {
             let history = History::new(sorted, fail_meaning).ok()?;
-            conventions::has_ends(&history).then_some((history, note))
+            conventions::has_completion_times(&history).then_some((history, note))
         });
         let history = match sorted {
             Some((history, note)) => {

@@ -1,4 +1,4 @@
-//! Recognises fields under other names, and misspelled ones.
+//! Recognises fields that are misspelled, or that have an alternative name.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::sync::Arc;
 use crate::value::is_same_name;
 use crate::{EventKind, Value};
 
-/// A name without spaces around it, and without the colon that programs leave when they write EDN as JSON.
+/// Trims spaces and a leading colon. Programs leave the colon in a name when they convert EDN to JSON.
 pub(super) fn strip_colon(name: &str) -> &str {
     let name = name.trim();
     name.strip_prefix(':').unwrap_or(name)
 }
 
-/// The field that probably has another name, and that name, in an event without `value` or `key`. `unread` are the fields
-/// that nothing reads.
+/// Finds a field that the event lacks and that is probably misspelled. Returns the correct name, and the name that the
+/// event seems to use instead, if any. `unread` are the fields that the checker does not understand.
 pub(super) fn find_misspelled<'f>(
     fields: &'f Value,
     kind: EventKind,
@@ -42,7 +42,7 @@ pub(super) fn find_misspelled<'f>(
         let others = ["val", "v", "result", "output", "answer", "arg", "input"];
         let found = closest("value", &others);
         let found = found.or_else(|| unread.first().map(|(name, _)| &**name));
-        // A read may leave out that it found nothing, and models say more about the others.
+        // A read that found nothing may omit `value`. For `cas` and `txn`, the models give a better error message.
         let says_nothing = kind == EventKind::Invoke && !matches!(function, "cas" | "txn");
         if found.is_some() || says_nothing {
             return Some(("value", found));
@@ -57,33 +57,32 @@ pub(super) fn find_misspelled<'f>(
     })
 }
 
-/// The fields of an event.
 const KNOWN: [&str; 11] = [
     "process", "type", "f", "key", "value", "error", "time", "node", "index", "request", "position",
 ];
 
-/// Whether this is a field of all events.
+/// Whether `name` is a field that any event may have.
 pub(super) fn is_known(name: &str) -> bool {
     let mut known = KNOWN.iter().chain(&TIMES);
     known.any(|known| is_same_name(known, name))
 }
 
-/// The names of `time`.
+/// The accepted names of the field `time`.
 pub(super) const TIMES: [&str; 3] = ["time", "timestamp", "ts"];
 
-/// Other names for `key`, of operations on data.
+/// Alternative names of `key` in operations on data, such as `read` and `write`.
 pub(super) const OTHER_KEYS: [&str; 8] = [
     "k", "register", "reg", "object", "resource", "row", "item", "topic",
 ];
 
-/// Other names for the fields that every event has.
+/// Alternative names of the required fields.
 const OTHER_NAMES: [(&str, &str); 3] = [
     ("process", "client thread worker proc pid"),
     ("type", "kind event phase status state"),
     ("f", "op function func operation action fn method"),
 ];
 
-/// The field that is probably this one, under another name.
+/// Finds the field that probably is the required field `wanted` under another name.
 pub(super) fn find_other_name<'f>(fields: &'f Value, wanted: &str) -> Option<&'f str> {
     let others = OTHER_NAMES.iter().find(|(name, _)| *name == wanted);
     let others = others.map_or("", |(_, others)| others);

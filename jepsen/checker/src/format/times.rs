@@ -1,5 +1,5 @@
-//! The unit of the times in a history. Tools write seconds, milliseconds, microseconds or nanoseconds, and call all of
-//! them `time`.
+//! Finds the unit of the times in a history. Tools write seconds, milliseconds, microseconds or nanoseconds, and always
+//! call the field `time`.
 
 use std::collections::HashMap;
 use std::time::UNIX_EPOCH;
@@ -10,7 +10,7 @@ use strum::{Display, EnumString, VariantArray};
 use super::fields::Recorded;
 use crate::{EventKind, Malformed, Value};
 
-/// Each unit is the number of its nanoseconds.
+/// A unit of time. The discriminant is the length of the unit in nanoseconds.
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq, Hash, VariantArray)]
 #[strum(parse_err_ty = String, parse_err_fn = unknown_unit)]
 pub enum TimeUnit {
@@ -20,7 +20,7 @@ pub enum TimeUnit {
     Milliseconds = 1_000_000,
     #[strum(to_string = "us")]
     Microseconds = 1_000,
-    /// `ns`, as Jepsen writes them.
+    /// The unit that Jepsen writes.
     #[strum(to_string = "ns")]
     Nanoseconds = 1,
 }
@@ -29,19 +29,19 @@ fn unknown_unit(name: &str) -> String {
     format!("there is no unit {name:?} of time; use s, ms, us or ns")
 }
 
-/// The shortest and the longest time, in seconds, that the usual operation of a system can take.
-const USUAL_SECONDS: std::ops::Range<f64> = 2e-6..100.0;
-/// Faster operations than this make nanoseconds doubtful: they may be microseconds.
+/// The range in which the median duration of an operation is plausible.
+const OPERATION_SECONDS: std::ops::Range<f64> = 2e-6..100.0;
+/// If the median duration is below this number, the unit may also be microseconds instead of nanoseconds.
 const SURELY_NANOSECONDS: f64 = 100_000.0;
 /// From 2001 to 2100, in seconds since 1970.
 const TODAY_SECONDS: std::ops::Range<f64> = 978_307_200.0..4_102_444_800.0;
-/// From 2020 to 2035. Few machines have run for just as many nanoseconds.
+/// From 2020 to 2035. It is unlikely that a machine's uptime in nanoseconds happens to fall into this range.
 const RECENT_SECONDS: std::ops::Range<f64> = 1_577_836_800.0..2_051_222_400.0;
-/// The shortest and the longest time, in seconds, that a whole history can take.
-const WHOLE_SECONDS: std::ops::Range<f64> = 1.0..1e6;
+/// The range in which the duration of a whole history is plausible.
+const HISTORY_SECONDS: std::ops::Range<f64> = 1.0..1e6;
 
-/// The number that a text writes, or the seconds since 1970 of a date and time, such as `2026-12-24T06:00:00.5Z`; any
-/// other value as it is.
+/// Converts a text to a number. A date such as `2026-12-24T06:00:00.5Z` becomes seconds since 1970. Any other value is
+/// returned unchanged.
 pub(super) fn read_time(time: &Value) -> Value {
     let Value::Text(text) = time else {
         return time.clone();
@@ -57,7 +57,7 @@ pub(super) fn read_time(time: &Value) -> Value {
     read.unwrap_or_else(|| time.clone())
 }
 
-/// A date and time without its `+01:00`, and how many seconds that is ahead of UTC.
+/// Splits an offset such as `+01:00` from a date. Returns the rest, and the offset in seconds ahead of UTC.
 fn split_offset(date: &str) -> Option<(&str, i64)> {
     let at = date
         .rfind(['+', '-'])
@@ -71,7 +71,6 @@ fn split_offset(date: &str) -> Option<(&str, i64)> {
     Some((date.trim_end(), if is_behind { -seconds } else { seconds }))
 }
 
-/// A number, or `None` for any other value.
 pub(super) fn as_number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
@@ -80,8 +79,8 @@ pub(super) fn as_number(value: &Value) -> Option<f64> {
     }
 }
 
-/// Sets the times of all events. Returns the units that are possible, first the one that was used; none if there are no
-/// times.
+/// Sets `time_ns` of all events. Returns the possible units, of which the first was used. Returns no unit if the
+/// history has no times.
 pub(super) fn set_times(
     recorded: &mut [Recorded],
     unit: Option<TimeUnit>,
@@ -111,13 +110,13 @@ pub(super) fn set_times(
     Ok(units)
 }
 
-/// The exact number of nanoseconds.
+/// Converts a time to nanoseconds without floating-point rounding. `factor` is the nanoseconds per unit.
 fn in_nanoseconds(time: &Value, factor: u64) -> Option<u64> {
     match time {
         Value::Integer(number) => u64::try_from(*number).ok()?.checked_mul(factor),
         Value::Decimal(number) => {
             let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-            // Parts of a nanosecond do not matter.
+            // Fractions of a nanosecond are dropped.
             let digits = format!("{fraction:0<9.9}");
             let (whole, digits): (u64, u64) = (whole.parse().ok()?, digits.parse().ok()?);
             let part = u128::from(digits) * u128::from(factor) / 1_000_000_000;
@@ -127,21 +126,21 @@ fn in_nanoseconds(time: &Value, factor: u64) -> Option<u64> {
     }
 }
 
-/// The units that these times can have, the likeliest first. Only one if there is no doubt.
+/// The units that these times can have, the most likely unit first.
 fn find_possible_units(recorded: &[Recorded], times: &[Option<f64>]) -> Vec<TimeUnit> {
-    let usual = usual_duration(recorded, times);
+    let usual = median_duration(recorded, times);
     let is_whole = times.iter().flatten().all(|time| time.fract() == 0.0);
     let in_seconds = |unit: TimeUnit, time: f64| time * (unit as u64) as f64 / 1e9;
     let may_be = |unit: &TimeUnit| match (*unit, usual) {
-        // Nobody measures parts of a nanosecond.
+        // Nobody measures fractions of a nanosecond.
         (TimeUnit::Nanoseconds, _) if !is_whole => false,
         (_, None) => true,
-        // Operations that begin and end in the same unit of time.
+        // Most operations take less than one unit, so the unit must be coarse.
         (unit, Some(0.0)) => matches!(unit, TimeUnit::Seconds | TimeUnit::Milliseconds),
-        (unit, Some(usual)) => USUAL_SECONDS.contains(&in_seconds(unit, usual)),
+        (unit, Some(usual)) => OPERATION_SECONDS.contains(&in_seconds(unit, usual)),
     };
     let mut units: Vec<TimeUnit> = TimeUnit::VARIANTS.iter().copied().filter(may_be).collect();
-    // Wall-clock times tell their unit by their size.
+    // The size of a wall-clock time shows its unit.
     let (first, last) = times
         .iter()
         .flatten()
@@ -159,16 +158,16 @@ fn find_possible_units(recorded: &[Recorded], times: &[Option<f64>]) -> Vec<Time
         let is_certain = unit == TimeUnit::Nanoseconds
             || !units.contains(&TimeUnit::Nanoseconds)
             || is_within(&RECENT_SECONDS, unit)
-                && WHOLE_SECONDS.contains(&takes(unit))
-                && !WHOLE_SECONDS.contains(&takes(TimeUnit::Nanoseconds));
-        // They may also be nanoseconds since a machine began.
+                && HISTORY_SECONDS.contains(&takes(unit))
+                && !HISTORY_SECONDS.contains(&takes(TimeUnit::Nanoseconds));
+        // The times may also be nanoseconds since the machine started.
         return if is_certain {
             vec![unit]
         } else {
             vec![unit, TimeUnit::Nanoseconds]
         };
     }
-    // They are nanoseconds by convention.
+    // By convention, times are in nanoseconds, so prefer that unit.
     if units.is_empty() || units.contains(&TimeUnit::Nanoseconds) {
         units.retain(|unit| *unit != TimeUnit::Nanoseconds);
         units.insert(0, TimeUnit::Nanoseconds);
@@ -176,14 +175,14 @@ fn find_possible_units(recorded: &[Recorded], times: &[Option<f64>]) -> Vec<Time
             units.truncate(1);
         }
     } else if is_whole {
-        // Unlikely, but it is the convention.
+        // Nanoseconds are unlikely here, but remain possible because they are the convention.
         units.push(TimeUnit::Nanoseconds);
     }
     units
 }
 
-/// The median time of an operation. `None` if completions repeat the time of the invocation, as some programs write them.
-fn usual_duration(recorded: &[Recorded], times: &[Option<f64>]) -> Option<f64> {
+/// The median duration of the operations. `None` if all completions repeat the time of their invocation.
+fn median_duration(recorded: &[Recorded], times: &[Option<f64>]) -> Option<f64> {
     let mut began = HashMap::new();
     let mut durations = Vec::new();
     for (Recorded { event, .. }, time) in recorded.iter().zip(times) {
@@ -210,7 +209,7 @@ mod tests {
     use crate::FailMeaning;
     use crate::format::Format;
 
-    /// The times of operations that follow each other, and the units that they can have.
+    /// Each row has the times of two consecutive operations, and the units that these times can have.
     const TIMES: &str = r#"
         1766500000000 1766500000010 1766500005000 1766500005010    | ms
         1766500000 1766500001 1766500005 1766500006                | s

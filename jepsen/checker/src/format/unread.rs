@@ -1,4 +1,5 @@
-//! Fields that nothing reads although they may matter: `shard` may name a lock, and `got_lock` say whether it was acquired.
+//! Finds fields that the checker does not understand, but that may affect the verdict. For example, `shard` may name a
+//! lock, and `got_lock` may say whether the lock was acquired.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,18 +13,18 @@ use crate::lock_operation::{LockFunction, find_no, is_nothing, read_flag};
 use crate::value::is_same_name;
 use crate::{Event, EventKind, Process, Value};
 
-/// Fields of logs that never say what an operation does.
+/// Common log fields that never say what an operation does.
 const IRRELEVANT: &str = "app attempt attempts caller client client_id client_ip commit correlation_id duration duration_ms \
                           elapsed elapsed_ms endpoint env environment goroutine host host_name hostname ip latency \
                           latency_ms latency_us level logger message module msg node_id op_id pid pod port region req_id \
                           request_id retries retry run_id seed server service source span_id test thread thread_id thread_name \
                           timeout timeout_ms took trace_id url version wait wait_ms worker worker_id zone";
 
-/// What programs call `was_held`. It can also mean that the lock is still held, so it is not read. A release that answers only a
-/// number usually counts deleted keys.
+/// Names that programs use for `was_held`. They are not read as `was_held`, because they can also mean that the lock is
+/// still held. `value` is listed because a release that answers only a number usually counts deleted keys.
 const WAS_HELD: &str = "value deleted removed held existed exists found owned was_locked was_owner";
 
-/// A field that nothing reads, or that can mean two things.
+/// A field that the checker does not understand, or that is ambiguous.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnclearField {
     pub name: Arc<str>,
@@ -31,20 +32,20 @@ pub struct UnclearField {
     pub doubt: Doubt,
 }
 
-/// What a field may say.
+/// What an unclear field may mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
-    /// It differs between operations, and may name what they use.
+    /// The field differs between operations, so it may name their object.
     Object,
-    /// The events are not in its order.
+    /// The field may give the true order of the events, and the events are not sorted by it.
     Order,
-    /// It is the same in all operations on locks, and may still say how they hold them.
+    /// The field is the same in all lock operations, but may still say in which mode they hold the lock.
     Mode,
-    /// Only one `acquire` has it, and others may release in its name.
+    /// Only one `acquire` has the field. It may name a holder, on whose behalf other clients release the lock.
     Holder,
 }
 
-/// The fields of an event that nothing reads, and that may matter.
+/// The fields of an event that the checker does not understand, except the [`IRRELEVANT`] fields.
 pub(super) fn find_unread(fields: &Value, function: &str) -> Vec<(Arc<str>, Value)> {
     let is_lock = function.parse::<LockFunction>().is_ok();
     let value = fields.field_in_any_spelling("value").filter(|_| is_lock);
@@ -61,33 +62,32 @@ pub(super) fn find_unread(fields: &Value, function: &str) -> Vec<(Arc<str>, Valu
     unread.collect()
 }
 
-/// What is known of a field.
 #[derive(Default)]
 struct Field<'r> {
-    /// The value in the first invocation that has it, and the line.
+    /// The value in the first invocation that has the field, and the line of that invocation.
     first: Option<(&'r Value, u64)>,
     /// The line of the first invocation with another value.
     differs: Option<u64>,
-    /// Some operation ends with another value than it began with, so the field does not name what it uses.
+    /// Whether the value changes between an invocation and its completion. If so, the field does not name an object.
     changes: bool,
-    /// How many events have a number or a time in it, and the last one.
+    /// How many events have a number or a time in this field. `last` is the latest of these numbers.
     numbers: usize,
     last: f64,
-    /// The line at which it falls.
+    /// The first line at which the number is smaller than the number before.
     falls: Option<u64>,
     is_of_lock: bool,
-    /// How many invocations of `acquire` have it.
+    /// How many invocations of `acquire` have the field.
     acquires: usize,
 }
 
-/// What successful operations on locks answer in a field.
+/// The values that one field has in the `ok` answers of lock operations.
 #[derive(Default)]
 struct Answers {
-    /// The events that say no or nothing, with their word for it, or else the answer.
+    /// The events whose value is empty or says no. Each comes with its word for no, or else with its value.
     no: Vec<(usize, Value)>,
-    /// Zeros may be fencing tokens.
+    /// The events whose value is 0. A 0 may mean no, but may also be a fencing token.
     zeros: Vec<usize>,
-    /// There is a number above 1, or something larger, so 0 and 1 do not mean no and yes.
+    /// Whether some value is a number above 1, or a map. If so, 0 and 1 do not mean no and yes.
     has_count: bool,
     has_yes: bool,
 }
@@ -112,7 +112,8 @@ impl Answers {
         }
     }
 
-    /// The events that may have failed, of this many. If all answers are equal, only the name of the field tells.
+    /// Returns the events that may really be failures. `events` is the number of `ok` answers of this function. If all
+    /// answers are equal, only the `name` of the field can show a failure.
     fn find_refusals(&self, is_release: bool, name: &str, events: usize) -> Vec<usize> {
         let mut names = WAS_HELD.split(' ');
         let may_be_held = is_release && names.any(|other| is_same_name(other, name));
@@ -124,12 +125,12 @@ impl Answers {
         let words = self.no.iter().filter(|(_, said)| is_word(said)).count();
         let says_no = words > 0;
         let is_refusal = |said: &Value| {
-            // The first `acquire` usually succeeds, whatever its word for that.
+            // The first `acquire` usually succeeds, so the first word seen may be this program's word for success.
             let differs = Some(said) != first;
             if is_word(said) {
                 differs || self.has_yes || words < events || may_be_held
             } else {
-                // Null may be a success if others answer `busy`.
+                // Null may mean success if other answers say `busy`.
                 !says_no && (differs || self.has_yes)
             }
         };
@@ -140,7 +141,7 @@ impl Answers {
     }
 }
 
-/// Marks answers that may say no, although the program that recorded them wrote `ok`.
+/// Sets `refusal` in answers that may mean a failure, although the program that recorded them wrote `ok`.
 pub(super) fn mark_refusals(recorded: &mut [Recorded]) {
     let mut answers: IndexMap<(&str, &str), Answers> = IndexMap::new();
     let mut successes: HashMap<&str, usize> = HashMap::new();
@@ -168,7 +169,7 @@ pub(super) fn mark_refusals(recorded: &mut [Recorded]) {
     }
 }
 
-/// The fields that may change the verdict, by line.
+/// Finds the fields that may change the verdict, sorted by line.
 pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
     let mut fields: IndexMap<&str, Field<'_>> = IndexMap::new();
     let mut pending: HashMap<&Process, &Recorded> = HashMap::new();
@@ -224,7 +225,7 @@ pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
     unclear.sorted_by_key(|field| field.line).collect()
 }
 
-/// The argument of an `acquire`, if it is none that has names.
+/// The unnamed argument of an `acquire`, such as a bare number, under the name `value`.
 fn argument(event: &Event) -> Option<(&str, &Value)> {
     let is_acquire = event.kind == EventKind::Invoke && &*event.function == "acquire";
     let alone = match &event.value {

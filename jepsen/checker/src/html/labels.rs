@@ -1,9 +1,9 @@
-//! Labels that fit into small places, and the details that appear when the reader points at something.
+//! Builds the texts of the timeline: short labels, and the details that appear under the mouse pointer.
 
 use crate::explain::place_words;
 use crate::{EventIndex, History, OperationId, OperationOutcome, Value};
 
-/// Cuts a text to a number of characters; empty if hardly any fit.
+/// Shortens a text to `most` characters. Returns an empty text if it must be cut and `most` is below 3.
 pub(super) fn shorten(text: &str, most: u32) -> String {
     let most = most as usize;
     if text.chars().count() <= most {
@@ -29,7 +29,7 @@ pub(super) fn event(history: &History, index: EventIndex) -> String {
     }
 }
 
-/// What a named process did.
+/// Describes an event of a named process, such as a fault.
 pub(super) fn remark(history: &History, index: EventIndex) -> String {
     let event = history.event(index);
     match &event.value {
@@ -38,7 +38,7 @@ pub(super) fn remark(history: &History, index: EventIndex) -> String {
     }
 }
 
-/// Everything known about an operation, one fact a line.
+/// Describes everything that is known about an operation, with one fact on each line.
 pub(super) fn operation_detail(history: &History, id: OperationId) -> String {
     let operation = history.operation(id);
     let end = operation.completion.map(|index| event(history, index));

@@ -16,8 +16,8 @@ const ALTERNATIVES_LISTED: usize = 100;
 pub const STYLE: &str = include_str!("../../templates/page.css");
 const SCRIPT: &str = include_str!("../../templates/page.js");
 
-/// Draws the first violation of a report as a page, or else its largest partition. `facts` are names and values that are
-/// listed on top. The timeline also shows the events of named processes, such as the faults that a nemesis installs.
+/// Draws one partition of a report: the partition with the first violation, or else the largest one. `facts` are names
+/// and values for the top of the page. The timeline also shows events of named processes, such as faults.
 pub fn page(title: &str, history: &History, report: &Report, facts: &[(&str, String)]) -> String {
     let part = report.partitions.iter().min_by_key(|part| {
         let smallness = usize::MAX - part.operations.len();

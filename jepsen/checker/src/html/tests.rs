@@ -1,4 +1,4 @@
-//! What must not break unnoticed in a page. Its looks are judged by people.
+//! Tests the content and the escaping of the page. They do not test how the page looks.
 
 use super::*;
 use crate::format::Format;
@@ -22,7 +22,7 @@ fn count(page: &str, words: &str) -> usize {
     page.matches(words).count()
 }
 
-/// A stale read, with values that would break a page that does not escape.
+/// A stale read. Its values would break the page if they were not escaped.
 const STALE_READ: &str = r#"
     {:process 0 :type :invoke :f :write :value "<script>alert('x')</script>" :time 1000}
     {:process 0 :type :ok :f :write :value "<script>alert('x')</script>" :time 2000}

@@ -1,9 +1,9 @@
-//! The layout of the timeline: a row for each process, a bar for each operation, and a dot where it takes effect.
-//! Above them are the events of named processes, such as faults.
+//! Lays out the timeline: a row for each process, a bar for each operation, and a dot where the operation takes effect.
+//! The events of named processes, such as faults, are drawn above the rows.
 //!
-//! The horizontal axis counts events and dots, not time: a run of minutes has operations of a millisecond, and what
-//! matters is their order. The page shows times when the reader points at something. The harness's report has another
-//! timeline, of a whole run over real time.
+//! The horizontal axis counts events and dots, not time, because only their order matters, and an operation of a
+//! millisecond would be invisible in a run of minutes. Times appear under the mouse pointer. The harness's report has a
+//! different timeline, which shows a whole run in real time.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,21 +15,21 @@ use crate::{
     Verdict,
 };
 
-/// The height of a row. Like all measures, it is in pixels.
+/// The height of a row. All sizes are in pixels.
 const ROW: usize = 34;
 /// The rows begin below the axis and the events of named processes.
 const FIRST_ROW: u32 = 48;
-/// The distance from an event or a dot to the next one.
+/// The horizontal distance between two neighbouring events or dots.
 const COLUMN: u32 = 50;
 /// The width of a character in a label, slightly overestimated.
 const CHARACTER: u32 = 7;
-/// The most operations that are drawn: those around the first error, or the first ones.
-const MOST_OPERATIONS: usize = 400;
+/// The timeline shows at most this many operations: those around the first error, or else the first operations.
+const MAX_OPERATIONS: usize = 400;
 
 pub(super) struct Timeline<'r> {
     pub(super) width: u32,
     pub(super) height: u32,
-    /// The processes, and where their rows begin.
+    /// Each process, with the y coordinate of its row.
     pub(super) rows: Vec<(u64, u32)>,
     pub(super) marks: Vec<Mark>,
     pub(super) bars: Vec<Bar>,
@@ -45,7 +45,7 @@ pub(super) struct Mark {
     pub(super) event: EventIndex,
     pub(super) x: u32,
     pub(super) title: String,
-    /// As much of the title as there is room for.
+    /// The title, shortened to the available space.
     pub(super) label: String,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Bar {
     pub(super) x: u32,
     pub(super) y: u32,
     pub(super) width: u32,
-    /// `ok`, `fail` or `info`, and `stuck`.
+    /// The CSS classes: `ok`, `fail` or `info`, followed by `stuck` for the stuck operation.
     pub(super) class: String,
     pub(super) title: String,
     pub(super) label: String,
@@ -86,8 +86,8 @@ pub(super) fn timeline<'r>(history: &History, part: &'r PartitionReport) -> Time
     let events = events.chain(named.iter().copied());
     let events: BTreeSet<EventIndex> = events.filter(|event| window.contains(&event.0)).collect();
 
-    // An event has the column `(event, 0)`, and a call one after an event: the first that is not before its invocation
-    // and keeps the order.
+    // An event has the column `(event, 0)`. The dot of a call has the column `(event, number)`, just after an event.
+    // That event is the latest invocation among this call and all calls before it in the order.
     let mut columns: Vec<(EventIndex, usize)> = events.iter().map(|event| (*event, 0)).collect();
     let mut calls = Vec::new();
     let mut latest = EventIndex(0);
@@ -173,20 +173,19 @@ fn window(history: &History, part: &PartitionReport, error: Option<EventIndex>) 
     let before_error = error.map_or(0, |error| {
         part.operations.partition_point(|id| invocation(id) < error)
     });
-    // Most of them come before the error, like its cause.
+    // Show mostly operations before the error, because the cause is there.
     let first = before_error
-        .saturating_sub(MOST_OPERATIONS * 4 / 5)
-        .min(count.saturating_sub(MOST_OPERATIONS));
+        .saturating_sub(MAX_OPERATIONS * 4 / 5)
+        .min(count.saturating_sub(MAX_OPERATIONS));
     let start = match first {
         0 => 0,
         first => invocation(&part.operations[first]).0,
     };
-    let after = part.operations.get(first + MOST_OPERATIONS);
+    let after = part.operations.get(first + MAX_OPERATIONS);
     start..after.map_or(history.events().len() as u32, |id| invocation(id).0)
 }
 
-/// The operations that are drawn: those that overlap the window, except pending ones that took effect before
-/// it.
+/// Selects the operations that overlap the window, except pending operations that took effect before the window.
 fn select_operations(
     history: &History,
     part: &PartitionReport,

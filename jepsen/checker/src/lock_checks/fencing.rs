@@ -1,5 +1,5 @@
-//! Fencing tokens must rise: a resource that rejects all tokens below the largest it has seen must never
-//! reject the current holder. This check uses the real-time order of grants, and no clock.
+//! Checks that fencing tokens rise. A resource rejects fencing tokens below the largest that it has seen, and this must
+//! never hit the current holder. The check uses the real-time order of grants, and no clock.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use crate::Value;
 use crate::check_report::{CheckReport, name};
 use crate::lock_operation::Mode;
 
-/// The grants among which fencing tokens are unique and rise.
+/// The set of grants within which fencing tokens must be unique and must rise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenScope {
     /// One counter for the whole cluster, as in Palisade.
@@ -16,8 +16,8 @@ pub enum TokenScope {
     Lock,
 }
 
-/// Each exclusive or permit grant has its own fencing token, and if B is requested after A was granted, B's fencing
-/// token is larger. Shared grants may have the same fencing token as the hold that they join.
+/// Checks that each exclusive or permit grant has its own fencing token. If grant B was requested after grant A was
+/// answered, B's fencing token must be larger. A shared grant may repeat the fencing token of the hold that it joins.
 pub fn fencing(record: &GrantHistory<'_>, scope: TokenScope) -> CheckReport {
     let promise =
         "a token belongs to one hold, and later grants have larger tokens than earlier ones";
@@ -31,19 +31,19 @@ pub fn fencing(record: &GrantHistory<'_>, scope: TokenScope) -> CheckReport {
         let words = format!("{operation} was granted {lock} without a token");
         report.find([grant.operation], words);
     }
-    unique(record, scope, &tokened, &mut report);
-    rising(record, scope, &tokened, &mut report);
+    check_tokens_are_unique(record, scope, &tokened, &mut report);
+    check_tokens_rise(record, scope, &tokened, &mut report);
     report.conclude("the history grants no lock")
 }
 
-fn area(scope: TokenScope, grant: &Grant) -> Option<&Value> {
+fn scope_key(scope: TokenScope, grant: &Grant) -> Option<&Value> {
     match scope {
         TokenScope::Cluster => None,
         TokenScope::Lock => Some(&grant.lock),
     }
 }
 
-fn unique(
+fn check_tokens_are_unique(
     record: &GrantHistory<'_>,
     scope: TokenScope,
     tokened: &[(&Grant, u64)],
@@ -51,7 +51,9 @@ fn unique(
 ) {
     let mut first: HashMap<(Option<&Value>, u64), &Grant> = HashMap::new();
     for (grant, token) in tokened {
-        let before = *first.entry((area(scope, grant), *token)).or_insert(grant);
+        let before = *first
+            .entry((scope_key(scope, grant), *token))
+            .or_insert(grant);
         let sharers =
             before.mode == Mode::Shared && grant.mode == Mode::Shared && before.lock == grant.lock;
         if !std::ptr::eq(before, *grant) && !sharers {
@@ -66,28 +68,28 @@ fn unique(
     }
 }
 
-fn rising(
+fn check_tokens_rise(
     record: &GrantHistory<'_>,
     scope: TokenScope,
     tokened: &[(&Grant, u64)],
     report: &mut CheckReport,
 ) {
-    // By scope, and by lock: a sharer's fencing token is compared only with fencing tokens of the same lock.
+    // The largest fencing token so far. The key is a lock, or `None` for the whole cluster.
     let mut largest: HashMap<Option<&Value>, (u64, &Grant)> = HashMap::new();
     let mut by_invocation: Vec<&(&Grant, u64)> = tokened.iter().collect();
     by_invocation.sort_by_key(|(grant, _)| grant.invoked);
-    // `tokened` is by completion.
+    // `tokened` is sorted by completion.
     let mut completed = tokened.iter().peekable();
     for (grant, token) in by_invocation {
         while let Some((done, its)) = completed.next_if(|(done, _)| done.completed < grant.invoked)
         {
-            for place in [area(scope, done), Some(&done.lock)] {
+            for place in [scope_key(scope, done), Some(&done.lock)] {
                 let entry = largest.entry(place).or_insert((*its, done));
                 *entry = std::cmp::max_by_key(*entry, (*its, done), |(token, _)| *token);
             }
         }
         let may_join = grant.mode == Mode::Shared;
-        let place = area(scope, grant).or(Some(&grant.lock).filter(|_| may_join));
+        let place = scope_key(scope, grant).or(Some(&grant.lock).filter(|_| may_join));
         let Some((largest, before)) = largest.get(&place) else {
             continue;
         };
@@ -108,7 +110,7 @@ mod tests {
     use super::*;
     use crate::lock_checks::tests::{history, judge_cases};
 
-    /// Judged with tokens of each lock, and of the cluster.
+    /// Each case is judged twice: with [`TokenScope::Lock`], and with [`TokenScope::Cluster`].
     const CASES: &str = "
         # rising tokens
             1 acquire a nil -> 7

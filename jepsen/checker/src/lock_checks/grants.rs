@@ -1,4 +1,4 @@
-//! The grants, renewals and releases of a history. Repeats of a request count once.
+//! Collects the grants, renewals and releases of a history. A request that was sent several times counts once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// Whether a release may have ended this hold, if it is by the same holder.
+    /// Whether `release` may have ended this hold. The caller has checked that both have the same holder.
     fn may_be_ended_by(&self, release: &LockOperation) -> bool {
         let same_token = |token: Option<u64>| match (token, self.token) {
             (Some(presented), Some(granted)) => presented == granted,
@@ -39,11 +39,11 @@ impl Grant {
 #[derive(Clone, Debug)]
 pub struct GrantHistory<'h> {
     pub history: &'h History,
-    /// The grants, by completion.
+    /// The grants, sorted by completion.
     pub grants: Vec<Grant>,
-    /// The successful renewals, by invocation.
+    /// The successful renewals, sorted by invocation.
     pub renewals: Vec<LockOperation>,
-    /// The releases, cancels and revocations that did not fail, by invocation.
+    /// The releases, cancels and revocations that did not fail, sorted by invocation.
     pub releases: Vec<LockOperation>,
     releases_by_holder: HashMap<Holder, Vec<usize>>,
 }
@@ -89,11 +89,11 @@ impl<'h> GrantHistory<'h> {
     }
 }
 
-/// Requests by holder and id. A client may send one several times.
+/// Recognises repeated requests by their holder and request id.
 #[derive(Default)]
 struct Requests {
     first_sent: HashMap<(Holder, Arc<str>), EventIndex>,
-    /// By lock, the place among the grants.
+    /// Maps holder, request id and lock to an index in the list of grants.
     granted: HashMap<(Holder, Arc<str>, Value), usize>,
 }
 
@@ -111,7 +111,7 @@ impl Requests {
         for lock in &acquire.locks {
             if let Some(request) = &acquire.request {
                 let key = (holder.clone(), request.clone(), lock.name.clone());
-                // Another fencing token for the same request is another grant.
+                // If a repeated request gets a different fencing token, it counts as a new grant.
                 let known = self.granted.get(&key).map(|&at| &mut grants[at]);
                 if let Some(known) = known.filter(|known| known.token == lock.token) {
                     known.completed = known.completed.min(completed);

@@ -1,30 +1,30 @@
-//! The purpose of a lock: several holders read and write a resource, one after the other. Finds lost writes,
-//! and stale fencing tokens that the resource accepted.
+//! Checks that a lock serves its purpose: its holders read and write a resource one after the other. The checks find
+//! lost writes, and stale fencing tokens that the resource accepted.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::check_report::{CheckReport, Conclusion, name};
 use crate::{EventIndex, History, Malformed, Operation, OperationId, OperationOutcome, Value};
 
-/// A resource that rejects stale fencing tokens loses no update: every accepted write saw the one before it, fencing
-/// tokens never fall, and the last value follows from every acknowledged write.
+/// Checks that a resource that rejects stale fencing tokens loses no update. Every accepted write must have seen the
+/// previous write, fencing tokens must never fall, and the last value must follow from every acknowledged write.
 pub fn guarded_resource(history: &History) -> Result<CheckReport, Malformed> {
     let promise = "a resource that rejects stale tokens loses no update";
     let mut report = CheckReport::new("guarded resource", promise);
     for (resource, accesses) in accesses(history, "guarded-read", "guarded-write")? {
-        lost_updates(history, resource, &accesses, &mut report);
-        stale_tokens(history, resource, &accesses, &mut report);
+        find_lost_updates(history, resource, &accesses, &mut report);
+        find_stale_tokens(history, resource, &accesses, &mut report);
     }
     Ok(report.conclude("the history writes no guarded resource"))
 }
 
-/// A control: a resource that accepts every write must lose updates under faults. If it does not, the run could not
-/// have shown a lost update elsewhere either, and the check is *unknown*.
+/// A control experiment: a resource that accepts every write must lose updates under faults. If it loses none, the run
+/// could not have shown a lost update of a guarded resource either, and the conclusion is *unknown*.
 pub fn unguarded_resource(history: &History) -> Result<CheckReport, Malformed> {
     let promise = "the control, a resource that accepts every write, loses updates";
     let mut report = CheckReport::new("unguarded resource", promise);
     for (resource, accesses) in accesses(history, "unguarded-read", "unguarded-write")? {
-        lost_updates(history, resource, &accesses, &mut report);
+        find_lost_updates(history, resource, &accesses, &mut report);
     }
     if report.findings_in_all > 0 {
         report.conclusion = Conclusion::Pass;
@@ -40,19 +40,19 @@ pub fn unguarded_resource(history: &History) -> Result<CheckReport, Malformed> {
 /// A read that succeeded, or a write that did not fail.
 struct Access<'h> {
     operation: &'h Operation,
-    /// What was read; of a write, before it.
+    /// The value that a read returned, or the value that the writer had read before it wrote.
     saw: &'h Value,
     wrote: Option<&'h Value>,
 }
 
 impl Access<'_> {
-    /// When it was answered; `None` if its outcome is unknown.
+    /// The event that answered the access; `None` if the outcome is unknown.
     fn completed(&self) -> Option<EventIndex> {
         self.operation.answer().and(self.operation.completion)
     }
 }
 
-/// By resource: the accesses, by invocation.
+/// The accesses of each resource, sorted by invocation.
 type Accesses<'h> = BTreeMap<&'h Value, Vec<Access<'h>>>;
 
 fn accesses<'h>(history: &'h History, read: &str, write: &str) -> Result<Accesses<'h>, Malformed> {
@@ -85,7 +85,12 @@ fn accesses<'h>(history: &'h History, read: &str, write: &str) -> Result<Accesse
 }
 
 /// Finds two writes that saw the same value, and acknowledged writes from which the last value does not follow.
-fn lost_updates(history: &History, key: &Value, accesses: &[Access<'_>], report: &mut CheckReport) {
+fn find_lost_updates(
+    history: &History,
+    key: &Value,
+    accesses: &[Access<'_>],
+    report: &mut CheckReport,
+) {
     let writes = accesses.iter();
     let writes = writes.filter_map(|access| Some((access, access.wrote?)));
     let acknowledged = writes.clone();
@@ -126,8 +131,13 @@ fn lost_updates(history: &History, key: &Value, accesses: &[Access<'_>], report:
     }
 }
 
-/// Finds accesses with a smaller fencing token than one that was accepted before they began.
-fn stale_tokens(history: &History, key: &Value, accesses: &[Access<'_>], report: &mut CheckReport) {
+/// Finds accepted accesses whose fencing token is smaller than that of an access that had ended before they began.
+fn find_stale_tokens(
+    history: &History,
+    key: &Value,
+    accesses: &[Access<'_>],
+    report: &mut CheckReport,
+) {
     let accepted = accesses.iter().filter_map(|access| {
         let operation = access.operation;
         let (completed, token) = (access.completed()?, token(operation)?);

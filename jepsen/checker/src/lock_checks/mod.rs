@@ -1,15 +1,15 @@
 //! Checks of lock histories that linearizability does not cover: fencing tokens, lease times, guarded
 //! resources, recovery. Each check states a promise, and returns the evidence for its conclusion.
 //!
-//! [`lock_operation`](crate::lock_operation) describes operations on locks. Operations with the same request
-//! id are repeats of one request. Resources and clients' own checks have operations
-//! of their own; written values are unique within a resource:
+//! [`lock_operation`](crate::lock_operation) describes operations on locks. Operations with the same request id are
+//! repeats of one request. The table lists the additional operations on resources, and the `check` that a client does
+//! itself. No value is written twice to the same resource.
 //!
 //! | function | key | argument | `ok` answer |
 //! |---|---|---|---|
 //! | `guarded-write`, `unguarded-write` | the resource | `{:token, :saw, :wrote}`, where `saw` is the value that was read before | anything |
 //! | `guarded-read`, `unguarded-read` | the resource | `{:token}` | the value |
-//! | `check`: does the client still hold the lock? | the lock | `{:token}` | anything, if it says yes |
+//! | `check`: does the client still hold the lock? | the lock | `{:token}` | anything; `ok` itself means yes |
 
 mod fencing;
 mod grants;

@@ -1,6 +1,6 @@
-//! Checks of intervals that must not overlap: a lock must not be granted again before its holder's lease
-//! could have expired, and two clients must not believe that they hold the same lock. They differ in when
-//! an interval ends. All times are those of the history.
+//! Checks that holds of a lock do not overlap. A lock must not be granted again before its holder's lease could have
+//! expired, and two clients must not believe that they hold the same lock. The checks differ only in when they consider
+//! a hold ended. All times come from the history.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,30 +13,30 @@ use crate::{EventIndex, Value};
 /// A holder stops believing in its lock this long before its lease may expire.
 const MARGIN_NS: u64 = 250_000_000;
 
-/// No lock is granted to another holder before its holder released it, or before its lease could expire:
-/// when the last successful renewal (or the grant) was sent, plus the lease's shortest life.
+/// Checks that no lock goes to another holder before the current holder released it or its lease could expire. A lease
+/// can expire [`shortest_life_ns`] after its last successful renewal, or its acquire, was sent.
 ///
-/// This holds only if clocks differ by 1% at most, and if the history has everything that can end a hold. A release
-/// of unknown outcome counts as successful.
+/// The check is valid only if clock rates differ by 1% at most, and if the history has every operation that can end a
+/// hold. A release of unknown outcome counts as successful.
 pub fn early_expiry(record: &GrantHistory<'_>) -> CheckReport {
     let promise = "no lock is granted to another before its holder's lease could have expired";
     let report = CheckReport::new("early expiry", promise);
-    judge(report, record, |extensions, grant| {
+    check_holds(report, record, |extensions, grant| {
         let last_ns = extensions.iter().map(|extension| extension.sent_ns).max()?;
         Some(last_ns.saturating_add(shortest_life_ns(grant.ttl_ms)))
     })
 }
 
-/// No two holders that exclude each other believe at the same time that they hold the lock. A holder believes
-/// it from the answer until it sends a release, or until its local deadline: when the last answered renewal
-/// (or the grant) was sent, plus the lease's shortest life, less a margin.
+/// Checks that two holders that exclude each other never believe at the same time that they hold the lock. A holder
+/// believes this from the answer to its acquire until it sends a release or reaches its local deadline. The deadline is
+/// [`shortest_life_ns`], less a margin, after the last answered renewal or the acquire was sent.
 ///
-/// This holds only if clocks differ by 1% at most and no client was paused. A paused client cannot notice its
-/// deadline; fencing tokens protect against it.
+/// The check is valid only if clock rates differ by 1% at most and no client was paused. A paused client cannot notice
+/// its deadline. Fencing tokens protect a resource from such a client.
 pub fn holder_overlap(record: &GrantHistory<'_>) -> CheckReport {
     let promise = "no two holders that exclude each other believe to hold a lock at the same time";
     let report = CheckReport::new("holder overlap", promise);
-    judge(report, record, |extensions, grant| {
+    check_holds(report, record, |extensions, grant| {
         let believed_ns = shortest_life_ns(grant.ttl_ms).saturating_sub(MARGIN_NS);
         let mut until_ns = None;
         for extension in extensions {
@@ -50,9 +50,9 @@ pub fn holder_overlap(record: &GrantHistory<'_>) -> CheckReport {
     })
 }
 
-/// No two holders that exclude each other say at the same time that they hold the lock. What a holder answers to a `check`
-/// proves that it believed so when it was asked, and ever since the grant. This holds for paused clients too, and whatever
-/// the clocks do, because it compares nothing but what clients said.
+/// Checks that two holders that exclude each other never say at the same time that they hold the lock. A successful
+/// `check` proves that the holder believed in its lock from the grant until the `check` began. The result is valid even
+/// with paused clients and wrong clocks, because it compares only what clients said.
 pub fn confirmed_overlap(record: &GrantHistory<'_>) -> CheckReport {
     let promise =
         "no two holders that exclude each other say at the same time that they hold a lock";
@@ -67,7 +67,7 @@ pub fn confirmed_overlap(record: &GrantHistory<'_>) -> CheckReport {
             last_check_ns.insert((lock, token), asked_ns);
         }
     }
-    judge(report, record, |_, grant| {
+    check_holds(report, record, |_, grant| {
         last_check_ns.get(&(&grant.lock, grant.token?)).copied()
     })
 }
@@ -79,7 +79,7 @@ struct Extension {
     is_grant: bool,
 }
 
-/// The extensions of all leases, by answer.
+/// The extensions of each holder's lease, sorted by the time of the answer.
 fn extensions(record: &GrantHistory<'_>) -> HashMap<Holder, Vec<Extension>> {
     let mut extensions: HashMap<Holder, Vec<Extension>> = HashMap::new();
     let mut add = |holder: &Holder, invoked: EventIndex, completed: EventIndex, is_grant| {
@@ -108,8 +108,8 @@ fn extensions(record: &GrantHistory<'_>) -> HashMap<Holder, Vec<Extension>> {
     extensions
 }
 
-/// The extensions that count for a grant, among those of its holder.
-fn from_grant<'e>(
+/// Selects the extensions that apply to `grant` from all extensions of its holder.
+fn extensions_of_grant<'e>(
     of_holder: &'e [Extension],
     grant: &Grant,
     sent_ns: Option<u64>,
@@ -117,7 +117,7 @@ fn from_grant<'e>(
 ) -> &'e [Extension] {
     let first = of_holder.partition_point(|extension| extension.answered_ns < answered_ns);
     let later = &of_holder[first..];
-    // A client that names no lease may have lost its lease, and has a new one since its next grant.
+    // A holder that names no lease may have lost its lease. So its next grant counts as the start of a new lease.
     let begins_another =
         |extension: &Extension| extension.is_grant && Some(extension.sent_ns) != sent_ns;
     let end = match grant.holder {
@@ -127,14 +127,14 @@ fn from_grant<'e>(
     &later[..end.unwrap_or(later.len())]
 }
 
-/// A hold, from and until when it is certain.
+/// The interval in which a grant was certainly held.
 struct Hold<'g> {
     grant: &'g Grant,
     from_ns: u64,
     until_ns: u64,
 }
 
-fn judge<'r>(
+fn check_holds<'r>(
     mut report: CheckReport,
     record: &'r GrantHistory<'_>,
     lease_ends_ns: impl Fn(&[Extension], &Grant) -> Option<u64>,
@@ -152,7 +152,7 @@ fn judge<'r>(
         };
         let of_holder = extensions.get(&grant.holder).map_or(&[][..], Vec::as_slice);
         let sent_ns = record.history.time_ns(grant.invoked);
-        let of_lease = from_grant(of_holder, grant, sent_ns, from_ns);
+        let of_lease = extensions_of_grant(of_holder, grant, sent_ns, from_ns);
         let Some(lease_ends_ns) = lease_ends_ns(of_lease, grant) else {
             continue;
         };
@@ -174,8 +174,8 @@ fn judge<'r>(
     report.conclude("the history grants no lock")
 }
 
-/// A grant with a smaller fencing token was made before one with a larger fencing token. So its hold begins no later
-/// than the answer of the larger one, however late its own answer came.
+/// Moves the start of holds back. Grants are made in the order of their fencing tokens. So a hold began before any
+/// grant with a larger fencing token was answered, even if its own answer arrived later.
 fn start_before_later_tokens(holds: &mut [Hold<'_>]) {
     holds.sort_by_key(|hold| hold.grant.token);
     let mut earliest = u64::MAX;
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
     use crate::lock_checks::tests::{history, judge_cases};
 
-    /// What each judge says: that of early expiry, and that of overlapping holders.
+    /// Each case is judged twice: by `early_expiry`, and by `holder_overlap`.
     const CASES: &str = "
         # a release, and then an expiry => 3
             1 acquire a nil -> 1

@@ -1,4 +1,4 @@
-//! Liveness: after all faults are healed, the system must work again within a bounded time.
+//! Checks liveness: after all faults are healed, the system must work again within a bounded time.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +7,19 @@ use crate::{Event, History, Operation, OperationId, OperationOutcome};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovery {
-    /// The function of the event after which all faults are healed. The last one counts.
+    /// The function name of the event that marks that all faults are healed. The last such event counts.
     pub healed: &'static str,
     /// How long the system may take to recover.
     pub within_ms: u64,
-    /// The number of operations after recovery that are needed for a conclusion.
+    /// The minimum number of operations after recovery. With fewer operations, the check cannot pass.
     pub least_operations: usize,
-    /// The number of operations of one function of which at least one must succeed. Fewer may all fail for a good
-    /// reason.
+    /// If a function is called at least this often after recovery, one of the calls must succeed. Fewer calls may all
+    /// fail for a good reason.
     pub least_of_each: usize,
 }
 
-/// Every operation that begins later than `within_ms` after all faults were healed is answered, and each function
-/// succeeds at least once. A failure is an answer: a lock may be held.
+/// Checks the operations that begin more than `within_ms` after all faults were healed. Each must be answered, and each
+/// function must succeed at least once. A failure counts as an answer, because the lock may be held.
 pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
     let promise =
         "once faults are healed, every operation is answered and each function succeeds again";
@@ -32,7 +32,7 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
         return report.unknown(format!("the event `{}` has no time", rules.healed));
     };
     let from_ns = healed_ns.saturating_add(rules.within_ms.saturating_mul(1_000_000));
-    // By function: the operations, and whether one succeeded.
+    // For each function: its operations, and whether any of them succeeded.
     let mut functions: BTreeMap<&str, (Vec<OperationId>, bool)> = BTreeMap::new();
     let within_ms = rules.within_ms;
     for operation in history.operations() {
@@ -59,8 +59,8 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
     for (function, (operations, has_succeeded)) in functions {
         let count = operations.len();
         if !has_succeeded && count >= rules.least_of_each {
-            let answers = failures(history, &operations);
-            let beginning = beginning(history, function);
+            let answers = describe_common_error(history, &operations);
+            let beginning = describe_last_success(history, function);
             let words = format!(
                 "none of {count} `{function}` succeeded that began more than {within_ms} ms after all was \
                  healed{answers}{beginning}"
@@ -78,8 +78,8 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
     report.conclude("no operation began after all was healed")
 }
 
-/// What the system answered most often when these operations failed.
-fn failures(history: &History, operations: &[OperationId]) -> String {
+/// Describes the most frequent error among these operations.
+fn describe_common_error(history: &History, operations: &[OperationId]) -> String {
     let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
     for operation in operations.iter().map(|id| history.operation(*id)) {
         let error = history.error(operation);
@@ -94,8 +94,8 @@ fn failures(history: &History, operations: &[OperationId]) -> String {
     })
 }
 
-/// The fault with which it began that a function fails.
-fn beginning(history: &History, function: &str) -> String {
+/// Describes when `function` last succeeded, and the fault after which it began to fail.
+fn describe_last_success(history: &History, function: &str) -> String {
     let same = |operation: &&Operation| &*operation.function == function;
     let operations = history.operations().iter().filter(same);
     let ended = operations.filter_map(|operation| operation.answer().and(operation.completion));
@@ -104,7 +104,7 @@ fn beginning(history: &History, function: &str) -> String {
     };
     let is_fault = |event: &&Event| event.client().is_none() && !event.function.starts_with("heal");
     let (before, after) = history.events().split_at(last.0 as usize);
-    // A fault is written down when it has happened, which clients may notice before.
+    // A fault is recorded after it has happened, so clients may notice it before its event.
     let fault = after.iter().find(is_fault);
     let fault = fault.or_else(|| before.iter().rfind(is_fault));
     let seconds = |event: &Event| event.time_ns.unwrap_or(0) as f64 / 1e9;
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
     use crate::lock_checks::tests::{history, judge_cases};
 
-    /// What happens 200 ms after healing.
+    /// Each case begins 200 ms after the faults were healed.
     const CASES: &str = "
         # works => 2
             3 acquire a nil -> 1

@@ -1,4 +1,4 @@
-//! Histories for the tests of the checks.
+//! Helpers that build histories and judge test cases for the checks.
 
 use std::collections::HashMap;
 
@@ -6,11 +6,11 @@ use crate::check_report::{CheckReport, Conclusion};
 use crate::format::edn_value;
 use crate::{Event, EventKind, FailMeaning, History, Process, Value};
 
-/// A history from lines. Each event comes a millisecond after the one before.
+/// Builds a history from lines of text. Each event comes one millisecond after the previous event.
 ///
 /// ```text
 /// CLIENT FUNCTION KEY ARGUMENT -> ANSWER       a call
-/// CLIENT FUNCTION KEY ARGUMENT                 its invocation, which one of these ends:
+/// CLIENT FUNCTION KEY ARGUMENT                 only the invocation; one of these three lines completes it:
 /// CLIENT -> ANSWER        CLIENT fail ERROR        CLIENT info
 /// wait MS                                      time passes
 /// heal-all                                     an event of the nemesis
@@ -75,9 +75,9 @@ pub(crate) fn history(lines: &str) -> History {
     History::new(events, FailMeaning::Observation).unwrap()
 }
 
-/// Judges cases. Each has a line `# NAME => EXPECTED`, and then those of a history, which are given to the judges. `EXPECTED`
-/// is the number of examined cases if the check passes, `unknown`, or words of the findings with ` | ` between them. Without
-/// it, the check passes. Several judges may have one each, with ` / ` between them.
+/// Runs each case through all `judges`. A case is a line `# NAME => EXPECTED`, followed by the lines of a history.
+/// `EXPECTED` is `unknown`, the number that a passing check examined, or parts of the findings separated by ` | `.
+/// Without `EXPECTED`, the check must pass. ` / ` separates different expectations for different judges.
 #[track_caller]
 pub(crate) fn judge_cases(cases: &str, judges: &[&dyn Fn(&str) -> CheckReport]) {
     for case in cases.split("# ").skip(1) {

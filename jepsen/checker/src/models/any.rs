@@ -1,4 +1,4 @@
-//! All models by name, for callers that choose one at run time.
+//! Lets callers choose a model by its name at run time.
 
 use itertools::Itertools;
 use strum::VariantArray;
@@ -14,7 +14,7 @@ pub enum AnyModel {
 }
 
 impl AnyModel {
-    /// All models. Semaphores have one permit.
+    /// Lists all models. The semaphore in this list has one permit.
     pub fn all() -> impl Iterator<Item = AnyModel> {
         let data = DataType::VARIANTS.iter().copied().map(Data::new);
         let locks = [
@@ -54,7 +54,8 @@ impl AnyModel {
 impl std::str::FromStr for AnyModel {
     type Err = String;
 
-    /// `semaphore:N` has N permits; `register:V` and `cas-register:V` initially hold the whole number V, or `nil`.
+    /// Parses a model name. `semaphore:N` has N permits. `register:V` and `cas-register:V` start with V, a whole number
+    /// or `nil`.
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, argument) = text.split_once(':').unzip();
         let name = name.unwrap_or(text);

@@ -1,21 +1,19 @@
-//! The contents of sets, lists and queues. Each content has a number, and shares memory with the one that it was made
-//! from, so memory grows with the number of changes and not with its square.
+//! Stores the contents of sets, lists and queues. Each content has a number, and shares memory with the content that it
+//! was made from. So memory grows linearly with the number of changes, not quadratically.
 //!
-//! Equal contents have the same number. They are found by a fingerprint of 122 bits, which two different contents of a
-//! history have in common about as often as a machine errs.
+//! Equal contents have the same number. Contents are looked up by a fingerprint of 122 bits. Two different contents of
+//! a history having the same fingerprint is about as likely as a hardware error.
 
 use imbl::{OrdSet, Vector};
 use indexmap::IndexMap;
 use rustc_hash::{FxBuildHasher, FxHashMap, FxHashSet};
 
-/// Elements are numbers of interned values.
+/// The number of an interned value.
 type Element = u32;
 
 #[derive(Clone, Debug)]
 enum Elements {
-    /// Of a list or queue.
     InOrder(Vector<Element>),
-    /// Of a set.
     Unordered(OrdSet<Element>),
 }
 
@@ -23,20 +21,20 @@ enum Elements {
 struct Content {
     elements: Elements,
     print: Fingerprint,
-    /// The content that it was made from by adding an element.
+    /// The previous content and the added element, if this content was made by an addition.
     made_from: Option<(u32, Element)>,
-    /// An answer had this element twice, so no set is equal to it.
+    /// An element that a read of a set answered twice. Such a content is not equal to any real set.
     twice: Option<Element>,
 }
 
-/// Sums of the elements' hashes, modulo a prime. In a list, each is multiplied by a power that tells its place.
+/// Two sums of the elements' hashes, modulo a prime. In a list, each hash is multiplied by a power for its position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Fingerprint([u64; 2]);
 
 const PRIME: u64 = (1 << 61) - 1;
 const BASES: [u64; 2] = [0x0123_4567_89ab_cdef, 0x1b87_3593_cc9e_2d51];
 
-fn times(one: u64, other: u64) -> u64 {
+fn multiply(one: u64, other: u64) -> u64 {
     (u128::from(one) * u128::from(other) % u128::from(PRIME)) as u64
 }
 
@@ -51,7 +49,7 @@ fn hashes(element: Element) -> [u64; 2] {
 }
 
 impl Fingerprint {
-    /// Both parts, each with the same number of an element or a power.
+    /// Combines each of the two sums with the corresponding number of `other`.
     fn with(self, other: [u64; 2], combine: impl Fn(u64, u64) -> u64) -> Self {
         Fingerprint([0, 1].map(|part| combine(self.0[part], other[part])))
     }
@@ -61,21 +59,21 @@ impl Fingerprint {
     }
 
     fn followed_by(self, element: Element) -> Self {
-        self.with(BASES, times).plus(element)
+        self.with(BASES, multiply).plus(element)
     }
 }
 
-/// All contents that a search has met.
+/// All contents that have occurred in a search.
 #[derive(Clone, Debug)]
 pub(super) struct Collections {
     is_set: bool,
-    /// By length and fingerprint. The number of a content is its index.
+    /// The contents, keyed by length and fingerprint. The number of a content is its index in this map.
     contents: IndexMap<(usize, Fingerprint), Content, FxBuildHasher>,
     /// The powers of the bases, by exponent.
     powers: Vec<Fingerprint>,
-    /// The beginnings of all lists that were read.
+    /// The fingerprints of all prefixes of all lists that were read.
     beginnings: FxHashSet<Fingerprint>,
-    /// By a content and one that was read: whether additions can make the second of the first.
+    /// Caches the results of [`Collections::grows_into`].
     growth: FxHashMap<(u32, u32), bool>,
 }
 
@@ -90,13 +88,13 @@ impl Collections {
         }
     }
 
-    /// The number of a content, which may be new.
+    /// Returns the number of a content. Stores the content if it is new.
     fn intern(&mut self, content: Content) -> u32 {
         let length = match &content.elements {
             Elements::InOrder(elements) => elements.len(),
             Elements::Unordered(elements) => elements.len(),
         };
-        // A set never has this length.
+        // A read with a duplicate element gets an impossible length, so that it matches no real set.
         let length = content.twice.map_or(length, |_| usize::MAX);
         let known = self.contents.entry((length, content.print));
         let number = known.index() as u32;
@@ -104,7 +102,7 @@ impl Collections {
         number
     }
 
-    /// The number of a content that was read, or that is there in the beginning.
+    /// Stores the initial content or a content that was read, and returns its number.
     pub(super) fn read(&mut self, elements: impl IntoIterator<Item = Element>) -> u32 {
         let mut print = Fingerprint::default();
         let mut twice = None;
@@ -177,9 +175,9 @@ impl Collections {
         let print = before.print;
         while self.powers.len() <= after.len() {
             let last = self.powers[self.powers.len() - 1];
-            self.powers.push(last.with(BASES, times));
+            self.powers.push(last.with(BASES, multiply));
         }
-        let of_first = self.powers[after.len()].with(hashes(first), times);
+        let of_first = self.powers[after.len()].with(hashes(first), multiply);
         let print = print.with(of_first.0, |sum, part| (sum + PRIME - part) % PRIME);
         self.intern(Content {
             elements: Elements::InOrder(after),
@@ -189,15 +187,15 @@ impl Collections {
         })
     }
 
-    /// Whether a list that begins like this was read.
-    pub(super) fn begins_a_read(&self, content: u32) -> bool {
+    /// Whether `content` is a prefix of some list that was read.
+    pub(super) fn is_prefix_of_read(&self, content: u32) -> bool {
         let print = self.contents[content as usize].print;
         self.beginnings.contains(&print)
     }
 
-    /// Whether additions can make one content of the other, which was read.
+    /// Whether adding elements to `content` can produce the content `read`.
     pub(super) fn grows_into(&mut self, content: u32, read: u32) -> bool {
-        // What holds of the content that it was made from decides all but the last element.
+        // Go back through `made_from` to a content with a known result. Then check only the elements added since.
         let mut later = Vec::new();
         let mut at = content;
         let mut grows = loop {
@@ -209,7 +207,7 @@ impl Collections {
                     later.push((at, element));
                     at = before;
                 }
-                None => break self.is_part(at, read),
+                None => break self.is_subset_or_prefix(at, read),
             }
         };
         while let Some((after, element)) = later.pop() {
@@ -225,7 +223,7 @@ impl Collections {
         grows
     }
 
-    fn is_part(&self, content: u32, read: u32) -> bool {
+    fn is_subset_or_prefix(&self, content: u32, read: u32) -> bool {
         let [content, read] =
             [content, read].map(|content| &self.contents[content as usize].elements);
         match (content, read) {
@@ -245,7 +243,7 @@ impl Collections {
         }
     }
 
-    /// The elements of a content, those of a set in any order.
+    /// The elements of a content. For a set, their order has no meaning.
     pub(super) fn elements(
         &self,
         content: u32,
@@ -256,7 +254,7 @@ impl Collections {
         }
     }
 
-    /// The elements that one content has and the other lacks.
+    /// The elements that the content `of` has and the content `other` lacks.
     pub(super) fn find_missing(&self, of: u32, other: u32) -> Vec<Element> {
         let other: FxHashSet<Element> = self.elements(other).collect();
         self.elements(of)

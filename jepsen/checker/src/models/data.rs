@@ -1,4 +1,4 @@
-//! Registers, strings, sets, append-only lists, counters and queues.
+//! The models of registers, strings, sets, append-only lists, counters and queues.
 
 use std::collections::BTreeSet;
 
@@ -18,26 +18,26 @@ use crate::{
 #[derive(Clone, Copy, Debug, IntoStaticStr, PartialEq, Eq, VariantArray)]
 #[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum DataType {
-    /// `write` replaces the value, and `read` answers it. `nil` is a value like others.
+    /// `write` replaces the value, and `read` answers it. `nil` is an ordinary value.
     Register,
-    /// A register with `cas`, whose argument is `[from to]`. If failures are observations, a `cas` that failed without
-    /// an error saw another value than `from`.
+    /// A register that also has `cas`, whose argument is `[from to]`. If failures are observations, a `cas` that failed
+    /// without an error proves that the value was not `from`.
     CasRegister,
-    /// Values by key, initially an empty string: `put` replaces one, `append` adds to the end of a string, and `get` answers it.
+    /// A value for each key, initially an empty string. `put` replaces the value, `append` extends it, `get` answers it.
     #[strum(to_string = "kv")]
     KeyValue,
-    /// `add` adds an element, and `read` answers all, in any order.
+    /// `add` adds an element, and `read` answers all elements, in any order.
     Set,
     /// `append` adds an element at the end, and `read` answers the list.
     List,
     /// `add` adds a whole number, and `read` answers the sum.
     Counter,
-    /// `enqueue` adds an element at the end. `dequeue` removes the first and answers it; `nil` if there is none.
+    /// `enqueue` adds an element at the end. `dequeue` removes and answers the first element, or `nil` if there is none.
     Queue,
 }
 
 impl DataType {
-    /// The function that looks, then those that change.
+    /// The functions of this data type. The first function is the one that answers with data.
     fn functions(self) -> &'static [&'static str] {
         match self {
             DataType::Register => &["read", "write"],
@@ -53,7 +53,7 @@ impl DataType {
         matches!(self, DataType::Set | DataType::List | DataType::Queue)
     }
 
-    /// What an answer, or the argument of a change, must be.
+    /// Checks an answer, or the argument of a change. The error says what the value must be.
     fn check(self, value: &Value) -> Result<(), &'static str> {
         match (self, value) {
             (DataType::Counter, Value::Integer(number)) if number.unsigned_abs() < LARGEST_SUM => {
@@ -65,10 +65,10 @@ impl DataType {
     }
 }
 
-/// What a counter may add up to. Two such numbers still fit into an `i64`.
+/// The limit for the sum of a counter. Two numbers below this limit can be added without overflowing an `i64`.
 const LARGEST_SUM: u64 = 1 << 62;
 
-/// Objects of a data type. A failed operation proves nothing, except of a `cas`.
+/// The model of objects of one data type. A failed operation proves nothing, unless it is a `cas`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Data {
     data_type: DataType,
@@ -78,7 +78,7 @@ pub struct Data {
 }
 
 impl Data {
-    /// Objects that are initially `nil`, 0 or empty.
+    /// Creates a model whose objects are initially `nil`, 0 or empty.
     pub fn new(data_type: DataType) -> Self {
         let initial = match data_type {
             DataType::Register | DataType::CasRegister => Value::Nil,
@@ -101,7 +101,7 @@ impl Data {
         }
     }
 
-    /// A register that begins with what the stuck operation of a violation saw, if that is what registers often begin with: 0 or -1.
+    /// If the stuck operation saw 0 or -1, which are common initial values, returns a register that starts with that value.
     pub fn with_initial_value_seen(
         &self,
         history: &History,
@@ -123,7 +123,7 @@ impl Data {
         Some((self.clone().with_initial(seen.clone()), number))
     }
 
-    /// The content that a read answered. Where `nil` is no value, it means the initial content.
+    /// The content that a read answered. For sets, lists, counters and `kv`, `nil` means the initial content.
     fn content(&self, answer: &Value) -> Result<Value, &'static str> {
         match (self.data_type, answer) {
             (
@@ -213,7 +213,7 @@ impl Data {
         let most = match self.data_type {
             // Strings and sums do not show what was added to them.
             DataType::KeyValue | DataType::Counter => return,
-            // A few tell readers of an explanation what else could have come.
+            // Keep up to 16 such changes: they show the reader of an explanation which other calls were possible.
             DataType::Register | DataType::CasRegister => 16,
             DataType::Set | DataType::List | DataType::Queue => 0,
         };
@@ -226,7 +226,7 @@ impl Data {
                 DataCall::Read(value)
                 | DataCall::Remove(Some(value))
                 | DataCall::CompareAndSet { from: value, .. } => drop(seen.insert(value)),
-                // Any other value explains this.
+                // A failed `cas` can be explained by any other value, so every change may be needed.
                 DataCall::Differs(_) => return,
                 DataCall::Write(_) | DataCall::Add(_) | DataCall::Remove(None) => {}
             }
@@ -319,8 +319,8 @@ impl Model for Data {
         })
     }
 
-    /// A queue that is looked at through a few of its elements is a queue, too. Neighbours show most mistakes. A dequeue
-    /// without an answer may have taken any element.
+    /// Groups the operations on a few neighbouring elements of a queue. They must behave as a queue by themselves, and
+    /// show most mistakes. A dequeue of unknown outcome may have taken any element, so it is part of every group.
     fn groups(&self, history: &History, operations: &[OperationId]) -> Vec<Vec<OperationId>> {
         const NEIGHBOURS: usize = 4;
         let mut by_element: IndexMap<&Value, Vec<OperationId>> = IndexMap::new();
@@ -355,11 +355,11 @@ impl Model for Data {
     }
 }
 
-/// Everything that the calls name, each once.
+/// The interned values and contents that the calls refer to.
 #[derive(Clone, Debug)]
 struct Known {
     data_type: DataType,
-    /// Of what was added to a counter, without signs.
+    /// The sum of the absolute values of all additions to a counter.
     sum: u64,
     has_appends: bool,
     /// Values, which are also the contents of registers, strings and counters.
@@ -379,7 +379,7 @@ impl Known {
         }
     }
 
-    /// The elements that two contents do not have in common: the least that the second lacks.
+    /// The smallest element that the content `of` has and the content `other` lacks.
     fn first_missing(&self, of: u32, other: u32) -> Option<&Value> {
         let missing = self.collections.find_missing(of, other).into_iter();
         missing.map(|element| self.values.value(element)).min()
@@ -396,12 +396,12 @@ impl Known {
         let elements = self.collections.elements(number);
         let mut elements = elements.map(|element| self.values.value(element));
         let count = self.collections.len(number);
-        // Every state is described, so this must not look at all elements.
-        if count > 2 * MOST_SHOWN {
-            let first = elements.by_ref().take(MOST_SHOWN).join(" ");
-            let last: Vec<&Value> = elements.rev().take(MOST_SHOWN).collect();
+        // Every state gets a description, so avoid going through all elements of a long collection.
+        if count > 2 * SHOWN_AT_EACH_END {
+            let first = elements.by_ref().take(SHOWN_AT_EACH_END).join(" ");
+            let last: Vec<&Value> = elements.rev().take(SHOWN_AT_EACH_END).collect();
             let last = last.iter().rev().join(" ");
-            let more = count - 2 * MOST_SHOWN;
+            let more = count - 2 * SHOWN_AT_EACH_END;
             return abbreviate(&format!("[{first} … ({more} more) … {last}]"));
         }
         let mut elements: Vec<&Value> = elements.collect();
@@ -412,25 +412,25 @@ impl Known {
     }
 }
 
-/// How many elements at the beginning and at the end of a long collection are shown.
-const MOST_SHOWN: usize = 10;
+/// How many elements are shown at each end of a long collection.
+const SHOWN_AT_EACH_END: usize = 10;
 
 /// A call of a [`Data`] object. Values and contents are interned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DataCall {
-    /// Saw this content.
+    /// The call saw this content.
     Read(u32),
-    /// Saw other content than this.
+    /// The call saw a content that differs from this content.
     Differs(u32),
-    /// Replaced the content by this.
+    /// The call replaced the content by this content.
     Write(u32),
-    /// Saw the first content and replaced it by the second.
+    /// The call saw the content `from`, and replaced it by `to`.
     CompareAndSet {
         from: u32,
         to: u32,
     },
     Add(u32),
-    /// Removed the first element and answered it; `None` if the answer is unknown.
+    /// The call removed the first element and answered it; `None` if the answer is unknown.
     Remove(Option<u32>),
 }
 
@@ -440,13 +440,13 @@ pub enum DataCall {
 pub struct DataSpecification {
     data_type: DataType,
     known: Known,
-    /// By element of a queue: the one that was removed next. The first one follows `None`.
+    /// Maps each element of a queue to the element that was dequeued next. `None` maps to the first dequeued element.
     followers: FxHashMap<Option<u32>, Option<u32>>,
     /// All strings that were ever read.
     seen: BTreeSet<Value>,
-    /// The content only grows, unless a `put` replaces it.
+    /// Whether the content can only grow, apart from being replaced by a `put`.
     only_grows: bool,
-    /// Additions and removals that were computed before.
+    /// Caches the results of additions and removals.
     steps: FxHashMap<(u32, DataCall), Option<u32>>,
 }
 
@@ -527,7 +527,7 @@ impl Specification for DataSpecification {
     fn is_read_only(&self, call: &DataCall) -> bool {
         match *call {
             DataCall::Read(_) | DataCall::Differs(_) => true,
-            // The queue was empty.
+            // A dequeue that answered `nil` found the queue empty, and changed nothing.
             DataCall::Remove(Some(answer)) => self.known.values.value(answer).is_nil(),
             _ => false,
         }
@@ -544,11 +544,11 @@ impl Specification for DataSpecification {
         matches!(call, DataCall::Write(_))
     }
 
-    /// Whether a list or string that begins like this was ever read, or the last two elements of a queue were removed one after
-    /// the other. If all additions are different, few orders remain.
+    /// A list or string is promising if it is a prefix of some read. A queue is promising if its last two elements were
+    /// dequeued one after the other. If all added elements differ, only a few orders are promising.
     fn is_promising(&mut self, state: &u32) -> bool {
         match self.data_type {
-            DataType::List => self.known.collections.begins_a_read(*state),
+            DataType::List => self.known.collections.is_prefix_of_read(*state),
             DataType::Queue => {
                 let mut last = self.known.collections.elements(*state).rev();
                 let (last, before) = (last.next(), last.next());
@@ -566,9 +566,9 @@ impl Specification for DataSpecification {
     }
 
     fn state_bytes(&self, state: &u32) -> usize {
-        // The content, its entries in the tables, and the step that produced it.
+        // An estimate for the content, its entries in the tables, and the cached step that produced it.
         match self.data_type {
-            // The parts of a tree that it does not share with the content that it was made from.
+            // Only the tree nodes count that the content does not share with its predecessor.
             data_type if data_type.is_collection() => 1_000,
             _ => 96 + self.known.values.value(*state).as_str().map_or(0, str::len),
         }

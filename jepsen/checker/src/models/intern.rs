@@ -1,11 +1,11 @@
-//! What the specifications have in common: interned values, and shortened descriptions.
+//! Helpers for all specifications: they intern values, and shorten descriptions.
 
 use std::hash::Hash;
 
 use indexmap::IndexSet;
 use rustc_hash::FxBuildHasher;
 
-/// Numbers values from 0. Equal values have the same number.
+/// Gives each distinct value a number, counting from 0.
 #[derive(Clone, Debug)]
 pub struct Interner<T>(IndexSet<T, FxBuildHasher>);
 
@@ -14,7 +14,6 @@ impl<T: Clone + Eq + Hash> Interner<T> {
         Interner(IndexSet::default())
     }
 
-    /// The number of a value, which may be new.
     pub(super) fn intern(&mut self, value: &T) -> u32 {
         let known = self.0.get_index_of(value);
         known.unwrap_or_else(|| self.0.insert_full(value.clone()).0) as u32

@@ -1,5 +1,5 @@
-//! The sequential specifications. Each follows the literature and docs/internals/rules.md, never the code under
-//! test: a bug there must not become the specification.
+//! The sequential specifications. Each follows the literature and docs/internals/rules.md, never the code under test,
+//! so that a bug in that code cannot become part of the specification.
 //!
 //! | model | functions | source |
 //! |---|---|---|
@@ -14,7 +14,7 @@
 //! | [`Locks::ReadWriteLock`] | the same, `:mode` exclusive or shared | rules.md |
 //! | [`Locks::Semaphore`] | the same, `:permits` | Knossos, `acquired-permits`; rules.md |
 //! | [`Locks::MultiLock`] | the same, `:locks` | rules.md |
-//! | [`Locks::LeaseLock`] | and `renew`, `revoke` | rules.md |
+//! | [`Locks::LeaseLock`] | the same, and `renew`, `revoke` | rules.md |
 
 mod any;
 mod collections;

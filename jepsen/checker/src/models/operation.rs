@@ -1,10 +1,10 @@
-//! What all models read from an operation: its interval, what its outcome proves, and errors with a line.
+//! Helpers for all models. They read the interval and the outcome of an operation, and report unsupported functions.
 
 use crate::{
     FailMeaning, History, Malformed, Moment, Operation, OperationOutcome, Origin, TimedCall,
 };
 
-/// Whether an operation failed for a reason that the model must check; `None` if it did not happen, which proves nothing.
+/// `Some(true)` for a failure that the model must check, `None` for a failure that proves nothing, else `Some(false)`.
 pub(super) fn has_failed(history: &History, operation: &Operation) -> Option<bool> {
     match operation.outcome {
         OperationOutcome::Ok(_) | OperationOutcome::Info => Some(false),

@@ -1,4 +1,4 @@
-//! One search, depth first, through all configurations.
+//! Runs one depth-first search through the configurations. The parent module explains the algorithm.
 
 use std::collections::hash_map::Entry;
 
@@ -8,9 +8,9 @@ use super::layout::{Bits, Layout, List, NONE, Rank};
 use super::{Found, Guide};
 use crate::{Budget, Moment, Problem, Specification, TimedCall, UnknownReason};
 
-const MOST_DEAD_ENDS: usize = 16;
+const MAX_DEAD_ENDS: usize = 16;
 
-/// A configuration without its open calls.
+/// A configuration without the set of open calls that it used. [`Layout`] defines *open* and *required* calls.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Key<const R: usize> {
     position: u32,
@@ -31,7 +31,7 @@ struct Frame<const R: usize, const O: usize> {
     under_way: Bits<R>,
     open_used: Bits<O>,
     taken: usize,
-    /// The range of its choices, and the next one to try.
+    /// The frame owns `choices[first_choice..last_choice]`, and tries `next_choice` next.
     next_choice: usize,
     first_choice: usize,
     last_choice: usize,
@@ -70,7 +70,7 @@ pub(super) struct DepthFirst<'p, S: Specification, const R: usize, const O: usiz
 
     furthest: u32,
     looked_ahead: bool,
-    /// States with the longest order to each.
+    /// The numbers of dead-end states, each with the longest order of calls that leads to the state.
     dead_ends: Vec<(u32, Vec<u32>)>,
 
     steps: u64,
@@ -80,11 +80,11 @@ pub(super) struct DepthFirst<'p, S: Specification, const R: usize, const O: usiz
 }
 
 enum Entered {
-    /// It is new, and its choices are on the stack.
+    /// The configuration is new, and its choices are on the stack.
     Frame,
-    /// It was visited before, or cannot succeed.
+    /// The configuration was visited before, or cannot lead to a linearization.
     Pruned,
-    /// Everything that returned has taken effect.
+    /// All calls that returned have taken effect.
     Complete,
 }
 
@@ -124,7 +124,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         }
     }
 
-    /// Returns also how many steps it took.
+    /// Returns the result, and the number of steps that the search took.
     pub(super) fn run(mut self) -> (Found, u64) {
         let found = self.depth_first().unwrap_or_else(Found::Unknown);
         (found, self.steps)
@@ -132,7 +132,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
 
     fn depth_first(&mut self) -> Result<Found, UnknownReason> {
         let initial = self.specification.initial();
-        let initial = self.number(initial);
+        let initial = self.intern_state(initial);
         let mut entered = self.enter(initial)?;
         loop {
             if matches!(entered, Entered::Complete) {
@@ -162,7 +162,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
                     entered = self.enter(choice.state)?;
                 }
                 None => {
-                    self.note_dead_end();
+                    self.record_dead_end();
                     if let Some(frame) = self.frames.pop() {
                         self.choices.truncate(frame.first_choice);
                     }
@@ -172,9 +172,9 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         }
     }
 
-    /// Enters a configuration: applies observers, checks whether it is new, and puts its choices on the stack.
+    /// Enters a configuration: applies the legal read-only calls. If the result is new, puts its choices on the stack.
     fn enter(&mut self, state: u32) -> Result<Entered, UnknownReason> {
-        self.ask_budget()?;
+        self.check_budget()?;
         let layout = self.layout;
         let first_choice = self.choices.len();
         let mut rank = self.required.first();
@@ -193,7 +193,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
                         self.take(Choice { rank, state });
                     }
                 } else {
-                    self.choose(state, call.call, Rank::Required(rank));
+                    self.add_choice(state, call.call, Rank::Required(rank));
                 }
                 rank = after;
             }
@@ -216,11 +216,11 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
             && call.invoked < deadline
         {
             if call.previous_equal == NONE || self.open_used.contains(call.previous_equal) {
-                self.choose(state, call.call, Rank::Open(rank));
+                self.add_choice(state, call.call, Rank::Open(rank));
             }
             rank = self.open.after(rank);
         }
-        // Promising states first; among them, the call that must return next.
+        // Try promising states first. Among equally promising states, prefer the call that must return next.
         let returning = layout.returns[self.position as usize];
         let promising = &self.promising;
         self.choices[first_choice..].sort_by_key(|choice| {
@@ -240,7 +240,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         Ok(Entered::Frame)
     }
 
-    /// Whether a pending call can never become legal.
+    /// Whether some pending call can never become legal from this state.
     fn is_hopeless(&mut self, state: u32, deadline: Moment) -> bool {
         let (layout, calls) = (self.layout, self.calls);
         let (specification, state) = (&mut *self.specification, &self.states[state as usize]);
@@ -254,7 +254,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
             {
                 continue;
             }
-            // A call that resets the state may come first.
+            // The call can still become legal if a call that resets the state comes before it.
             let resets = layout.resets.iter();
             let mut in_time = resets.take_while(|(invoked, _)| *invoked <= entry.returned);
             let may_reset = in_time.any(|(_, reset)| {
@@ -279,14 +279,14 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         self.specification.step(&self.states[state as usize], call)
     }
 
-    fn choose(&mut self, state: u32, call: u32, rank: Rank) {
+    fn add_choice(&mut self, state: u32, call: u32, rank: Rank) {
         if let Some(after) = self.step(state, call) {
-            let state = self.number(after);
+            let state = self.intern_state(after);
             self.choices.push(Choice { rank, state });
         }
     }
 
-    fn number(&mut self, state: S::State) -> u32 {
+    fn intern_state(&mut self, state: S::State) -> u32 {
         if let Some(&number) = self.state_numbers.get(&state) {
             return number;
         }
@@ -349,7 +349,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
     /// Stores the configuration. Returns whether it is new.
     fn visit(&mut self, state: u32) -> Result<bool, UnknownReason> {
         if self.visited.len() == self.visited.capacity() {
-            // The table is about to grow. Meanwhile the old and the new one both take memory.
+            // The table is about to grow. While it grows, both the old and the new table take memory.
             let entry = size_of::<(Key<R>, Visited<O>)>() as u64 + 1;
             let grown = self.memory_bytes() + 2 * entry * self.visited.capacity() as u64;
             self.check_memory(grown)?;
@@ -387,8 +387,8 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         Ok(true)
     }
 
-    /// The last frame has no choices left. If no configuration got further, this stores its order.
-    fn note_dead_end(&mut self) {
+    /// Records the last frame, which has no choices left, as a dead end, unless another configuration got further.
+    fn record_dead_end(&mut self) {
         let Some(frame) = self.frames.last() else {
             return;
         };
@@ -398,7 +398,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         let (state, length) = (frame.state, frame.taken);
         let same_state = self.dead_ends.iter().position(|(of, _)| *of == state);
         let replaced = match same_state {
-            None if self.dead_ends.len() < MOST_DEAD_ENDS => {
+            None if self.dead_ends.len() < MAX_DEAD_ENDS => {
                 let order = self.order();
                 self.dead_ends.push((state, order));
                 return;
@@ -416,12 +416,12 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         self.taken.iter().map(call).collect()
     }
 
-    fn ask_budget(&mut self) -> Result<(), UnknownReason> {
+    fn check_budget(&mut self) -> Result<(), UnknownReason> {
         let limit = self.budget.steps;
         if self.steps > limit {
             return Err(UnknownReason::Steps { limit });
         }
-        // This is often enough for a deadline, and costs nothing.
+        // One check per 1,024 configurations is enough for a deadline, and costs almost nothing.
         if self.configurations % 1024 == 1023 {
             if (self.budget.stop)() {
                 return Err(UnknownReason::Stopped);
@@ -439,7 +439,7 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
         Ok(())
     }
 
-    /// The memory of all that grows: configurations, states and the stack.
+    /// The memory of everything that grows during the search: configurations, states and the stack.
     fn memory_bytes(&self) -> u64 {
         let visited = self.visited.capacity() * (size_of::<(Key<R>, Visited<O>)>() + 1);
         let frames = self.frames.capacity() * size_of::<Frame<R, O>>();

@@ -1,4 +1,4 @@
-//! What does not change during a search: the calls in order, with a bit for each that can be pending.
+//! The data structures of the search: the sorted calls, a linked list of calls, and a bit set.
 
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
@@ -7,21 +7,21 @@ use rustc_hash::FxBuildHasher;
 
 use crate::{Moment, Problem, Specification};
 
-/// No call.
+/// Stands for "no call".
 pub(super) const NONE: u32 = u32::MAX;
 
-/// What does not change during a search. Calls that returned are *required*, and calls that never returned are *open*.
-/// The *rank* of a call is its place in the order of invocation. Required and open calls are numbered separately.
+/// The data that does not change during a search. Calls that returned are *required*, and calls that never returned are
+/// *open*. The *rank* of a call is its index in the order of invocation, counted separately for the two kinds.
 pub(super) struct Layout {
-    /// The calls that returned, by rank.
+    /// The required calls, indexed by rank.
     pub(super) required: Vec<Required>,
     /// The ranks of the required calls, in the order in which they returned.
     pub(super) returns: Vec<u32>,
-    /// The largest number of calls that are pending at once.
+    /// The largest number of required calls that are pending at the same time.
     pub(super) slots: usize,
-    /// By rank: open calls that can change the state.
+    /// The open calls that can change the state, indexed by rank.
     pub(super) open: Vec<Open>,
-    /// Calls that reset, by invocation.
+    /// The calls that reset the state (see [`Specification::ignores_previous_state`]), sorted by invocation.
     pub(super) resets: Vec<(Moment, Rank)>,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Required {
     pub(super) call: u32,
     pub(super) invoked: Moment,
     pub(super) returned: Moment,
-    /// Its bit while it is pending. Calls that never overlap may share one.
+    /// The bit that stands for this call while it is pending. Calls that never overlap may share a bit.
     pub(super) slot: u32,
     pub(super) is_read_only: bool,
 }
@@ -37,7 +37,7 @@ pub(super) struct Required {
 pub(super) struct Open {
     pub(super) call: u32,
     pub(super) invoked: Moment,
-    /// The previous open call that is equal, or [`NONE`].
+    /// The rank of the previous open call that is equal to this call, or [`NONE`].
     pub(super) previous_equal: u32,
 }
 
@@ -55,7 +55,7 @@ impl Layout {
                     slot: 0,
                     is_read_only,
                 }),
-                // An observation without an answer proves nothing.
+                // A read-only call without an answer proves nothing.
                 None if is_read_only => {}
                 None => open.push(Open {
                     call: index,
@@ -117,21 +117,20 @@ impl Layout {
     }
 }
 
-/// The place of a call among those that returned, or among the open ones.
 #[derive(Clone, Copy)]
 pub(super) enum Rank {
     Required(u32),
     Open(u32),
 }
 
-/// A linked list of ranks. Any rank can be lifted out, and put back in reverse order.
+/// A linked list of ranks. Any rank can be lifted out. Lifted ranks must be put back in reverse order.
 pub(super) struct List {
     next: Vec<u32>,
     previous: Vec<u32>,
 }
 
 impl List {
-    /// All ranks below `length`. `length` itself marks both ends.
+    /// Creates the list of all ranks below `length`. The number `length` itself marks both ends of the list.
     pub(super) fn new(length: usize) -> List {
         let end = length as u32;
         List {

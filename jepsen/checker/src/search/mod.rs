@@ -1,34 +1,31 @@
-//! The search for a linearization: Wing and Gong's algorithm (1993) with Lowe's cache of visited
-//! configurations (2017) and Horn and Kroening's linked list of entries (2015). It decides one
-//! partition.
+//! Searches for a linearization of one partition. This is Wing and Gong's algorithm (1993), with Lowe's cache of
+//! visited configurations (2017) and Horn and Kroening's linked list of entries (2015).
 //!
 //! # How it works
 //!
-//! The calls that returned are in a list, by invocation. A *configuration* is the set of calls that have
-//! taken effect, and the state after them. Every call that was invoked before the first return in the
-//! list may take effect next. It is lifted out of the list, and put back when the search backtracks.
-//! When the list is empty, the lifted calls are a linearization.
+//! The calls that returned are in a list, sorted by invocation. A *configuration* is the set of calls that have taken
+//! effect, and the state after them. Any call that was invoked before the earliest return in the list may take effect
+//! next. The search lifts this call out of the list, and puts it back when it backtracks. When the list is empty, the
+//! lifted calls are a linearization.
 //!
-//! Four things keep it fast. All of them are exact: hashes are never trusted without a comparison.
+//! Four optimisations keep the search fast. All four are exact: none trusts a hash without a comparison.
 //!
-//! * **Compact configurations.** All calls that return before the first one left have taken effect, so
-//!   one position among the returns stands for all of them, and only the calls that are pending there
-//!   need a bit. Calls that never overlap share a bit. States are numbered.
-//! * **Observers first.** A call that never changes a state takes effect as soon as it is legal, so
-//!   reads never cause a choice.
-//! * **Equal pending calls in order.** Equal calls are interchangeable, so the one that was invoked
-//!   first is used first.
-//! * **Fewer pending calls are better.** If two configurations differ only in the calls without a return
-//!   that they used, and one used a subset of the other's, then the other is not visited.
+//! * **Compact configurations.** Take the earliest return of a call that is still in the list. All calls that returned
+//!   before it have taken effect, so the *position* of this return stands for all of them. Only the calls that are
+//!   pending at this position need a bit. Calls that never overlap share a bit. States are stored as numbers.
+//! * **Read-only calls first.** A call that never changes the state takes effect as soon as it is legal, so reads never
+//!   cause a choice.
+//! * **Equal pending calls in order.** Equal calls are interchangeable, so the search uses them in invocation order.
+//! * **Fewer pending calls are better.** Two configurations may differ only in which calls without a return they used.
+//!   If the search has visited A, and B used all calls that A used, then the search skips B.
 //!
-//! The order in which choices are tried affects only speed; a specification may say which states look
-//! promising.
+//! The order in which choices are tried affects only the speed. A specification may say which states look promising.
 //!
 //! # The shortest illegal prefix
 //!
-//! The furthest position that any configuration reached names the return that cannot be explained. The
-//! events before it are linearizable; with it, they are not. As in Knossos, the answers that other calls
-//! got later count as known.
+//! The return that cannot be explained is at the furthest position that any configuration reached. The events before
+//! this return are linearizable, but not together with this return. As in Knossos, answers that other calls got later
+//! count as known.
 
 mod depth_first;
 mod layout;
@@ -38,27 +35,27 @@ use crate::{Budget, Moment, Problem, Specification, UnknownReason};
 use depth_first::DepthFirst;
 use layout::{Layout, NONE};
 
-/// Orders of calls are lists of their indexes.
+/// The result of a search. An order of calls is a list of their indexes in the problem.
 pub(crate) enum Found {
     Linearization(Vec<u32>),
     Stuck {
         /// The call whose return cannot be explained.
         call: u32,
-        /// How many returns before it can.
+        /// How many earlier returns can be explained.
         passed: u32,
         /// Whether the search has backtracked because of a call that returns later. Then an earlier return may be the
         /// first that cannot be explained.
         looked_ahead: bool,
-        /// Legal orders that explain these returns: the longest for each state that can be reached.
+        /// Legal orders that explain the `passed` returns. For each final state, only the longest order is kept.
         dead_ends: Vec<Vec<u32>>,
     },
     Unknown(UnknownReason),
 }
 
-/// Decides a problem.
+/// Searches for a linearization. If there is none, finds the shortest illegal prefix.
 ///
-/// A search may backtrack because of a call that returns late. Its furthest position is then only a lower bound, from which
-/// the shortest illegal prefix is looked for.
+/// The first search may backtrack because of a call that returns late. Its furthest position is then only a lower
+/// bound, and further searches on prefixes look for the exact position.
 pub(crate) fn search<S: Specification>(problem: &mut Problem<S>, budget: &Budget<'_>) -> Found {
     let mut left = *budget;
     let found = run(problem, Guide::default(), &mut left);
@@ -76,8 +73,8 @@ pub(crate) fn search<S: Specification>(problem: &mut Problem<S>, budget: &Budget
     let mut returns: Vec<(Moment, u32)> = returned.collect();
     returns.sort_unstable();
 
-    // Invariant: the first `legal` returns can be explained, the first `illegal` cannot. The next return
-    // is the most likely one, so the strides begin small.
+    // Invariant: the first `legal` returns can be explained, and the first `illegal` returns cannot. The first illegal
+    // return is most likely just after `legal`, so the strides begin small.
     let mut legal = passed as usize;
     let mut illegal = if looked_ahead {
         returns.len()
@@ -101,7 +98,7 @@ pub(crate) fn search<S: Specification>(problem: &mut Problem<S>, budget: &Budget
     }
 
     let (end, stuck) = returns[illegal - 1];
-    // There may be two searches.
+    // `explain` may run two searches, so each gets half of the remaining steps.
     left.steps = (left.steps / 2).min(explanation_steps);
     in_prefix(problem, end, |part, indexes| {
         let stuck = indexes.iter().position(|&index| index == stuck);
@@ -109,7 +106,7 @@ pub(crate) fn search<S: Specification>(problem: &mut Problem<S>, budget: &Budget
     })
 }
 
-/// Finds orders that explain the `passed` returns before the last one, which is known to be illegal.
+/// Finds orders that explain the first `passed` returns. The next return, of the call `stuck`, is known to be illegal.
 fn explain<S: Specification>(
     problem: &mut Problem<S>,
     stuck: u32,
@@ -125,7 +122,7 @@ fn explain<S: Specification>(
     if matches!(found, Found::Stuck { call, .. } if call == stuck) {
         return found;
     }
-    // There are too many. Settle for one: a linearization without the stuck call.
+    // There are too many dead ends to find them all. Find only one: a linearization without the stuck call.
     let timed = &mut problem.calls[stuck as usize];
     timed.invoked = timed.returned.take().unwrap_or(timed.invoked);
     let dead_ends = match run(problem, Guide::default(), &mut of_second) {
@@ -140,10 +137,10 @@ fn explain<S: Specification>(
     }
 }
 
-/// The most steps spent on explaining a prefix that is known to be illegal, unless the verdict took more.
+/// The step limit for explaining an illegal prefix. If the verdict took more steps, that number is the limit.
 const EXPLANATION_STEPS: u64 = 1_000_000;
 
-/// Searches the problem as it stood at a moment. The result refers to the whole problem's indexes.
+/// Runs `search` on the calls that were invoked before `end`. The indexes in the result refer to the whole problem.
 fn in_prefix<S: Specification>(
     problem: &mut Problem<S>,
     end: Moment,
@@ -167,12 +164,12 @@ fn in_prefix<S: Specification>(
     found
 }
 
-/// How a search differs from an ordinary one.
+/// Options for a search that explains a violation. The default is an ordinary search.
 #[derive(Clone, Copy)]
 struct Guide {
-    /// If any pending call can never become legal again, the search backtracks. It ignores this one.
+    /// The search backtracks if a pending call can never become legal. This call is exempt from that rule.
     ignored_call: u32,
-    /// The search records dead ends only from this position on, because a valid history has many earlier ones.
+    /// The search records dead ends only from this position on, because even a valid history has many dead ends.
     record_dead_ends_from: u32,
 }
 
@@ -185,11 +182,11 @@ impl Default for Guide {
     }
 }
 
-/// One search, which takes its steps from the budget.
+/// Runs one search, and subtracts its steps from `budget`.
 fn run<S: Specification>(problem: &mut Problem<S>, guide: Guide, budget: &mut Budget<'_>) -> Found {
     let layout = Layout::new(problem);
     let (slots, open) = (layout.slots, layout.open.len());
-    // A few sizes of bit sets: nearly all histories fit into the first.
+    // Choose the smallest bit sets that are large enough. Nearly all histories fit into the first size.
     let (found, steps) = if slots <= 64 && open <= 64 {
         DepthFirst::<S, 1, 1>::new(problem, &layout, guide, budget).run()
     } else if slots <= 64 && open <= 512 {

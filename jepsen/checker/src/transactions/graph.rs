@@ -1,4 +1,4 @@
-//! The order in which transactions must have happened, as a graph, and its cycles.
+//! Builds a graph of which transaction must have come before which, and finds the cycles in this graph.
 
 use std::collections::VecDeque;
 
@@ -9,18 +9,18 @@ use super::lists::{Lists, anomaly};
 use super::{Anomaly, AnomalyKind, MOST_ANOMALIES};
 use crate::History;
 
-/// Why one transaction must come before another. The isolation levels forbid cycles of the first, of the first three, ...
+/// Why transaction A must come before transaction B. Stronger isolation levels forbid cycles of more of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 enum Why {
-    /// Its append comes first: `ww`.
+    /// A's append comes before B's append: `ww`.
     Overwritten,
-    /// The same, if the other took effect. This is known only if all that others read was committed.
+    /// Like `Overwritten`, but the outcome of B is unknown. A read proves that B committed only if no read is dirty.
     PerhapsOverwritten,
-    /// Its append was read: `wr`.
+    /// B read A's append: `wr`.
     Seen,
-    /// It read a list without the other's append: `rw`.
+    /// A read a list without B's append: `rw`.
     Missed,
-    /// It had ended before the other began.
+    /// A had ended before B began.
     EndedBefore,
 }
 
@@ -28,15 +28,15 @@ enum Why {
 struct Edge {
     to: usize,
     why: Why,
-    /// The list, and the place in its order of the append that tells.
+    /// The evidence for the edge: the append at index `at` in the order of this list.
     list: usize,
     at: usize,
 }
 
-/// A search for cycles of the edges up to this one, and whether two `Missed` may follow each other.
+/// A kind of cycle: the last [`Why`] that its edges may have, and whether two `Missed` edges may be adjacent.
 type Search = (Why, bool);
 
-/// From what the weakest isolation forbids to what only the strongest does.
+/// The searches, from cycles that every isolation level forbids to cycles that only the strongest level forbids.
 const SEARCHES: [Search; 5] = [
     (Why::Overwritten, true),
     (Why::Seen, true),
@@ -45,21 +45,21 @@ const SEARCHES: [Search; 5] = [
     (Why::EndedBefore, true),
 ];
 
-/// Finds cycles. No transaction is part of two, so that their number says something.
+/// Finds cycles. No transaction is reported in two cycles, so the number of cycles is meaningful.
 pub(super) fn cycles(history: &History, lists: &Lists<'_>) -> Vec<Anomaly> {
     let mut graph = Graph::new(history, lists);
     let mut anomalies = Vec::new();
     for search in SEARCHES {
         let mut found = 0;
         while found < MOST_ANOMALIES {
-            let find_cyclic_groups = graph.find_cyclic_groups(search);
-            if find_cyclic_groups.is_empty() {
+            let groups = graph.find_cyclic_groups(search);
+            if groups.is_empty() {
                 break;
             }
-            for tangle in find_cyclic_groups {
-                let cycle = graph.short_cycle(search, &tangle);
+            for group in groups {
+                let cycle = graph.short_cycle(search, &group);
                 if cycle.is_empty() {
-                    // A cycle of another tangle shared a transaction with it. What is left is found next time.
+                    // A cycle in another group took a transaction of this group. The next round searches the rest.
                     continue;
                 }
                 anomalies.push(graph.explain(&cycle));
@@ -78,7 +78,7 @@ struct Graph<'l, 'h> {
     edges: Vec<Vec<Edge>>,
 }
 
-/// A transaction, and whether the cycle comes to it by `Missed`. The latter counts only if two in a row are forbidden.
+/// A transaction, and whether a `Missed` edge led to it. The flag is set only if `Missed` edges must not be adjacent.
 type Place = (usize, bool);
 
 impl<'l, 'h> Graph<'l, 'h> {
@@ -91,7 +91,7 @@ impl<'l, 'h> Graph<'l, 'h> {
             let (read, unread) = list.order.split_at(list.read_until);
             let took_effect =
                 |(_, (_, writer)): &(usize, &(_, usize))| lists.transactions[*writer].took_effect;
-            // The next append, or all that may be the next one.
+            // The next append that was read, or else all unread appends, because any of them may be next.
             let following = |from: usize| {
                 let next = read.iter().enumerate().skip(from).find(took_effect);
                 let others = (read.len()..).zip(unread).filter(move |_| next.is_none());
@@ -120,7 +120,7 @@ impl<'l, 'h> Graph<'l, 'h> {
                     graph.add(*writer, reader, Why::Seen, number, at);
                 }
                 for (next, to) in following(seen) {
-                    // Otherwise it is an intermediate read, which is reported as such.
+                    // Having seen an earlier append of `to` is an intermediate read, which is reported elsewhere.
                     if last.is_none_or(|(_, (_, writer))| *writer != to) {
                         graph.add(reader, to, Why::Missed, number, next);
                     }
@@ -137,7 +137,7 @@ impl<'l, 'h> Graph<'l, 'h> {
         }
     }
 
-    /// Adds an edge from each transaction that had ended to each that began later, except where others imply it.
+    /// Adds an edge from each transaction to each transaction that began after it had ended, unless other edges imply it.
     fn add_real_time(&mut self, history: &History) {
         let mut at_event = vec![None; history.events().len()];
         for (number, transaction) in self.lists.transactions.iter().enumerate() {
@@ -152,7 +152,7 @@ impl<'l, 'h> Graph<'l, 'h> {
         for (number, ends) in at_event.into_iter().flatten() {
             if ends {
                 let began = self.lists.transactions[number].invoked;
-                // All that begins later comes after this one, and this one after them.
+                // Drop transactions that ended before this one began: paths through this one replace their edges.
                 ended.retain(|other| self.lists.transactions[*other].acknowledged > Some(began));
                 ended.push(number);
             } else {
@@ -174,14 +174,14 @@ impl<'l, 'h> Graph<'l, 'h> {
         edges.map(move |edge| (edge, (edge.to, edge.why == Why::Missed && !adjacent)))
     }
 
-    /// The strongly connected components with more than one place, by Tarjan's algorithm, without recursion.
+    /// Finds the strongly connected components with more than one place. This is Tarjan's algorithm, without recursion.
     fn find_cyclic_groups(&self, search: Search) -> Vec<Vec<Place>> {
         const UNSEEN: usize = usize::MAX;
         let number = |(transaction, missed): Place| 2 * transaction + usize::from(missed);
         let mut order = vec![UNSEEN; 2 * self.edges.len()];
         let mut lowest = order.clone();
         let mut is_open = vec![false; order.len()];
-        let (mut count, mut open, mut find_cyclic_groups) = (0, Vec::new(), Vec::new());
+        let (mut count, mut open, mut groups) = (0, Vec::new(), Vec::new());
         for root in 0..self.edges.len() {
             let mut path: Vec<(Place, Vec<Place>)> = Vec::new();
             let mut enter = Some((root, false)).filter(|place| order[number(*place)] == UNSEEN);
@@ -213,23 +213,23 @@ impl<'l, 'h> Graph<'l, 'h> {
                 }
                 if lowest[current] == order[current] {
                     let first = open.iter().rposition(|place| number(*place) == current);
-                    let tangle = open.split_off(first.unwrap_or(0));
-                    for place in &tangle {
+                    let group = open.split_off(first.unwrap_or(0));
+                    for place in &group {
                         is_open[number(*place)] = false;
                     }
-                    if tangle.len() > 1 {
-                        find_cyclic_groups.push(tangle);
+                    if group.len() > 1 {
+                        groups.push(group);
                     }
                 }
             }
         }
-        find_cyclic_groups
+        groups
     }
 
-    /// A short cycle in a tangle: each transaction, and why it comes before the next. None of its transactions is in a
-    /// shorter one, so none is in it twice.
-    fn short_cycle(&self, search: Search, tangle: &[Place]) -> Vec<(Place, Edge)> {
-        let mut shortest = self.cycle_through(search, tangle[0]);
+    /// Finds a short cycle in a cyclic group, as each transaction with its edge to the next transaction. No transaction
+    /// of the result is in a shorter cycle, so no transaction occurs twice.
+    fn short_cycle(&self, search: Search, group: &[Place]) -> Vec<(Place, Edge)> {
+        let mut shortest = self.cycle_through(search, group[0]);
         let mut next = 0;
         while next < shortest.len() {
             let other = self.cycle_through(search, shortest[next].0);

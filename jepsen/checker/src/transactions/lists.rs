@@ -1,4 +1,4 @@
-//! What transactions did to lists: the order of all appends to each list, and how much of it every read saw.
+//! Reconstructs the order of the appends to each list, and how many of these appends each read saw.
 
 use itertools::Itertools;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -6,11 +6,11 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use super::{Anomaly, AnomalyKind, FUNCTION};
 use crate::{EventIndex, History, Malformed, Operation, OperationId, OperationOutcome, Value};
 
-/// The most appends to a list that nobody read and that are ordered after its last read.
-const MOST_UNREAD: usize = 1_000;
+/// How many appends that nobody read are added to the order of one list, at most.
+const MAX_UNREAD_APPENDS: usize = 1_000;
 
 pub(super) struct Lists<'h> {
-    /// The transactions, by operation.
+    /// The transactions, in the order of their operations.
     pub(super) transactions: Vec<Transaction>,
     pub(super) lists: Vec<List<'h>>,
     anomalies: Vec<Anomaly>,
@@ -18,10 +18,10 @@ pub(super) struct Lists<'h> {
 
 pub(super) struct Transaction {
     pub(super) id: OperationId,
-    /// It succeeded, or its outcome is unknown and somebody read what it appended.
+    /// Whether the transaction succeeded, or has an unknown outcome but somebody read what it appended.
     pub(super) took_effect: bool,
     pub(super) invoked: EventIndex,
-    /// When it was known to have succeeded.
+    /// The event that reported the success of the transaction.
     pub(super) acknowledged: Option<EventIndex>,
     failed: bool,
 }
@@ -29,8 +29,8 @@ pub(super) struct Transaction {
 pub(super) struct List<'h> {
     pub(super) key: &'h Value,
     appends: FxHashMap<&'h Value, Append<'h>>,
-    /// The appended elements and their transactions, in order. Those after `read_until` were never read: they come
-    /// after the others, in any order.
+    /// The appended elements and their transactions, in order. The elements from index `read_until` on were never read.
+    /// They come after all elements that were read, but their order among themselves is unknown.
     pub(super) order: Vec<(&'h Value, usize)>,
     pub(super) read_until: usize,
     pub(super) reads: Vec<Read<'h>>,
@@ -38,17 +38,17 @@ pub(super) struct List<'h> {
 
 struct Append<'h> {
     transaction: usize,
-    /// What the transaction appended to this list before it.
+    /// The previous element that the same transaction appended to this list.
     after: Option<&'h Value>,
-    /// The transaction appends nothing to this list after it.
+    /// Whether this is the transaction's last append to this list.
     is_last: bool,
 }
 
 pub(super) struct Read<'h> {
     pub(super) transaction: usize,
-    /// What others had appended.
+    /// The list that was read, without the reader's own appends at its end.
     content: &'h [Value],
-    /// How many elements of the order that is; `None` if the content contradicts the order.
+    /// The length of `content` if it is a prefix of the list's order; `None` if it contradicts the order.
     pub(super) seen: Option<usize>,
 }
 
@@ -171,7 +171,7 @@ impl<'h> Lists<'h> {
         Ok(all)
     }
 
-    /// The anomalies that show without looking for cycles.
+    /// Finds the anomalies that need no search for cycles.
     pub(super) fn anomalies(&self) -> Vec<Anomaly> {
         let mut anomalies = self.anomalies.clone();
         for list in &self.lists {
@@ -241,7 +241,7 @@ impl<'h> List<'h> {
         })
     }
 
-    /// Finds the order of the elements: the longest read. Returns what contradicts it.
+    /// Takes the longest read as the order of the elements. Returns anomalies for the reads that contradict this order.
     fn find_order(&mut self, transactions: &[Transaction]) -> Vec<Anomaly> {
         let mut anomalies = Vec::new();
         let key = self.key;
@@ -281,7 +281,7 @@ impl<'h> List<'h> {
         anomalies
     }
 
-    /// Why a list can never have this content, whatever the order of the transactions.
+    /// Explains why no order of the transactions can produce this content; `None` if the content is possible.
     fn explain_contradiction(&self, content: &[Value]) -> Option<String> {
         let key = self.key;
         let mut known = FxHashSet::default();
@@ -301,7 +301,7 @@ impl<'h> List<'h> {
         })
     }
 
-    /// Adds what was appended and never read. Returns appends that must have been read, and are lost.
+    /// Adds the appends that nobody read to the order. Returns anomalies for lost appends, which a read must have seen.
     fn add_unread(&mut self, transactions: &[Transaction]) -> Vec<Anomaly> {
         let read = self.reads.iter().flat_map(|read| read.content);
         let read: FxHashSet<&Value> = read.collect();
@@ -331,13 +331,12 @@ impl<'h> List<'h> {
             anomalies.push(anomaly(AnomalyKind::LostAppend, operations, words));
             false
         });
-        unread.truncate(MOST_UNREAD);
+        unread.truncate(MAX_UNREAD_APPENDS);
         self.order.extend(unread);
         anomalies
     }
 }
 
-/// `1 2 3`, or `nothing`.
 fn join_elements(elements: &[&Value]) -> String {
     match elements {
         [] => "nothing".to_owned(),

@@ -1,5 +1,5 @@
-//! Checks transactions on append-only lists by Elle's method: what transactions read tells in which order they must
-//! have happened. If that order has a cycle, there is none, and the kind of the cycle names the anomaly.
+//! Checks transactions on append-only lists by Elle's method. The reads show which transaction must have come before
+//! which. If these dependencies form a cycle, no serial order exists, and the kind of the cycle names the anomaly.
 //!
 //! A transaction is an operation `txn`, as Jepsen and Maelstrom write it. Its argument lists appends and reads, and its
 //! answer is the same list with the contents that were read. No element is appended twice to the same list:
@@ -9,16 +9,16 @@
 //! {:process 0, :type :ok,     :f :txn, :value [[:r 7 [1 2]] [:append 9 3]]}
 //! ```
 //!
-//! A read shows the order of all appends before it, so the longest read of a list is its history. Every transaction that
-//! read less missed the next append (`rw`), saw the last one (`wr`), and appends follow each other (`ww`).
+//! A read shows the order of all earlier appends, so the longest read of a list gives the order of its appends (`ww`).
+//! A reader comes after the last append that it saw (`wr`), and before the first append that it missed (`rw`).
 //!
-//! A transaction that failed had no effect. One of unknown outcome took effect if somebody read what it appended.
+//! A failed transaction had no effect. A transaction of unknown outcome took effect if somebody read its appends.
 //!
 //! # Sources
 //!
 //! * K. Kingsbury, P. Alvaro: Elle: Inferring Isolation Anomalies from Experimental Observations, 2020.
 //! * A. Adya: Weak Consistency, 1999. The names of the anomalies.
-//! * A. Cerone, A. Gotsman: Analysing Snapshot Isolation, 2016. No cycle without two `rw` in a row.
+//! * A. Cerone, A. Gotsman: Analysing Snapshot Isolation, 2016. It allows only cycles with two `rw` edges in a row.
 
 mod graph;
 mod lists;
@@ -35,19 +35,19 @@ use lists::Lists;
 /// The name of the function whose operations are transactions.
 pub const FUNCTION: &str = "txn";
 
-/// What a system promises about transactions that run at the same time, from the weakest promise to the strongest.
+/// What a system promises about concurrent transactions. Each level includes the promises of the levels before it.
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_isolation)]
 pub enum Isolation {
     /// Appends of different transactions do not interleave.
     ReadUncommitted,
-    /// And transactions read only what was committed.
+    /// Transactions read only what was committed.
     ReadCommitted,
-    /// And each transaction reads from one snapshot. PostgreSQL and others call this *repeatable read*.
+    /// Each transaction reads from one snapshot. PostgreSQL and others call this *repeatable read*.
     SnapshotIsolation,
-    /// And everything is as if one transaction ran after the other.
+    /// The results are the same as if the transactions ran one after the other.
     Serializable,
-    /// And that order respects real time.
+    /// The serial order also respects real time.
     StrictSerializable,
 }
 
@@ -58,7 +58,7 @@ fn unknown_isolation(name: &str) -> String {
 
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AnomalyKind {
-    /// Elements were read twice, were never appended, or are missing in the transaction that appended them.
+    /// A read has an element twice, has an element that nobody appended, or lacks the reader's own append.
     #[strum(to_string = "corrupted list")]
     Corrupted,
     /// An acknowledged append is gone.
@@ -67,10 +67,10 @@ pub enum AnomalyKind {
     /// Adya's G0: appends of transactions interleave.
     #[strum(to_string = "dirty write (G0)")]
     DirtyWrite,
-    /// G1a: a transaction that failed was seen.
+    /// G1a: a read saw an append of a transaction that failed.
     #[strum(to_string = "aborted read (G1a)")]
     AbortedRead,
-    /// G1b: a transaction was seen before it had finished.
+    /// G1b: a read saw only some of the appends that another transaction made to one list.
     #[strum(to_string = "intermediate read (G1b)")]
     IntermediateRead,
     /// Two reads of a list contradict each other.
@@ -79,16 +79,16 @@ pub enum AnomalyKind {
     /// G1c: transactions saw each other's appends.
     #[strum(to_string = "circular information flow (G1c)")]
     CircularInformationFlow,
-    /// G-single: a transaction saw one effect of another, and missed one. Lost updates look like this too.
+    /// G-single: a transaction saw one effect of another transaction, but missed a second. Lost updates look like this too.
     #[strum(to_string = "read skew (G-single)")]
     ReadSkew,
-    /// G-nonadjacent: as a read skew, with several missed effects, none after another.
+    /// G-nonadjacent: like a read skew, but the cycle has several missed effects, and no two of them are adjacent.
     #[strum(to_string = "long fork (G-nonadjacent)")]
     LongFork,
     /// G2: transactions missed each other's appends.
     #[strum(to_string = "write skew (G2)")]
     WriteSkew,
-    /// The transactions have an order, but not one that respects real time: a read was stale.
+    /// The transactions have a serial order, but no serial order respects real time: a read was stale.
     #[strum(to_string = "order against real time")]
     RealTime,
 }
@@ -113,17 +113,17 @@ impl AnomalyKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
     pub kind: AnomalyKind,
-    /// The transactions that show it: `T1`, `T2`, …
+    /// The transactions involved. `words` calls them `T1`, `T2`, …
     pub operations: Vec<OperationId>,
-    /// Why it is one, in one or more lines.
+    /// The explanation, in one or more lines.
     pub words: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionReport {
     pub transactions: usize,
-    /// The anomalies, the worst first: those that the weakest levels forbid. No transaction is part of two cycles, and
-    /// after [`MOST_ANOMALIES`] of a kind the search ends.
+    /// The anomalies, the worst first: those that even the weakest levels forbid. No transaction is part of two cycles.
+    /// The list has at most [`MOST_ANOMALIES`] of each kind.
     pub anomalies: Vec<Anomaly>,
 }
 
@@ -135,7 +135,7 @@ impl TransactionReport {
         anomalies.filter(move |anomaly| anomaly.kind.forbidden_by() <= isolation)
     }
 
-    /// How many there are of each kind: `3 read skew (G-single), 1 write skew (G2)`.
+    /// Counts the anomalies of each kind: `3 read skew (G-single), 1 write skew (G2)`.
     pub fn summary(&self) -> String {
         if self.anomalies.is_empty() {
             return "no anomalies".to_owned();
@@ -154,7 +154,7 @@ pub fn check_transactions(history: &History) -> Result<TransactionReport, Malfor
     let lists = Lists::read(history)?;
     let mut anomalies = lists.anomalies();
     anomalies.extend(graph::cycles(history, &lists));
-    // Stable: anomalies of a kind stay in the order in which they were found.
+    // The sort is stable: anomalies of one kind stay in the order in which they were found.
     anomalies.sort_by_key(|anomaly| anomaly.kind);
     let kinds = anomalies.chunk_by(|one, other| one.kind == other.kind);
     let anomalies = kinds.flat_map(|of_kind| of_kind.iter().take(MOST_ANOMALIES).cloned());

@@ -21,12 +21,12 @@ fn event(client: usize, kind: EventKind, steps: Value) -> Event {
 /// A database in memory with a given isolation, used by clients that take turns at random.
 struct Database {
     isolation: Isolation,
-    /// How many reads forget an element, or see it at another place.
+    /// The probability that a read loses an element, or sees it at a wrong position.
     wrong: f64,
     rng: StdRng,
-    /// What is committed; with uncommitted reads, also what is not.
+    /// The committed elements. With `ReadUncommitted`, also the uncommitted elements.
     lists: Vec<Vec<i64>>,
-    /// With uncommitted reads, the process that appended to a list and has not committed.
+    /// With `ReadUncommitted`: for each list, the process that has appended to it and has not committed yet.
     locks: Vec<Option<usize>>,
     next_element: i64,
     clients: Vec<Option<Running>>,
@@ -37,7 +37,7 @@ struct Database {
 struct Running {
     process: usize,
     snapshot: Vec<Vec<i64>>,
-    /// The element to append, if it is no read.
+    /// For each step: the list, and the element to append, or `None` for a read.
     steps: Vec<(i64, Option<i64>)>,
     answers: Vec<Value>,
     appended: Vec<(usize, i64)>,
@@ -91,10 +91,10 @@ impl Database {
         }
     }
 
-    /// Does a step, or commits after the last one.
+    /// Runs the next step of a transaction, or commits it after its last step.
     fn proceed(&mut self, mut running: Running) -> Option<Running> {
         if self.isolation >= Isolation::Serializable {
-            // Everything happens at once.
+            // Run all steps and the commit at once.
             while running.answers.len() < running.steps.len() {
                 self.step(&mut running);
             }
@@ -160,7 +160,7 @@ impl Database {
         }
     }
 
-    /// Takes back what a transaction has done.
+    /// Ends a transaction, and rolls back its appends.
     fn end(&mut self, running: Running, kind: EventKind) -> Option<Running> {
         for (list, element) in &running.appended {
             self.lists[*list].retain(|other| other != element);
@@ -203,15 +203,15 @@ proptest! {
     }
 }
 
-/// Whether some order of the transactions explains every read, by trying all.
+/// Whether some order of the transactions explains every read. Tries all orders.
 fn is_serial(history: &History, in_real_time: bool) -> bool {
     let operations = history.operations().iter();
     let may_happen = operations.filter(|it| !matches!(it.outcome, OperationOutcome::Fail(_)));
-    can_go_on(in_real_time, &[], &may_happen.collect::<Vec<_>>())
+    has_order(in_real_time, &[], &may_happen.collect::<Vec<_>>())
 }
 
-/// Whether the transactions that are left can follow in some order. Those of unknown outcome may also never happen.
-fn can_go_on(in_real_time: bool, lists: &[(Value, Value)], left: &[&Operation]) -> bool {
+/// Whether the transactions in `left` can follow in some order. A transaction of unknown outcome may be left out.
+fn has_order(in_real_time: bool, lists: &[(Value, Value)], left: &[&Operation]) -> bool {
     let known = left.iter().filter(|operation| operation.answer().is_some());
     let first_end = known.filter_map(|operation| operation.completion).min();
     first_end.is_none()
@@ -220,11 +220,11 @@ fn can_go_on(in_real_time: bool, lists: &[(Value, Value)], left: &[&Operation]) 
             let next = rest.remove(at);
             let is_late = first_end.is_some_and(|end| end < next.invocation);
             !(in_real_time && is_late)
-                && apply(lists, next).is_some_and(|lists| can_go_on(in_real_time, &lists, &rest))
+                && apply(lists, next).is_some_and(|lists| has_order(in_real_time, &lists, &rest))
         })
 }
 
-/// The appends to all lists after a transaction; `None` if its reads saw something else.
+/// Returns the appends to all lists after a transaction; `None` if its reads do not match the lists.
 fn apply(lists: &[(Value, Value)], transaction: &Operation) -> Option<Vec<(Value, Value)>> {
     let mut lists = lists.to_vec();
     let answer = transaction.answer();
@@ -255,7 +255,7 @@ fn check_transactions_agrees_with_brute_force() {
         let (serial, strict) = (is_serial(&history, false), is_serial(&history, true));
         found[usize::from(serial) + 2 * usize::from(strict)] += 1;
         let allowed = |isolation| report.forbidden_by(isolation).next().is_none();
-        // A lost append may also have come last, in an order against real time.
+        // A lost append may also be explained as the last append, in a serial order that violates real time.
         let mut anomalies = report.anomalies.iter();
         let lost = anomalies.any(|anomaly| anomaly.kind == AnomalyKind::LostAppend);
         let is_right = allowed(Isolation::StrictSerializable) == strict
@@ -289,9 +289,9 @@ fn isolations_allow_what_only_stronger_ones_forbid() {
     }
 }
 
-/// Anomalies, each with the transactions that show it: `CLIENT OUTCOME STEPS`. They run at the same time; those after
-/// `then` begin when the others have ended. The read skews are half a transaction, a lost update and a read that cannot
-/// be repeated.
+/// Each row has an anomaly, and transactions that show it: `CLIENT OUTCOME STEPS`. The transactions run concurrently,
+/// but those after `then` begin when the earlier ones have ended. The three read skews are: a read of half a
+/// transaction, a lost update, and a non-repeatable read.
 const PLANTED: &str = "
     Corrupted               | a ok [[:append 91 1]] / b ok [[:r 91 [1 1]]]
     Corrupted               | a ok [[:r 91 [7]]]

@@ -1,4 +1,4 @@
-//! Puts every call into the claimed order, and compares this order with the log and with real time.
+//! Sorts the calls by the log positions that their answers claim, and compares this order with the log and real time.
 
 use rustc_hash::FxHashMap;
 
@@ -12,20 +12,20 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub(super) position: Position,
-    /// Whether it only observes the state. Then it comes after the call that changes the state at its position.
+    /// Whether the call only reads. At the same position, such a call comes after the call that changes the state.
     is_read_only: bool,
     pub(super) operation: OperationId,
-    /// The index of its problem, and of the call in it.
+    /// The index of the call's problem. `call` is the index of the call within that problem.
     pub(super) part: u32,
     pub(super) call: u32,
     pub(super) invoked: Moment,
     pub(super) returned: Option<Moment>,
 }
 
-/// For every request of the history: its positions in the log, and whether they belong to an operation already.
+/// For every request id of the history: its positions in the log, each with whether an operation has claimed it.
 type Requests<'h> = FxHashMap<&'h str, Vec<(Position, bool)>>;
 
-/// All calls that took effect, in the claimed order.
+/// Returns all calls that took effect, in the claimed order.
 pub(super) fn find_order<S: Specification>(
     history: &History,
     log: &LogDump,
@@ -59,12 +59,12 @@ pub(super) fn find_order<S: Specification>(
                 let words = format!("the answer of operation {name} carries no position");
                 return Err(WitnessVerdict::Unknown(words));
             } else if !place.is_read_only {
-                // An observation without an answer proves nothing.
+                // Read-only calls are left out: without an answer, they prove nothing.
                 unknown.push(place);
             }
         }
     }
-    // If a request was sent several times, the first sending gets the first entry that is left.
+    // If a request was sent several times, the earliest attempt gets the first unclaimed log entry.
     unknown.sort_by_key(|place| place.invoked);
     for mut place in unknown {
         let why = |why: &str| {
@@ -93,7 +93,7 @@ pub(super) fn find_order<S: Specification>(
     Ok(places)
 }
 
-/// The log by request. Fails if no operation of the history requested an entry.
+/// Groups the log entries by request id. Fails if the log has an entry that no operation of the history requested.
 fn find_requests<'h>(history: &'h History, log: &LogDump) -> Result<Requests<'h>, WitnessVerdict> {
     let operations = history.operations().iter();
     let requests = operations.filter_map(|operation| history.request(operation));
@@ -113,7 +113,7 @@ fn find_requests<'h>(history: &'h History, log: &LogDump) -> Result<Requests<'h>
     Ok(requests)
 }
 
-/// Fails if the log does not have the request of an operation where its answer says. Reads need not be in the log.
+/// Marks the operation's log entry as claimed. Fails if it is not at the answered position. Reads need no log entry.
 fn claim(
     history: &History,
     requests: &mut Requests<'_>,
@@ -146,8 +146,8 @@ fn claim(
     )))
 }
 
-/// Fails if two operations changed the state at the same position, or if one that ended before another began comes after
-/// it.
+/// Fails if two operations changed the state at the same position. Also fails if operation A ended before operation B
+/// began, but A comes after B in the claimed order.
 fn check_order(history: &History, places: &[Place]) -> Result<(), WitnessVerdict> {
     for pair in places.windows(2) {
         if pair[0].position == pair[1].position && !pair[1].is_read_only {
@@ -157,7 +157,7 @@ fn check_order(history: &History, places: &[Place]) -> Result<(), WitnessVerdict
             return Err(WitnessVerdict::Refuted(words));
         }
     }
-    // Of the operations so far, the one that began last.
+    // `latest` is the operation that began last among the operations seen so far.
     let Some(mut latest) = places.first() else {
         return Ok(());
     };

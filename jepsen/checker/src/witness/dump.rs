@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn read_log_dump_names_the_malformed_line() {
         let newer = HEADER.replace("version\":1", "version\":2");
-        // A slash is a line break.
+        // Each row has a dump and the expected error. A slash stands for a line break.
         let table = r#"
                                            | line 1: the dump is empty
             {"index":3}                    | line 1: this is not the first line of a log dump

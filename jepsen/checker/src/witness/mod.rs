@@ -1,12 +1,12 @@
-//! The log witness. A system that returns log positions with its answers claims an order of its operations.
-//! The witness verifies that this order respects real time, agrees with the log, and is legal for the model.
-//! Then the history is linearizable, which takes O(n log n) to prove. If the claim fails, the system contradicts
-//! itself; whether another order exists is for [`check`](crate::check) to say.
+//! The log witness proves linearizability from log positions. A system that returns a log position with each answer
+//! claims an order of its operations. The witness verifies in O(n log n) that this order respects real time, agrees
+//! with the log, and is legal for the model. If the order fails, the system contradicts itself. Only
+//! [`check`](crate::check) can then say whether another legal order exists.
 //!
-//! The search does not replace it, for two reasons. The search may run out of time or memory, and then the witness alone
-//! decides. And the search knows only answers: that an acknowledged change is missing in the log, or has another
-//! position there, shows here even if no client happened to see the consequences. Of the twelve bugs that
-//! `palisade-jepsen self-test` plants, reads without ReadIndex were found by the witness alone.
+//! The search cannot replace the witness, for two reasons. First, the search may run out of time or memory. Second, the
+//! search knows only the answers. The witness also notices an acknowledged change that is missing from the log or has
+//! another position there, even if no client saw the consequences. Of the twelve bugs that `palisade-jepsen self-test`
+//! plants, one was found only by the witness: reads without ReadIndex.
 
 mod claims;
 mod dump;
@@ -56,10 +56,10 @@ impl fmt::Display for WitnessReport {
     }
 }
 
-/// Verifies the order that the positions claim.
+/// Verifies the order that the log positions in the answers claim.
 ///
-/// A call that changes the state has its own position. A call that only observes may share a position, and sees
-/// the state after it. The log decides which operations of unknown outcome took effect, by their request ids.
+/// A call that changes the state has its own position. A read-only call may share that position, and then sees the
+/// state after the change. An operation of unknown outcome took effect if the log has its request id.
 pub fn witness<M: Model>(
     model: &M,
     history: &History,
@@ -84,7 +84,7 @@ pub fn witness<M: Model>(
     Ok(report)
 }
 
-/// An operation with its answer, its number, and where it is in the history.
+/// Describes an operation: its answer, its number, and where it is in the history.
 fn describe(history: &History, id: OperationId) -> String {
     let origin = origin_words(history, Origin::Operation(id));
     format!("`{}` ({origin})", operation_words(history, id))

@@ -6,10 +6,10 @@ use super::claims::Place;
 use super::{WitnessVerdict, describe};
 use crate::{History, Moment, OperationId, Origin, Position, Problem, Specification, TimedCall};
 
-/// The most states that are tracked at once. Expiries make several possible.
-const MOST_STATES: usize = 10_000;
-/// The most sets of expiries that are tried at one position.
-const MOST_SETS: usize = 1_000;
+/// How many states the replay tracks at once, at most. Several states are possible if leases may have expired.
+const MAX_STATES: usize = 10_000;
+/// How many sets of expiries are tried at one position, at most.
+const MAX_EXPIRY_SETS: usize = 1_000;
 
 pub(super) fn replay<S: Specification>(
     history: &History,
@@ -27,7 +27,7 @@ pub(super) fn replay<S: Specification>(
     first.map_or(Ok(()), |(_, verdict)| Err(verdict))
 }
 
-/// The error has the position at which the claim fails.
+/// Replays one partition. The error contains the position at which the claimed order fails.
 fn replay_part<S: Specification>(
     history: &History,
     problem: Problem<S>,
@@ -70,12 +70,12 @@ fn replay_part<S: Specification>(
                 specification.describe_call(call),
                 specification.refusal(state, call)
             ))
-        } else if after.len() > MOST_STATES {
-            let words = format!("more than {MOST_STATES} states are possible at {position}");
+        } else if after.len() > MAX_STATES {
+            let words = format!("more than {MAX_STATES} states are possible at {position}");
             WitnessVerdict::Unknown(words)
         } else {
             states = after;
-            derived.begin(place.operation);
+            derived.enable_calls_of(place.operation);
             continue;
         };
         return Err((position, verdict));
@@ -83,7 +83,7 @@ fn replay_part<S: Specification>(
     Ok(())
 }
 
-/// For each place, the first return of it and of all that come after it.
+/// For each place: the earliest return among this call and all calls after it.
 fn first_returns(places: &[&Place]) -> Vec<Option<Moment>> {
     let mut first = None;
     let returns = places.iter().rev().map(|place| {
@@ -95,18 +95,18 @@ fn first_returns(places: &[&Place]) -> Vec<Option<Moment>> {
     returns
 }
 
-/// Calls that no client requested, such as expiries. They have no position, so the replay applies them when a call
-/// would be illegal without them. If there are several ways to do so, it tracks the state after each.
+/// The calls that no client requested, such as expiries. They have no position, so the replay applies them only when
+/// another call would be illegal without them. If this is possible in several ways, the replay tracks every result.
 ///
-/// This relies on two properties. If a derived call is illegal after its operation took effect, it stays illegal:
-/// the lease was renewed, or has ended. And if a derived call helps an illegal call, the reason why that is
-/// illegal changes, because reasons name the holders.
+/// This relies on two properties. First, a derived call that is illegal after its operation took effect stays illegal,
+/// because the lease was renewed or has ended. Second, if a derived call removes an obstacle of an illegal call, the
+/// refusal text of the illegal call changes, because that text names the holders.
 #[derive(Default)]
 struct Derived {
     of_operation: HashMap<OperationId, Vec<u32>>,
-    /// Derived calls of operations that took effect. They have not been illegal so far.
+    /// The derived calls whose operations have taken effect, and that have not become illegal yet.
     possible: Vec<u32>,
-    /// Whether some sets were not tried. Then an illegal call proves nothing.
+    /// Whether the limit on sets of expiries was reached. If so, an illegal call does not refute the order.
     gave_up: bool,
 }
 
@@ -122,7 +122,7 @@ impl Derived {
         derived
     }
 
-    fn begin(&mut self, operation: OperationId) {
+    fn enable_calls_of(&mut self, operation: OperationId) {
         self.possible
             .extend(self.of_operation.remove(&operation).unwrap_or_default());
     }
@@ -141,8 +141,8 @@ impl Derived {
         });
     }
 
-    /// Applies minimal sets of derived calls that make `call` legal, and then `call`. Returns all states after that;
-    /// none if nothing helps.
+    /// Applies each minimal set of derived calls that makes `call` legal, and then `call` itself. Returns all resulting
+    /// states. The result is empty if no set makes `call` legal.
     fn expire_obstacles<S: Specification>(
         &mut self,
         specification: &mut S,
@@ -156,7 +156,7 @@ impl Derived {
         let in_time: Vec<u32> = self.possible.iter().copied().filter(in_time).collect();
         let mut ways = Vec::new();
         for state in states {
-            // Sorted sets of derived calls and the states after them, smaller sets first.
+            // The queue holds sorted sets of derived calls, each with its resulting state. Smaller sets come first.
             let mut sets = VecDeque::from([(Vec::new(), (*state).clone())]);
             let mut seen: HashSet<Vec<u32>> = HashSet::new();
             while let Some((taken, state)) = sets.pop_front() {
@@ -173,10 +173,10 @@ impl Derived {
                     taken.push(index);
                     taken.sort_unstable();
                     let helps = specification.refusal(&next, call) != reason;
-                    if helps && seen.len() < MOST_SETS && seen.insert(taken.clone()) {
+                    if helps && seen.len() < MAX_EXPIRY_SETS && seen.insert(taken.clone()) {
                         sets.push_back((taken, next));
                     }
-                    self.gave_up |= seen.len() >= MOST_SETS;
+                    self.gave_up |= seen.len() >= MAX_EXPIRY_SETS;
                 }
             }
         }

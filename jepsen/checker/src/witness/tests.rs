@@ -1,4 +1,4 @@
-//! Claims that hold, and claims that do not.
+//! Tests the witness with correct and incorrect claimed orders.
 
 use crate::lock_checks::tests::history;
 use crate::models::AnyModel;
@@ -16,27 +16,27 @@ const TWO_OPEN_WRITES_AND_A_READ: &str = "a: 1 write x 1
     2 info
     c: 3 read x nil -> 1 @7.0";
 
-/// A lease of a second is granted, and the lock goes to another after this time.
+/// A lease with a TTL of one second gets a lock. After `MS` milliseconds, another lease gets the lock.
 const GRANTED_AFTER_MS: &str = "a: 1 acquire a {:lease :x, :ttl_ms 1000} -> {:token 1} @2.0
     b: 2 acquire a {:lease :y, :ttl_ms 1000}
     wait MS
     2 -> {:token 2} @3.0";
 
-/// Two leases hold the two permits of a lock when a third is granted one, long after: either may have expired.
+/// Two leases hold both permits of a lock. Much later, a third lease gets a permit, so either lease may have expired.
 const TWO_OF_THREE_PERMITS: &str =
     "a: 1 acquire a {:mode :permits, :limit 2, :ttl_ms 1000, :lease :x} -> {:token 1} @1.0
     b: 2 acquire a {:mode :permits, :limit 2, :ttl_ms 1000, :lease :y} -> {:token 2} @2.0
     wait 2000
     c: 3 acquire a {:mode :permits, :limit 2, :ttl_ms 1000, :lease :z} -> {:token 3} @3.0";
 
-/// The sharers of a lock must all have expired when another lease gets a new token.
+/// Another lease gets a new fencing token after `MS` milliseconds. This is legal only if all sharers have expired.
 const SHARED_AFTER_MS: &str =
     "a: 1 acquire a {:mode :shared, :ttl_ms 1000, :lease :x} -> {:token 1} @1.0
     b: 2 acquire a {:mode :shared, :ttl_ms 1000, :lease :y} -> {:token 1} @2.0
     wait MS
     c: 3 acquire a {:mode :shared, :ttl_ms 1000, :lease :z} -> {:token 5} @3.0";
 
-/// The verdict in words. `log` has the position of each request, and may begin `late`.
+/// Returns the verdict as text. `log` lists positions and request ids. The prefix `late` makes the dump start at index 4.
 fn judge(model: &str, lines: &str, log: &str) -> String {
     let (first_index, entries) = match log.strip_prefix("late ") {
         Some(entries) => (4, entries),
@@ -59,7 +59,7 @@ fn judge(model: &str, lines: &str, log: &str) -> String {
     model.witness(&history(lines), &log).unwrap().to_string()
 }
 
-/// Changes of [`TWO_WRITES_AND_A_READ`], the log, and the verdict.
+/// Each row has a replacement in [`TWO_WRITES_AND_A_READ`], the log, and a part of the expected verdict.
 const CLAIMS: &str = "
     nil -> 1 => nil -> 1           | 4.0 b, 4.1 a        | cas-register (3 operations in
     nil -> 1 => nil -> 2           | 4.0 b, 4.1 a        | at position 4.1 the state is 1,

@@ -18,7 +18,7 @@ pub fn brute_force(kind: Kind, history: &History) -> Option<u32> {
         let brute = Brute { kind, history, end };
         passes(&brute, 0, &World::new(kind), &mut seen)
     };
-    // Most histories are legal as a whole.
+    // Try the whole history first, because most histories are legal.
     match ends.last() {
         Some(last) if !can_pass(last) => ends.into_iter().find(|end| !can_pass(end)),
         _ => None,
@@ -28,7 +28,7 @@ pub fn brute_force(kind: Kind, history: &History) -> Option<u32> {
 struct Brute<'h> {
     kind: Kind,
     history: &'h History,
-    /// Operations that return later need not be explained.
+    /// The last event to explain. Operations that return later need no explanation.
     end: u32,
 }
 
@@ -58,7 +58,7 @@ fn passes(brute: &Brute<'_>, done: u64, world: &World, seen: &mut BTreeSet<(u64,
         }
     }
     for (lease, deadline) in world.expirable() {
-        // The first event at that time or later has to come before what is still to be explained.
+        // A lease can expire only if an event reaches its deadline no later than the next return to explain.
         let mut events = history.events().iter();
         let due = events.position(|event| event.time_ns >= Some(deadline));
         if due.is_some_and(|event| event as u32 <= first_end.0) {
@@ -72,7 +72,7 @@ fn passes(brute: &Brute<'_>, done: u64, world: &World, seen: &mut BTreeSet<(u64,
     false
 }
 
-/// All states after an operation that explain its answer.
+/// Returns every state in which `operation` can leave `world` while giving the recorded answer.
 fn explanations(brute: &Brute<'_>, operation: &Operation, world: &World) -> Vec<World> {
     let history = brute.history;
     let request = Request {
@@ -85,7 +85,7 @@ fn explanations(brute: &Brute<'_>, operation: &Operation, world: &World) -> Vec<
     let error = history.error(operation);
     let mut after = Vec::new();
     let locks = world.wants(&request).len();
-    // An unknown token may be any that these histories can distinguish.
+    // If a fencing token is unknown, try every value that these short histories can distinguish.
     let known = match &operation.outcome {
         OperationOutcome::Ok(Value::Integer(token)) => Some(vec![*token]),
         OperationOutcome::Ok(answer) => {
@@ -137,7 +137,7 @@ fn explanations(brute: &Brute<'_>, operation: &Operation, world: &World) -> Vec<
     after
 }
 
-/// Whether this error was justified. Errors that prove nothing always are.
+/// Whether this error was justified. An error that proves nothing always counts as justified.
 fn is_reason(world: &World, request: &Request, error: Option<&Value>, answer: &Answer) -> bool {
     let codes: &[&str] = match answer {
         Answer::Ok(_) => &[],

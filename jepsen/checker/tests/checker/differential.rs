@@ -1,5 +1,5 @@
-//! The checker agrees with one that tries every order, on short random histories of every model: on the verdict,
-//! and on the event that ends the shortest illegal prefix.
+//! Compares the checker with a brute-force checker on short random histories of every model. Both must agree on the
+//! verdict, and on the event that ends the shortest illegal prefix.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ fn check_agrees_with_brute_force() {
     eprintln!("invalid: {invalid:?}");
     if count >= 1_000 {
         for kind in KINDS {
-            // Both verdicts, often enough to mean something.
+            // Each verdict must occur in more than 5% of the histories, or the comparison would mean little.
             let (invalid, all) = (invalid[&kind], count / KINDS.len() as u64);
             assert!(
                 invalid * 20 > all && invalid * 20 < all * 19,

@@ -1,4 +1,4 @@
-//! Which histories are accepted, in which format, and how malformed ones are reported.
+//! Tests which histories each format accepts, and how malformed histories are reported.
 
 use jepsen_checker::format::{Format, write_edn, write_json_lines};
 use jepsen_checker::models::AnyModel;
@@ -40,7 +40,8 @@ fn read_accepts_edn_of_every_shape() {
     assert_eq!(history.events()[1].line, 5);
 }
 
-/// Histories by line, the line of the error, and its words. `INVOKE` and `INFO` are events of one operation, and `TIMED` is an `INVOKE` with a time and an index.
+/// Each row has a history (`/` is a line break), the line of the error, and a part of the message. `INVOKE` and `INFO`
+/// are events of one operation. `TIMED` is an `INVOKE` with a time and an index.
 const MALFORMED: &str = r#"
     INVOKE / INVOKE                         | 2 | while its `read` of line 1 is pending
     INVOKE / INFO / INFO                    | 3 | which it did not invoke
@@ -104,7 +105,7 @@ fn read_shortens_large_values_in_errors() {
     assert!(problem.len() < 500, "{} bytes", problem.len());
 }
 
-/// Events as programs write them, the answer, and the operation that they make: function, key and answer.
+/// Each row has an event as other programs write it, its `ANSWER`, and the expected function, key and answer.
 const WRITTEN: &str = r#"
     {"process":"0","type":"KIND","f":"read","value":ANSWER}        | 1.0                  | read nil 1
     {"Process":0.0,"Type":"KIND","F":"Read","Value":ANSWER}        | 7e0                  | read nil 7
@@ -175,7 +176,7 @@ fn read_csv_accepts_any_delimiter() {
     assert_eq!(short.line, 2);
 }
 
-/// Histories that mean something else than they say, by their last two lines, and what the refusal says.
+/// Each row has the two operations of an ambiguous history, and a part of the error message.
 const UNCLEAR: &str = r#"
     write :value 1 | read :value "1"   | the `read` answers "1", where 1 is meant
     write :value "1" | read :value 1   | the `read` answers 1, where "1" is meant
@@ -207,7 +208,7 @@ fn read_refuses_ambiguous_histories() {
     }
 }
 
-/// The cells of a table: one row a line, and ` | ` between them.
+/// Splits a table into rows and cells. Each line is a row, and ` | ` separates the cells.
 fn rows(table: &str) -> impl Iterator<Item = Vec<&str>> {
     let rows = table.lines().filter(|line| !line.is_empty());
     rows.map(|line| line.split(" | ").map(str::trim).collect())
@@ -259,7 +260,7 @@ fn check_names_the_line_of_an_unsupported_operation() {
     }
 }
 
-/// Any value that JSON can say; map keys are strings there.
+/// Generates any value that JSON can express, so all map keys are strings.
 fn any_value(with_keywords: bool) -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Nil),
@@ -284,7 +285,7 @@ fn any_value(with_keywords: bool) -> impl Strategy<Value = Value> {
     })
 }
 
-/// A client's operation and a remark, with all fields.
+/// Generates a history with one client operation and one nemesis event, which use the optional fields too.
 fn any_history(with_keywords: bool) -> impl Strategy<Value = History> {
     let value = || any_value(with_keywords);
     let values = (value(), value(), value(), value());

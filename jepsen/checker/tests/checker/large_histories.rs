@@ -1,4 +1,4 @@
-//! Longer random histories, which brute force cannot check. They are legal by construction.
+//! Tests with random histories that are too long for brute force. They are legal by construction.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ fn check_proves_large_legal_histories() {
     });
 }
 
-/// The order respects real time, and has every operation that took effect, once.
+/// Asserts that the order respects real time, and contains every successful operation exactly once.
 fn assert_is_order(
     history: &History,
     operations: &[OperationId],
@@ -80,7 +80,7 @@ fn check_finds_the_last_illegal_answer() {
                 ("read", Value::Nil, vec![Value::Integer(-1)])
             }
             "kv" => ("get", Value::Nil, vec!["never written".into()]),
-            // Two clients are granted everything.
+            // Two clients each get all permits, or the whole lock, which is impossible.
             "semaphore:2" => ("acquire", permits, vec![Value::Nil; 2]),
             _ => ("acquire", Value::Nil, vec![Value::Nil; 2]),
         };

@@ -1,7 +1,7 @@
 //! Tests of the checker against recorded histories, against a brute-force checker, and by example.
 //!
-//! Tests with random histories print how to repeat a failure: `PALISADE_SEED` is the seed of the first history
-//! (number N has the seed plus N), and `PALISADE_HISTORIES` the number of histories.
+//! Tests with random histories print how to repeat a failure. `PALISADE_SEED` is the seed of the first history, and
+//! each further history has the next seed. `PALISADE_HISTORIES` is the number of histories.
 
 #![cfg(test)]
 

@@ -1,11 +1,11 @@
-//! Each model by example: what it accepts, what it rejects, and how it explains that. Also the limits of a check.
+//! Tests with examples what each model accepts and rejects, and how it explains that. Also tests the limits of a check.
 
 use jepsen_checker::format::Format;
 use jepsen_checker::models::AnyModel;
 use jepsen_checker::{Budget, FailMeaning, History, UnknownReason, Verdict};
 
-/// Makes a history from events, between `/` or line breaks. `MS@PROCESS TYPE F VALUE | MORE` is one event; `MS@`, `VALUE`
-/// and `| MORE` may be left out. `MS@PROCESS F VALUE -> ANSWER` is a call and its answer, 1 ms later.
+/// Builds a history from events that `/` or line breaks separate. `MS@PROCESS TYPE F VALUE | MORE` is one event, where
+/// `MS@`, `VALUE` and `| MORE` are optional. `MS@PROCESS F VALUE -> ANSWER` is a call that is answered 1 ms later.
 fn history(events: &str, fail: FailMeaning) -> History {
     let mut text = String::new();
     let has_times = events.contains('@');
@@ -40,8 +40,8 @@ fn verdict_of(model: &str, history: &History) -> Verdict {
     report.unwrap().verdict
 }
 
-/// By model: histories, and why they are refused. A history that begins with `…` continues the last one that does not,
-/// and one without a reason is accepted.
+/// A line with `=` names a model. Each other line is a history, followed by `! REASON` if the model must reject it. A
+/// line that begins with `…` continues the last history that does not begin with `…`.
 const EXAMPLES: &str = r#"
 = cas-register: a failure without an error saw another value
 0 write 1 -> 1 / 0 invoke cas [1 2]
@@ -229,7 +229,7 @@ fn check_stops_at_its_limits() {
     }
 }
 
-/// Writes that all overlap, of which every second one has no answer if `with_open`.
+/// Builds writes that all overlap. If `with_open` is true, every second write has an unknown outcome.
 fn concurrent_writes(clients: u32, with_open: bool) -> String {
     let mut lines = String::new();
     for client in 0..clients {

@@ -1,6 +1,6 @@
-//! Every recorded history of `../shared/histories` gets the verdict that its README states.
+//! Tests that every recorded history in `../shared/histories` gets the verdict that the README there states.
 //!
-//! They are not part of the repository. Without them, these tests print `skipped`.
+//! The histories are not part of the repository. If they are missing, these tests print `skipped`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use jepsen_checker::{Budget, History, Model, Report, Verdict, check};
 
 use crate::prefix_end;
 
-/// The files of a folder, sorted; nothing if there are no recorded histories on this machine.
+/// The files of a folder, sorted; `None` if the recorded histories are missing.
 fn recorded(folder: &str) -> Option<Vec<PathBuf>> {
     let root = Path::new("../../../shared/histories");
     if !root.is_dir() {
@@ -25,7 +25,7 @@ fn recorded(folder: &str) -> Option<Vec<PathBuf>> {
     Some(files)
 }
 
-/// Judges a recorded history. The prefix that a violation names must be illegal, and the one before it legal.
+/// Asserts the verdict on a recorded history. The events before the end of an illegal prefix must be linearizable.
 fn assert_verdict(
     path: &Path,
     format: Format,

@@ -1,4 +1,4 @@
-//! Random histories: a simulated run that is legal by construction, and ways to tamper with it.
+//! Generates random histories: it simulates a run that is legal by construction, and can then tamper with the run.
 
 use jepsen_checker::{Event, EventKind, FailMeaning, History, Malformed, Process, Value};
 use rand::rngs::StdRng;
@@ -20,12 +20,12 @@ pub struct Run {
     pub operations: u32,
     pub processes: u64,
     pub fail: FailMeaning,
-    /// Of 100 operations, how many end unknown.
+    /// The percentage of operations that end with an unknown outcome.
     pub unknown_percent: u32,
 }
 
 impl Run {
-    /// A random run of the kind that belongs to a seed.
+    /// Creates random settings for a run. The seed selects the kind of system.
     pub fn random(
         seed: u64,
         rng: &mut StdRng,
@@ -45,7 +45,7 @@ impl Run {
 
 struct Pending {
     request: Request,
-    /// Set once it took effect.
+    /// The answer, once the request has taken effect.
     answer: Option<Answer>,
 }
 
@@ -62,7 +62,7 @@ pub fn legal(run: Run, rng: &mut StdRng) -> History {
     loop {
         let now_ns = events.len() as u64 * 1_000_000;
         if run.kind == "lease-lock" && rng.random_bool(0.3) {
-            // Whatever is served from now on is served after this event.
+            // A lease may expire once the previous event has reached its deadline: all later serving follows that event.
             let may = |(_, deadline): &(String, u64)| *deadline + 1_000_000 <= now_ns;
             let due: Vec<_> = world.expirable().into_iter().filter(may).collect();
             if !due.is_empty() {
@@ -127,7 +127,7 @@ pub fn legal(run: Run, rng: &mut StdRng) -> History {
                     Some(Answer::Refused(codes)) => {
                         let value = waiting.request.input.clone();
                         let mut event = event(EventKind::Fail, &function, value);
-                        // A failed cas has no error: that it differs is what it saw.
+                        // A failed `cas` gets no error. A failure without an error means that it saw another value.
                         let code = pick(rng, &codes);
                         event.error = (code != "differs").then(|| code.into());
                         events.push(event);
@@ -269,7 +269,7 @@ pub fn tampered(history: &History, rng: &mut StdRng) -> Option<History> {
                     "get" => *value = pick(rng, &["", "x", "xx", "xy", "xxy", "yx"]).into(),
                     "acquire" => match value {
                         Value::Integer(token) => *token = rng.random_range(1..=6),
-                        // Any other answer tells less, or the same.
+                        // An answer that is not a single fencing token can only lose information.
                         _ if rng.random_bool(0.3) => *value = Value::Nil,
                         _ => {}
                     },
@@ -282,7 +282,7 @@ pub fn tampered(history: &History, rng: &mut StdRng) -> Option<History> {
     rebuilt(events, history).ok()
 }
 
-/// A history of changed events, with new times and indexes.
+/// Builds a history from changed events, and gives the events new times and indexes.
 pub fn rebuilt(mut events: Vec<Event>, history: &History) -> Result<History, Malformed> {
     for (index, event) in (0..).zip(&mut events) {
         event.recorded_index = Some(index);

@@ -1,11 +1,11 @@
-//! A system under test: a second implementation of every specification, written as an implementer would. It
-//! shares nothing with the models of the checker.
+//! A simulated system under test. It implements every specification a second time, in the way that a real service
+//! would, and shares no code with the models of the checker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jepsen_checker::Value;
 
-/// The kind of system: the name of its model. Of a unique register, all written values are different.
+/// The kind of system, which is the name of its model. `unique-register` is a register whose written values all differ.
 pub type Kind = &'static str;
 
 pub const KINDS: [Kind; 11] = [
@@ -22,7 +22,7 @@ pub const KINDS: [Kind; 11] = [
     "lease-lock",
 ];
 
-/// The kinds from this place on have fencing tokens.
+/// The kinds from this index of [`KINDS`] on have fencing tokens.
 const FIRST_FENCED: usize = 6;
 
 pub fn is_fenced(kind: Kind) -> bool {
@@ -33,22 +33,21 @@ pub const PERMITS: i64 = 2;
 /// The time to live of leases. Each event of a run takes a millisecond.
 pub const TTL_MS: u64 = 12;
 
-/// The mode, permits and token of a holder.
+/// The mode, the number of permits and the fencing token of a holder.
 type Hold = (String, i64, i64);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct World {
     pub kind: Kind,
     registers: BTreeMap<Value, Value>,
-    /// By lock and holder.
+    /// The key is `(lock, holder)`.
     pub holds: BTreeMap<(Value, String), Hold>,
     last_token: BTreeMap<Value, i64>,
-    /// By lease: when it may expire, in nanoseconds.
+    /// For each lease: the earliest time at which it may expire, in nanoseconds.
     deadlines: BTreeMap<String, u64>,
     ended: BTreeSet<String>,
 }
 
-/// A request, and when it was sent.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub client: u64,
@@ -60,7 +59,7 @@ pub struct Request {
 
 pub enum Answer {
     Ok(Value),
-    /// It fails, with any of these codes.
+    /// The request fails. Each of these error codes would be correct.
     Refused(Vec<&'static str>),
 }
 
@@ -108,7 +107,7 @@ impl World {
         }
     }
 
-    /// Serves a request. `token` chooses a new token for the n-th lock, given the last one.
+    /// Serves a request. `token` chooses a new fencing token, given the lock's index in the request and its last one.
     pub fn serve(&mut self, request: &Request, token: &mut dyn FnMut(usize, i64) -> i64) -> Answer {
         let key = request.key.clone().unwrap_or_default();
         let held = match self.registers.get(&key) {
@@ -211,7 +210,6 @@ impl World {
         Answer::Ok(Value::map([("locks".into(), locks)]))
     }
 
-    /// Who holds a lock, and how.
     fn holds_of(&self, lock: &Value) -> impl Iterator<Item = (&String, &Hold)> {
         let holds = self.holds.iter().filter(move |((of, _), _)| of == lock);
         holds.map(|((_, holder), hold)| (holder, hold))

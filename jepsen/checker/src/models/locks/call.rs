@@ -2,7 +2,7 @@
 
 use crate::TimedCall;
 
-/// What a holder does, or what it learns when it fails.
+/// An action of a holder, or an observation that the holder makes when a request fails.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LockCall {
     pub holder: u32,
@@ -11,28 +11,28 @@ pub struct LockCall {
 
 pub(super) type TimedLockCall = TimedCall<LockCall>;
 
-/// A `deadline_ns` is the earliest time at which a lease may expire after a grant or renewal. Without leases it is 0.
+/// `deadline_ns` is the earliest time at which the lease may expire. It is 0 in models without leases.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Is granted all of these locks, which are sorted.
+    /// The holder is granted all of these locks. They are sorted.
     Acquire {
         grants: Vec<Grant>,
         deadline_ns: u64,
     },
-    /// Fails to acquire, because one of these locks cannot be granted.
+    /// An acquire fails, because one of these locks cannot be granted.
     FindHeld(Vec<Grant>),
-    /// Fails to acquire, because it already has one of these locks.
+    /// An acquire fails, because the holder already has one of these locks.
     FindOwn(Vec<Grant>),
     Release(Returned),
-    /// Fails to give locks back, because it does not have one of them, or has fewer permits.
+    /// A release fails, because the holder lacks one of these locks, or has fewer permits than it gives back.
     FindNotHeld(Returned),
     Renew {
         deadline_ns: u64,
     },
-    /// Fails, because its lease has ended.
+    /// A request fails, because the holder's lease has ended.
     FindEnded,
     Revoke,
-    /// Its lease expires, if this is still the deadline.
+    /// The holder's lease expires. This is legal only if `deadline_ns` is still the deadline of the lease.
     Expire {
         deadline_ns: u64,
     },
@@ -51,11 +51,11 @@ pub struct Grant {
     pub token: Option<u64>,
 }
 
-/// What a release names.
+/// The locks and permits that a release gives back.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Returned {
-    /// With the fencing tokens that the holder presents.
+    /// Each lock, with the fencing token that the holder presents for it.
     pub locks: Vec<(u32, Option<u64>)>,
-    /// How many permits it gives back; all if `None`.
+    /// How many permits the holder gives back; `None` means all of its permits.
     pub permits: Option<u64>,
 }

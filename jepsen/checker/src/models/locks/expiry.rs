@@ -1,7 +1,7 @@
-//! When leases may expire. An expiry is a call that no client made. It is pending from the moment at which
-//! it may first take effect: see docs/internals/rules.md, "What an observer may assume".
+//! Works out when leases may expire. An expiry is a call that no client made. The call is pending from the earliest
+//! moment at which the lease may expire: see docs/internals/rules.md, "What an observer may assume".
 //!
-//! A lease lives at least until its last renewal, or grant, was requested, plus its [`shortest_life_ns`]. After that it
+//! A lease lives for at least [`shortest_life_ns`] after its last renewal or grant was requested. After that, the lease
 //! may expire at any time, or never.
 
 use std::collections::BTreeMap;
@@ -22,8 +22,8 @@ pub(super) fn deadline_ns(history: &History, operation: &LockOperation) -> Resul
     Ok(requested_ns.saturating_add(shortest_life_ns(operation.ttl_ms)))
 }
 
-/// An expiry for each grant and renewal among the calls of these operations, unless the lease was certainly renewed, or
-/// certainly gave back everything, before it could expire.
+/// Creates an expiry call for each grant and renewal in `calls`. No expiry is needed if the lease was certainly
+/// renewed, or certainly gave back all its locks, before it could expire.
 pub(super) fn expirations(
     history: &History,
     operations: &[OperationId],
@@ -84,7 +84,7 @@ pub(super) fn expirations(
     expirations
 }
 
-/// The events of these operations whose times exceed all earlier ones.
+/// The events of these operations, with their times. An event is left out unless it is later than all events before it.
 fn rising_times(history: &History, operations: &[OperationId]) -> Vec<(u64, EventIndex)> {
     let operations = operations.iter();
     let events = operations.flat_map(|id| history.operation(*id).events());

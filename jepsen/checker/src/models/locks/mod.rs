@@ -1,5 +1,5 @@
-//! Lock models. There is one specification of who holds what, and models that differ in what they allow.
-//! It has no queue: a grant takes effect when it is made, and any requester may be granted a free lock.
+//! The lock models. They share one specification of who holds what, and differ in what they allow. The specification
+//! has no queue: a grant takes effect when it is made, and any requester may be granted a free lock.
 
 mod call;
 mod expiry;

@@ -1,4 +1,4 @@
-//! The family of lock models: from operations on locks to calls of the specification.
+//! Defines the lock models, and translates lock operations into calls of the specification.
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use strum::IntoStaticStr;
@@ -33,17 +33,16 @@ pub enum Locks {
     Mutex,
     /// A mutex that only its holder can release.
     OwnerMutex,
-    /// An owner-aware mutex whose fencing tokens rise with every grant. So do those of all that follow.
+    /// Like `OwnerMutex`, and fencing tokens must rise with every grant. All models below check fencing tokens too.
     FencedMutex,
-    /// A lock with one exclusive holder, or any number of shared ones, which have the same fencing token.
+    /// A lock with one exclusive holder, or with any number of shared holders that all have the same fencing token.
     #[strum(to_string = "rw-lock")]
     ReadWriteLock,
-    /// A lock of which at most this many permits are taken at a time. A release without `permits` gives back all
-    /// permits of its holder.
+    /// A lock with this many permits. A release without `permits` gives back all permits of its holder.
     Semaphore(u64),
-    /// Locks of all modes. One operation may acquire several, all or nothing.
+    /// Locks of all modes. One operation may acquire several locks, and then gets all of them or none.
     MultiLock,
-    /// The same, held by leases that may expire.
+    /// Like `MultiLock`, but the holders are leases, which may expire.
     ///
     /// A lease that ended never comes back. Operations must have times. All locks that one lease ever held
     /// are checked together.
@@ -127,7 +126,7 @@ impl Model for Locks {
                 repeatable: matches!(self, Locks::Semaphore(_)),
                 fenced: self.is_fenced(),
                 leased: self.is_leased(),
-                brief: FxHashSet::default(),
+                single_use: FxHashSet::default(),
                 renewed: FxHashSet::default(),
                 locks: Interner::new(),
                 holders: Interner::new(),
@@ -157,7 +156,7 @@ impl Model for Locks {
                 && let Some(answer) = operation.answer()
                 && !matches!(answer, Value::Nil | Value::Map(_))
             {
-                // It would pass, although fencing tokens are what this is about.
+                // Reject this answer. Otherwise the history would pass without any check of its fencing tokens.
                 let problem =
                     format!("`acquire` answers a fencing token, a whole number, not {answer}");
                 return Err(history.bad_answer(operation, problem));
@@ -173,7 +172,7 @@ impl Model for Locks {
         if self.is_leased() {
             let expirations = expirations(history, operations, &calls);
             calls.extend(expirations);
-            translator.specification.brief = find_brief(&calls);
+            translator.specification.single_use = find_single_use_leases(&calls);
             let renewals = calls.iter().map(|timed| &timed.call);
             let renewals = renewals.filter(|call| matches!(call.action, Action::Renew { .. }));
             translator.specification.renewed = renewals.map(|call| call.holder).collect();
@@ -185,33 +184,33 @@ impl Model for Locks {
     }
 }
 
-/// The leases that acquire once, and are never revoked.
-fn find_brief(calls: &[TimedLockCall]) -> FxHashSet<u32> {
-    let mut brief = FxHashSet::default();
+/// Finds the leases that acquire only once and are never revoked.
+fn find_single_use_leases(calls: &[TimedLockCall]) -> FxHashSet<u32> {
+    let mut single_use = FxHashSet::default();
     let mut others = FxHashSet::default();
     for TimedCall { call, .. } in calls {
-        let is_brief = match call.action {
-            Action::Acquire { .. } => brief.insert(call.holder),
+        let is_single_use = match call.action {
+            Action::Acquire { .. } => single_use.insert(call.holder),
             Action::Revoke => false,
             _ => true,
         };
-        if !is_brief {
+        if !is_single_use {
             others.insert(call.holder);
         }
     }
-    brief.retain(|holder| !others.contains(holder));
-    brief
+    single_use.retain(|holder| !others.contains(holder));
+    single_use
 }
 
 struct Translator {
     model: Locks,
     specification: LockSpecification,
-    /// With leases, by owner or client: its last acquire that named no lease, and so began one.
+    /// For each owner or client: its last acquire that named no lease. In `LeaseLock`, such an acquire starts a lease.
     last_acquire: FxHashMap<Holder, OperationId>,
 }
 
 impl Translator {
-    /// What an operation did; `None` if it proves nothing.
+    /// Translates an operation into an action; `None` if the operation proves nothing.
     fn translate_action(
         &mut self,
         operation: &LockOperation,

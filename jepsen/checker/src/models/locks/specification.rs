@@ -14,9 +14,9 @@ use crate::{OperationId, Specification, Value};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LockTable {
-    /// By lock and holder.
+    /// The current holds. The key is `(lock, holder)`.
     held: BTreeMap<(u32, u32), Held>,
-    /// By lock: the smallest fencing token that its next grant may have.
+    /// For each lock: the smallest fencing token that its next grant may have.
     next_tokens: BTreeMap<u32, u64>,
     leases: BTreeMap<u32, LeaseState>,
 }
@@ -54,7 +54,7 @@ impl LockTable {
         self.leases.get(&lease) == Some(&LeaseState::Ended)
     }
 
-    /// A renewal never brings the deadline forward.
+    /// Sets the deadline of a lease. A renewal never makes the deadline earlier.
     fn renew(&mut self, holder: u32, deadline_ns: u64) {
         let latest = match self.leases.get(&holder) {
             Some(LeaseState::Live(before)) => deadline_ns.max(*before),
@@ -63,7 +63,7 @@ impl LockTable {
         self.leases.insert(holder, LeaseState::Live(latest));
     }
 
-    /// The state after the end of a lease.
+    /// Returns the state after the lease `holder` has ended.
     fn remove_lease(&self, holder: u32) -> Self {
         let mut after = self.clone();
         after.held.retain(|(_, of), _| *of != holder);
@@ -74,13 +74,13 @@ impl LockTable {
 
 #[derive(Clone, Debug)]
 pub struct LockSpecification {
-    /// Whether a holder may acquire a lock again.
+    /// Whether a holder may acquire a lock that it already holds.
     pub(super) repeatable: bool,
     pub(super) fenced: bool,
     pub(super) leased: bool,
-    /// Leases that acquire once, and are never revoked. The state forgets them once they hold nothing.
-    pub(super) brief: FxHashSet<u32>,
-    /// Leases that are renewed. The state remembers that they expired.
+    /// Leases that acquire only once and are never revoked. The state forgets such a lease when it holds no lock.
+    pub(super) single_use: FxHashSet<u32>,
+    /// Leases that are renewed at least once. When such a lease expires, the state must remember that it has ended.
     pub(super) renewed: FxHashSet<u32>,
     pub(super) locks: Interner<Value>,
     pub(super) holders: Interner<LockHolder>,
@@ -92,7 +92,7 @@ pub(super) enum LockHolder {
     #[display("somebody")]
     Anybody,
     Named(Holder),
-    /// The lease that an acquire was granted without naming one.
+    /// The implicit lease of an acquire that named no lease.
     #[display("the lease of operation {}", _0.0)]
     LeaseOf(OperationId),
 }
@@ -109,7 +109,7 @@ impl LockSpecification {
         self.holders.value(holder)
     }
 
-    /// Why a lock cannot be granted; `None` if it can.
+    /// Explains why a lock cannot be granted; `None` if the lock can be granted.
     fn obstacle(&self, table: &LockTable, holder: u32, grant: &Grant) -> Option<String> {
         let others = || table.holders(grant.lock);
         if !self.repeatable
@@ -142,11 +142,11 @@ impl LockSpecification {
         Some(others().map(holds).join(", "))
     }
 
-    /// The fencing token of a grant, and the smallest fencing token that the next grant may have; or why it is illegal.
+    /// Checks the fencing token of a grant. Returns it, and the smallest fencing token that the next grant may have.
     fn token(&self, table: &LockTable, grant: &Grant) -> Result<(Option<u64>, u64), String> {
         let next = table.next_token(grant.lock);
         let sharers = || table.holders(grant.lock).filter(|(_, held)| held.shared);
-        // The reason must name the sharers: the log witness compares reasons to see if an expiry helps.
+        // The error must name the sharers: the log witness compares errors to see whether an expiry helps.
         let sharers_words = || {
             let holder = |(sharer, _)| self.holder(sharer);
             sharers().map(holder).join(", ")
@@ -156,14 +156,14 @@ impl LockSpecification {
             .reduce(Option::or)
             .filter(|_| grant.shared);
         match (joined, grant.token) {
-            // The first share, or no share.
+            // The grant joins no sharers: it is the first shared grant, or it is not shared.
             (None, None) => Ok((None, next.saturating_add(1))),
             (None, Some(token)) if token >= next => Ok((Some(token), token.saturating_add(1))),
             (None, Some(token)) => Err(format!(
                 "token {token} is not above {}, which the last one reached",
                 next - 1
             )),
-            // A further sharer gets the fencing token of the earlier ones.
+            // A further sharer gets the same fencing token as the earlier sharers.
             (Some(shared), None) => Ok((shared, next)),
             (Some(None), Some(token)) if token.saturating_add(1) >= next => {
                 Ok((Some(token), token.saturating_add(1)))
@@ -188,7 +188,7 @@ impl LockSpecification {
         grants: &[Grant],
         deadline_ns: u64,
     ) -> Result<LockTable, String> {
-        self.check_lives(table, holder)?;
+        self.check_not_ended(table, holder)?;
         let mut after = table.clone();
         for grant in grants {
             let describe = |why: String| format!("{}: {why}", self.lock(grant.lock));
@@ -202,12 +202,12 @@ impl LockSpecification {
                 after.next_tokens.insert(grant.lock, next);
             }
             if grant.shared {
-                // All sharers have the same fencing token, also those whose answer is unknown.
+                // All sharers have the same fencing token, including sharers whose answer is unknown.
                 after.set_token(grant.lock, token);
             }
             let key = (grant.lock, holder);
             let held = match after.held.get(&key) {
-                // The holder has more permits now, with several fencing tokens.
+                // The holder adds permits. It now has several fencing tokens, so the state stores none.
                 Some(had) => Held {
                     permits: had.permits.zip(grant.permits).map(|(had, more)| had + more),
                     token: None,
@@ -245,7 +245,7 @@ impl LockSpecification {
                 return Err(format!("{holder} holds {lock}{token}, not this"));
             }
             (None, Some(presented)) if held.permits.is_none() => {
-                // The answer to the grant was lost. The release tells its fencing token, which is the lock's last one.
+                // The grant's answer was lost. The release reveals the fencing token, which is the newest of this lock.
                 if presented.saturating_add(1) < next {
                     let (holder, lock) = (self.holder(holder), self.lock(lock));
                     return Err(format!(
@@ -272,7 +272,7 @@ impl LockSpecification {
         Ok(after)
     }
 
-    fn check_lives(&self, table: &LockTable, holder: u32) -> Result<(), String> {
+    fn check_not_ended(&self, table: &LockTable, holder: u32) -> Result<(), String> {
         if table.has_ended(holder) {
             Err(format!("{} has ended", self.holder(holder)))
         } else {
@@ -292,9 +292,9 @@ impl LockSpecification {
         })
     }
 
-    fn forget_if_brief(&self, mut table: LockTable, holder: u32) -> LockTable {
+    fn forget_if_single_use(&self, mut table: LockTable, holder: u32) -> LockTable {
         let holds = |table: &LockTable| table.held.keys().any(|(_, of)| *of == holder);
-        if self.brief.contains(&holder) && !holds(&table) {
+        if self.single_use.contains(&holder) && !holds(&table) {
             table.leases.remove(&holder);
         }
         table
@@ -310,7 +310,7 @@ impl LockSpecification {
             } => return self.acquire(table, holder, grants, *deadline_ns),
             Action::Release(returned) => {
                 let after = self.release_all(table, holder, returned)?;
-                return Ok(self.forget_if_brief(after, holder));
+                return Ok(self.forget_if_single_use(after, holder));
             }
             Action::FindHeld(grants) => {
                 let is_free = |grant: &Grant| self.obstacle(table, holder, grant).is_none();
@@ -330,20 +330,20 @@ impl LockSpecification {
                     return Err(format!("{name} does hold them"));
                 }
             }
-            // A lease without locks may have ended unnoticed.
+            // A lease without locks may have ended, although the state does not show it.
             Action::FindEnded => {
                 if table.held.keys().any(|(_, of)| *of == holder) {
                     return Err(format!("{name} lives, and holds a lock"));
                 }
             }
             Action::Renew { deadline_ns } => {
-                self.check_lives(table, holder)?;
+                self.check_not_ended(table, holder)?;
                 let mut after = table.clone();
                 after.renew(holder, *deadline_ns);
                 return Ok(after);
             }
             Action::Expire { deadline_ns } => {
-                self.check_lives(table, holder)?;
+                self.check_not_ended(table, holder)?;
                 match table.leases.get(&holder) {
                     None => return Err(format!("{name} does not exist yet")),
                     Some(state) if *state != LeaseState::Live(*deadline_ns) => {
@@ -355,7 +355,7 @@ impl LockSpecification {
                         return Ok(if is_renewed {
                             after
                         } else {
-                            self.forget_if_brief(after, holder)
+                            self.forget_if_single_use(after, holder)
                         });
                     }
                 }
