@@ -1,4 +1,4 @@
-//! Acquire, release, update and cancel.
+//! The bodies of the routes that acquire and release locks, update their values, and cancel requests.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::{
     Mode, Owner, Position, RequestId,
 };
 
-/// One lock of a request for several.
+/// One of the locks in a request that acquires several locks.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(
@@ -21,16 +21,16 @@ use crate::{
     expecting = "an object such as {\"name\": \"jobs/a\"}"
 )]
 pub struct LockRequest {
-    /// The lock to take.
+    /// The lock to acquire.
     pub name: LockName,
-    /// How to hold it; `exclusive` when absent.
+    /// How to hold the lock; `exclusive` when absent.
     #[serde(default, deserialize_with = "LockMode::deserialize_known")]
     pub mode: Option<LockMode>,
-    /// With the mode `permits`: how many to take; 1 when absent.
+    /// With the mode `permits`: how many permits to acquire; 1 when absent.
     #[serde(default, deserialize_with = "optional")]
     pub permits: Option<u32>,
-    /// With the mode `permits`, and required then: how many permits the lock has. All its holders and
-    /// waiters must name the same number.
+    /// How many permits the lock has. Required with the mode `permits`. All holders and waiters of the lock must send
+    /// the same number.
     #[serde(default, deserialize_with = "optional")]
     pub limit: Option<u32>,
 }
@@ -46,7 +46,7 @@ impl LockRequest {
         }
     }
 
-    /// The mode with its numbers; what the request leaves out has its default.
+    /// Checks `mode`, `permits` and `limit`, and combines them into a [`Mode`]. Absent fields get their defaults.
     fn checked_mode(&self) -> Result<Mode, InvalidRequest> {
         let invalid = |field: &str, why: &str| Err(InvalidRequest::field(field, why));
         match self.mode.as_ref().unwrap_or(&LockMode::Exclusive) {
@@ -72,9 +72,9 @@ impl LockRequest {
 
 /// Body of `POST /v1/acquire`: exactly one of `lock` and `locks`.
 ///
-/// Send your own `lease` and `request_id`, so that you can repeat the request on any node if the response
-/// or the connection is lost: a repeat has no second effect, and continues the wait. All fields of a repeat
-/// must be the same.
+/// Send your own `lease` and `request_id`. Then you can repeat the request on any node if the response or the
+/// connection is lost. A repeated request has no second effect, and continues to wait in the queue. It must have the
+/// same fields as the first request.
 #[skip_serializing_none]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -87,13 +87,13 @@ pub struct AcquireRequest {
     /// With the mode `permits`: how many permits of `lock` to acquire; 1 when absent.
     #[serde(default, deserialize_with = "optional")]
     pub permits: Option<u32>,
-    /// With the mode `permits`, and required then: how many permits `lock` has.
+    /// How many permits `lock` has. Required with the mode `permits`.
     #[serde(default, deserialize_with = "optional")]
     pub limit: Option<u32>,
-    /// The locks to acquire, in any order and modes. All are granted at once, or none.
+    /// The locks to acquire, in any order. Their modes can differ. Either all locks are granted at once, or none.
     pub locks: Option<Vec<LockRequest>>,
-    /// Secret of the lease that will hold the locks. The lease is created if it does not exist; when absent,
-    /// the node chooses a new secret.
+    /// Secret of the lease that will hold the locks. The lease is created if it does not exist. If this field is
+    /// absent, the node chooses a new secret.
     pub lease: Option<LeaseSecret>,
     /// TTL of a new lease, in milliseconds; 15,000 when absent. The cluster's settings limit it (2 s to 1 h
     /// by default).
@@ -102,8 +102,8 @@ pub struct AcquireRequest {
     /// The name of the lease's owner, for people.
     #[serde(default, deserialize_with = "Owner::deserialize_named")]
     pub owner: Option<Owner>,
-    /// How long to wait in the queue, in milliseconds; with 0, the default, the request fails immediately if
-    /// a lock is not free.
+    /// How long to wait in the queue, in milliseconds. With the default, 0, the request fails immediately if a lock is
+    /// not free.
     #[serde(default, deserialize_with = "or_zero")]
     #[schema(value_type = Option<u64>)]
     pub wait_ms: u64,
@@ -113,11 +113,11 @@ pub struct AcquireRequest {
     /// milliseconds; 0 when absent.
     #[serde(default, deserialize_with = "optional")]
     pub lock_delay_ms: Option<u64>,
-    /// How long nobody else can acquire the locks after the grant, in milliseconds, even if they are released or
-    /// lost earlier; 0 when absent. Only for exclusive locks. A cancel of this request ends it.
+    /// For this many milliseconds after the grant, nobody else can acquire the locks, even if they are released or lost
+    /// earlier. Only for exclusive locks; 0 when absent. Cancelling this request ends the minimum hold.
     #[serde(default, deserialize_with = "optional")]
     pub minimum_hold_ms: Option<u64>,
-    /// Id of this request, unique within the lease; the node chooses one when absent.
+    /// Id of this request, unique within the lease. If this field is absent, the node chooses an id.
     pub request_id: Option<RequestId>,
 }
 
@@ -130,7 +130,7 @@ impl AcquireRequest {
         }
     }
 
-    /// The locks to take and how to hold them, from `lock` or `locks`.
+    /// Returns the requested locks with their modes, from the field `lock` or `locks`.
     ///
     /// # Errors
     /// [`InvalidRequest`] names the field:
@@ -154,12 +154,12 @@ impl AcquireRequest {
             }
             (None, Some(locks)) => locks,
         };
-        let of_one_lock = [
+        let lock_fields = [
             ("mode", self.mode.is_some()),
             ("permits", self.permits.is_some()),
             ("limit", self.limit.is_some()),
         ];
-        if let Some((field, _)) = of_one_lock.iter().find(|(_, is_present)| *is_present) {
+        if let Some((field, _)) = lock_fields.iter().find(|(_, is_present)| *is_present) {
             return invalid(field, "belongs in the entries of `locks`");
         }
         if !(1..=crate::MAX_BATCH).contains(&locks.len()) {
@@ -167,8 +167,8 @@ impl AcquireRequest {
             return invalid("locks", &format!("expected 1 to {max} locks"));
         }
         let mut names = BTreeSet::new();
-        if let Some(twice) = locks.iter().find(|lock| !names.insert(&lock.name)) {
-            return invalid("locks", &format!("names {} twice", twice.name));
+        if let Some(duplicate) = locks.iter().find(|lock| !names.insert(&lock.name)) {
+            return invalid("locks", &format!("names {} twice", duplicate.name));
         }
         let targets = locks.iter();
         targets
@@ -195,17 +195,17 @@ pub struct GrantedResponse {
     pub lease_id: LeaseId,
     /// Id of the request, chosen by the client or the node.
     pub request_id: RequestId,
-    /// TTL of the lease, in milliseconds. It can differ from the requested one.
+    /// TTL of the lease, in milliseconds. It can differ from the TTL in the request.
     pub ttl_ms: u64,
     /// When to renew, in milliseconds after this request was sent: a third of the TTL.
     pub renew_after_ms: u64,
-    /// Remaining time of the lease when the response was made, in milliseconds. Only a hint: clients must
-    /// count their own deadline from when they *sent* the request.
+    /// Remaining time of the lease when the response was made, in milliseconds. This is only a hint: a client must
+    /// count its local deadline from the moment at which it *sent* the request.
     pub remaining_ms: u64,
     /// Position of this response.
     pub position: Position,
-    /// Position at which the request joined the queue; that of the first response if it was granted
-    /// immediately.
+    /// Position at which the request joined the queue. If the request was granted immediately, this is the position of
+    /// its first response.
     pub queued_position: Position,
     /// A warning about this grant, for people.
     pub warning: Option<String>,
@@ -225,8 +225,8 @@ pub struct ReleaseRequest {
 }
 
 impl ReleaseRequest {
-    /// The fencing tokens to release, or `None` unless exactly one of `token` and `tokens` (not empty, no
-    /// more than [`MAX_BATCH`](crate::MAX_BATCH)) is there.
+    /// Returns the fencing tokens to release. Returns `None` unless the request has exactly one of `token` and
+    /// `tokens`. Also returns `None` if `tokens` is empty or longer than [`MAX_BATCH`](crate::MAX_BATCH).
     pub fn targets(&self) -> Option<&[FencingToken]> {
         match (&self.token, &self.tokens) {
             (Some(token), None) => Some(std::slice::from_ref(token)),
@@ -236,7 +236,7 @@ impl ReleaseRequest {
     }
 }
 
-/// 200 response of `POST /v1/release`: released, by this request or an earlier one.
+/// 200 response of `POST /v1/release`: this request or an earlier request has released the locks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReleaseResponse {
     /// Whether this request released the locks; `false` if they were released before.
@@ -252,7 +252,7 @@ pub struct ReleaseResponse {
 pub struct ReleasedToken {
     /// The fencing token.
     pub token: FencingToken,
-    /// Whether it was held until this request.
+    /// Whether the lock with this fencing token was held until this request released it.
     pub was_held: bool,
 }
 
@@ -284,28 +284,28 @@ pub struct UpdateResponse {
 pub struct CancelRequest {
     /// Secret of the lease that waits.
     pub lease: LeaseSecret,
-    /// Id of the acquire to give up.
+    /// Id of the acquire request to cancel.
     pub request_id: RequestId,
 }
 
 open_enum! {
-    /// What a cancel found.
+    /// What a cancel did. This depends on the state of the acquire request.
     pub enum CancelResult {
-        /// The request waited, and waits no more.
+        /// The request was waiting, and has now left the queue.
         Cancelled = "cancelled",
-        /// The grant had won the race; the lock was released.
+        /// The request was granted before the cancel arrived. Its locks have now been released.
         Released = "released",
-        /// The request was already decided and holds nothing.
+        /// The request had already ended, and holds no lock.
         AlreadyEnded = "already_ended",
-        /// The request had not arrived yet; it is refused should it arrive later.
+        /// The request has not arrived yet. If it arrives later, it is refused.
         Recorded = "recorded",
     }
 }
 
-/// 200 response of `POST /v1/cancel`. Whatever `result` says: the request neither holds nor waits.
+/// 200 response of `POST /v1/cancel`. With every `result`, the cancelled request now holds no lock and does not wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CancelResponse {
-    /// What was found.
+    /// What the cancel did.
     pub result: CancelResult,
     /// Position of the cancel.
     pub position: Position,

@@ -1,4 +1,4 @@
-//! The cluster and its members.
+//! The responses that describe the cluster, its members and the answering node.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,8 +11,8 @@ use utoipa::ToSchema;
 use crate::text::open_enum;
 use crate::{ClusterId, Position};
 
-/// The id of a node: 48 random bits, created with its data directory. On the wire 12 lower-case hexadecimal
-/// digits.
+/// The id of a node: 48 random bits, chosen when its data directory is created. In JSON, the id is 12 lower-case
+/// hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, SerializeDisplay)]
 pub struct NodeId(pub u64);
 
@@ -37,7 +37,7 @@ impl<'de> Deserialize<'de> for NodeId {
     }
 }
 
-/// The version of a membership: term and index of its log entry. On the wire `term-index`.
+/// The version of a membership: the term and index of its log entry. In JSON, it is the text `term-index`.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, SerializeDisplay, DeserializeFromStr,
 )]
@@ -73,7 +73,7 @@ impl FromStr for MembershipVersion {
 }
 
 open_enum! {
-    /// The role of a member, as it reports itself.
+    /// The role that a member reports for itself.
     pub enum MemberRole {
         /// Replicates the log.
         Leader = "leader",
@@ -91,62 +91,61 @@ open_enum! {
 /// The leader, as the answering node knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaderView {
-    /// Its id.
+    /// The leader's id.
     pub node_id: NodeId,
-    /// Its name.
+    /// The leader's name.
     pub name: String,
 }
 
-/// A member. It reports its role, term and indexes itself, to every other member and several times a second. They
-/// are `null` if it is not reachable.
+/// A member of the cluster. Several times a second, each member reports its role, term and indexes to all other
+/// members. These fields are `null` if the member is not reachable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberView {
-    /// Its id.
+    /// The member's id.
     pub node_id: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Whether it has a vote.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// Address of its HTTP API, as `host:port`.
+    /// Address of the member's HTTP API, as `host:port`.
     pub http_address: String,
-    /// Address for its peers, as `host:port`.
+    /// Address at which the other nodes reach the member, as `host:port`.
     pub peer_address: String,
-    /// Whether it answered the last time that the answering node asked it.
+    /// Whether the member replied when the answering node last asked for its report.
     pub reachable: bool,
-    /// How old its report is, in milliseconds; `null` if it is not reachable.
+    /// Age of the member's report, in milliseconds; `null` if the member is not reachable.
     pub reported_ms_ago: Option<u64>,
-    /// Whether it has answered the leader within the last second; `null` if the answering node is not the
+    /// Whether the member has answered the leader within the last second; `null` if the answering node is not the
     /// leader.
     pub heard_by_leader: Option<bool>,
-    /// How many entries of the leader's log it lacks; `null` if the answering node is not the leader. Prefer
-    /// `last_log_index`.
+    /// How many entries of the leader's log the member does not have yet; `null` if the answering node is not the
+    /// leader. Prefer `last_log_index`.
     #[serde(default)]
     pub lag_entries: Option<u64>,
-    /// Its role.
+    /// The member's role.
     pub role: Option<MemberRole>,
-    /// Its term.
+    /// The member's term.
     pub term: Option<u64>,
-    /// Index of the last entry in its log.
+    /// Index of the last entry in the member's log.
     pub last_log_index: Option<u64>,
-    /// Index of the last committed entry that it knows.
+    /// Index of the last entry that the member knows to be committed.
     pub committed_index: Option<u64>,
-    /// Index of the last entry that it has applied.
+    /// Index of the last entry that the member has applied.
     pub applied_index: Option<u64>,
-    /// Index of the last entry in its newest snapshot.
+    /// Index of the last entry in the member's newest snapshot.
     pub snapshot_index: Option<u64>,
-    /// Index of the last entry purged from its log.
+    /// Index of the last entry purged from the member's log.
     pub purged_index: Option<u64>,
-    /// Whether its disk is nearly full. A leader then transfers its leadership, or refuses new
-    /// locks.
+    /// Whether the member's disk is nearly full. Such a leader transfers its leadership, or refuses new locks.
     #[serde(default)]
     pub low_on_space: bool,
-    /// The members to which it cannot open connections, for example because of a firewall. It still reaches those that
-    /// can open connections to it.
+    /// The nodes to which this member cannot open connections, for example because of a firewall. The member still
+    /// reaches such a node if the node can open a connection in the other direction.
     #[serde(default)]
     pub cannot_connect_to: Vec<NodeId>,
 }
 
-/// 200 response of `GET /v1/cluster`. Every node answers immediately with what it knows, also without a quorum.
+/// 200 response of `GET /v1/cluster`. Every node answers immediately with what it knows, even without a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterResponse {
     /// Id of the cluster.
@@ -163,31 +162,31 @@ pub struct ClusterResponse {
     /// the old and the new voters.
     #[serde(default)]
     pub joint: bool,
-    /// For how long no lock is granted, in milliseconds, because the cluster was restored from a backup; absent
-    /// otherwise.
+    /// After a restore from a backup, the cluster grants no lock for this many more milliseconds. Absent at all other
+    /// times.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_back_ms: Option<u64>,
     /// The members.
     pub members: Vec<MemberView>,
 }
 
-/// 200 response of `GET /v1/cluster/node`: what the answering node runs with. Members that differ may have been
-/// configured by mistake.
+/// 200 response of `GET /v1/cluster/node`: the version, certificates and settings of the answering node. If these
+/// differ between members, the cause may be a mistake in the configuration.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeResponse {
-    /// Its id.
+    /// The node's id.
     pub node_id: NodeId,
     /// The version of `palisaded`.
     pub version: String,
-    /// The commit that a release was built from; absent in other builds.
+    /// The Git commit that this release was built from; absent if the build is not a release.
     pub commit: Option<String>,
-    /// When its certificate for clients expires, in Unix time; absent without one.
+    /// When the node's certificate for clients expires, in Unix time; absent if it has no such certificate.
     pub http_certificate_expires: Option<u64>,
-    /// When its certificate for peers expires, in Unix time; absent without one.
+    /// When the node's certificate for peers expires, in Unix time; absent if it has no such certificate.
     pub peer_certificate_expires: Option<u64>,
-    /// A hash of the access tokens in its own file, the same for the same access tokens; absent
-    /// without a file.
+    /// A hash of the access tokens in the node's own file. Nodes with the same access tokens have the same hash. Absent
+    /// if the node has no such file.
     pub auth_file_hash: Option<String>,
     /// Settings that are usually the same on all nodes.
     pub settings: BTreeMap<String, String>,
@@ -199,9 +198,9 @@ pub struct NodeResponse {
 pub struct VersionResponse {
     /// Always `palisaded`.
     pub program: String,
-    /// Its version.
+    /// The version of the program.
     pub version: String,
-    /// The commit that a release was built from; absent in other builds.
+    /// The Git commit that this release was built from; absent if the build is not a release.
     pub commit: Option<String>,
     /// Version of the HTTP API.
     pub api_version: u32,
@@ -217,10 +216,10 @@ pub struct VersionResponse {
 pub struct ReadyResponse {
     /// Always `true`.
     pub ready: bool,
-    /// For how long no lock is granted, in milliseconds, because the cluster was restored from a backup; absent
-    /// otherwise.
+    /// After a restore from a backup, the cluster grants no lock for this many more milliseconds. Absent at all other
+    /// times.
     pub held_back_ms: Option<u64>,
-    /// Why, and how to end it earlier.
+    /// With `held_back_ms`: why no lock is granted, and how to end this time early.
     pub detail: Option<String>,
     /// Position of this response.
     pub position: Position,

@@ -1,4 +1,4 @@
-//! How fresh reads are.
+//! Lets a client choose whether a read may return outdated data.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -7,9 +7,9 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Consistency {
-    /// Includes everything that was acknowledged before the read began.
+    /// The read sees every change that was acknowledged before the read began.
     #[default]
     Linearizable,
-    /// The state of the answering node, which can be outdated.
+    /// The read returns the state of the answering node, which can be outdated.
     Stale,
 }

@@ -1,4 +1,4 @@
-//! Events of locks, streamed as server-sent events with a JSON object each.
+//! The events of locks. They are streamed as server-sent events, and each event is one JSON object.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,9 +12,9 @@ use crate::{
     FencingToken, InvalidPosition, LeaseId, LockMode, LockName, Owner, Position, RequestId,
 };
 
-/// A position with its cluster: `index.ordinal@CLUSTER`. A cluster that is restored from a backup has a new
-/// id, because its positions start again. Without a cluster (`index.ordinal`), the position belongs to the
-/// cluster that receives the request.
+/// A position with the id of its cluster: `index.ordinal@CLUSTER`. A cluster that is restored from a backup gets a new
+/// id, because its positions start again. A position without an id (`index.ordinal`) belongs to the cluster that
+/// receives the request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct EventPosition {
     /// The position.
@@ -68,8 +68,8 @@ pub struct EventsQuery {
     pub lock: Option<LockName>,
     /// Send the events of all locks whose names have this prefix; the empty prefix means all locks.
     pub prefix: Option<String>,
-    /// Send the events after this position; only new events when absent. The header `last-event-id` takes
-    /// precedence.
+    /// Send the events after this position. If it is absent, only new events are sent. The header `last-event-id`
+    /// overrides this parameter.
     pub after: Option<EventPosition>,
 }
 
@@ -82,7 +82,7 @@ open_enum! {
         Granted = "granted",
         /// A request left the queue without a grant; `reason` says why.
         WaitEnded = "wait_ended",
-        /// A lock was released by its holder; `reason` says by which request.
+        /// A lock was released by its holder; `reason` says which kind of request released it.
         Released = "released",
         /// A lock was lost because its lease expired.
         Expired = "expired",
@@ -100,7 +100,7 @@ open_enum! {
         TimedOut = "timed_out",
         /// The wait was cancelled.
         Cancelled = "cancelled",
-        /// The lock was released by its fencing token.
+        /// The holder released the lock with its fencing token.
         Release = "release",
         /// The request was cancelled after the grant.
         Cancel = "cancel",
@@ -110,7 +110,7 @@ open_enum! {
         LeaseExpired = "lease_expired",
         /// The lease was revoked with its secret.
         LeaseRevoked = "lease_revoked",
-        /// The lease, created by an acquire, no longer held or waited for a lock.
+        /// An acquire had created the lease, and the lease no longer held a lock or waited for a lock.
         LeaseUnused = "lease_unused",
         /// A lock of the lease was released by force.
         LeaseForced = "lease_forced",
@@ -121,7 +121,7 @@ open_enum! {
     }
 }
 
-/// An event of one lock. Its `type` determines which fields are present.
+/// An event of one lock. An optional field is present only in the types of events that its description names.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LockEvent {
@@ -140,29 +140,29 @@ pub struct LockEvent {
     pub request_id: Option<RequestId>,
     /// The mode of the request (`queued`, `granted`).
     pub mode: Option<LockMode>,
-    /// With the mode `permits`: how many permits it requests.
+    /// With the mode `permits`: how many permits the request asks for.
     pub permits: Option<u32>,
     /// With the mode `permits`: how many permits the lock has.
     pub limit: Option<u32>,
-    /// The fencing token (all but `queued` and `wait_ended`).
+    /// The fencing token (all types except `queued` and `wait_ended`).
     pub token: Option<FencingToken>,
-    /// Position at which the request joined the queue; that of its response if it was granted immediately
-    /// (`queued`, `granted`, `wait_ended`).
+    /// Position at which the request joined the queue (`queued`, `granted`, `wait_ended`). If the request was granted
+    /// immediately, this is the position of its response.
     pub queued_position: Option<Position>,
-    /// TTL of the lease, in milliseconds (`granted`); 9007199254740991 if it never expires.
+    /// TTL of the lease, in milliseconds (`granted`); 9007199254740991 if the lease never expires.
     pub ttl_ms: Option<u64>,
-    /// Why it ended (`wait_ended`, `released`, `forced`).
+    /// Why the wait or the hold ended (`wait_ended`, `released`, `forced`).
     pub reason: Option<EndReason>,
 }
 
-/// Name of the server-sent event with the position of the stream.
+/// Name of the server-sent event that tells the client which position the stream has reached.
 pub const HEARTBEAT_EVENT: &str = "heartbeat";
-/// Name of the server-sent event that ends a stream: a [`Problem`](crate::Problem) with the code `position_gone` if
-/// the next events are no longer stored, or `unauthenticated` or `forbidden` if the access token no longer allows to
-/// read them.
+/// Name of the server-sent event that ends a stream. Its data is a [`Problem`](crate::Problem). The code is
+/// `position_gone` if the next events are no longer stored. The code is `unauthenticated` or `forbidden` if the access
+/// token no longer allows the client to read the events.
 pub const PROBLEM_EVENT: &str = "problem";
 
-/// The data of a [`HEARTBEAT_EVENT`]. Sent first, and regularly while there are no events.
+/// The data of a [`HEARTBEAT_EVENT`]. A stream begins with a heartbeat, and repeats it while there are no events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HeartbeatEvent {
     /// All events up to this position have been sent.

@@ -25,8 +25,8 @@ pub struct FenceQuery {
 open_enum! {
     /// The result of a fence check.
     pub enum FenceVerdict {
-        /// 200: the fencing token was current at `position`, but may not be anymore when the response arrives. For
-        /// certainty, the protected resource itself must remember the largest fencing token that it has seen.
+        /// 200: the fencing token was current at `position`, but it may be stale when the response arrives. To be
+        /// certain, the protected resource itself must remember the largest fencing token that it has seen.
         Current = "current",
         /// 409: the fencing token is no longer current and never will be again.
         Superseded = "superseded",
@@ -62,7 +62,7 @@ impl FenceVerdict {
     }
 }
 
-/// Body of `POST /v1/fence`: several checks at one position.
+/// Body of `POST /v1/fence`. All checks are answered from the same state, at one position.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

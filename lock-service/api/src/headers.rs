@@ -2,8 +2,8 @@
 
 /// Response header: the position (`index.ordinal`) of the response.
 pub const POSITION_HEADER: &str = "palisade-position";
-/// Request header: the node answers once it has applied this position, so that clients can read their
-/// own writes on any node.
+/// Request header: the node answers a read only after it has applied this position. With this header, clients can read
+/// their own writes on any node.
 pub const MIN_POSITION_HEADER: &str = "palisade-min-position";
 /// Request header: how long the server can work on the request, in milliseconds.
 pub const TIMEOUT_HEADER: &str = "palisade-timeout-ms";
@@ -12,7 +12,7 @@ pub const TIMEOUT_HEADER: &str = "palisade-timeout-ms";
 pub const TRACE_PARENT_HEADER: &str = "traceparent";
 /// Request header of `GET /v1/events`: the id of the last received event.
 pub const LAST_EVENT_ID_HEADER: &str = "last-event-id";
-/// Content type of every request body and of every successful response.
+/// Content type of every request body, and of successful responses in JSON.
 pub const JSON_CONTENT_TYPE: &str = "application/json";
 /// Content type of every error (RFC 9457).
 pub const PROBLEM_CONTENT_TYPE: &str = "application/problem+json";

@@ -1,4 +1,4 @@
-//! How locks are held.
+//! The modes in which a lock can be held: exclusive, shared, or with permits.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -9,19 +9,18 @@ use crate::{FencingToken, LockName};
 
 /// How a lock is held, with the numbers that belong to the mode.
 ///
-/// The binary encoding is part of the log and of snapshots: variants and fields are never moved or
-/// removed.
+/// The binary encoding is part of the log and of snapshots, so never move or remove a variant or field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Mode {
     /// One holder.
     Exclusive,
     /// Any number of holders, which share one fencing token.
     Shared,
-    /// As many holders as there are permits for, each with its own fencing token.
+    /// Several holders, who together hold at most `limit` permits. Each holder has its own fencing token.
     Permits {
-        /// How many permits are taken; from 1 to `limit`.
+        /// How many permits this holder or waiter takes: from 1 to `limit`.
         permits: u32,
-        /// How many permits there are. All holders and waiters of a lock name the same limit.
+        /// How many permits the lock has. All holders and waiters of a lock must use the same limit.
         limit: u32,
     },
 }
@@ -46,7 +45,7 @@ impl Mode {
         }
     }
 
-    /// How many permits there are; `None` in the other modes.
+    /// How many permits the lock has; `None` in the other modes.
     #[must_use]
     pub fn limit(self) -> Option<u32> {
         match self {
@@ -63,7 +62,7 @@ open_enum! {
         Exclusive = "exclusive",
         /// Any number of holders, which share one fencing token.
         Shared = "shared",
-        /// As many holders as there are permits for, each with its own fencing token.
+        /// Several holders, who together hold at most `limit` permits. Each holder has its own fencing token.
         Permits = "permits",
     }
 }
@@ -87,9 +86,9 @@ impl LockMode {
 pub struct LeaseHold {
     /// The lock.
     pub lock: LockName,
-    /// How it is held.
+    /// The mode in which the lease holds the lock.
     pub mode: LockMode,
-    /// With the mode `permits`: how many it holds.
+    /// With the mode `permits`: how many permits the lease holds.
     pub permits: Option<u32>,
     /// With the mode `permits`: how many permits the lock has.
     pub limit: Option<u32>,

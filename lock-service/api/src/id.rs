@@ -1,5 +1,5 @@
-//! A lease's secret, its id, the id of a cluster, and the hash of an access token. The secret is the capability; the
-//! others are public.
+//! The secret of a lease, the id of a lease, the id of a cluster, and the hash of an access token. Only the secret
+//! gives access to anything. The ids and the hash are public.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::text::from_text;
 
-/// Why a hexadecimal text was refused. It never quotes the text, which may be a secret.
+/// Why a hexadecimal text was refused. The error never quotes the text, which may be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}: exactly {digits} lower-case hexadecimal digits")]
 pub struct InvalidHex {
@@ -26,7 +26,7 @@ fn parse_hex<const N: usize>(text: &str, expected: &'static str) -> Result<[u8; 
     }
 }
 
-/// Text is lower-case hexadecimal digits. Binary formats hold the bytes.
+/// Implements parsing and serde for an id: lower-case hexadecimal digits in text formats, bytes in binary formats.
 macro_rules! hex_serde {
     ($name:ident, $bytes:literal) => {
         impl FromStr for $name {
@@ -63,9 +63,9 @@ macro_rules! hex_serde {
     };
 }
 
-/// The secret of a lease: 128 random bits, on the wire 32 lower-case hexadecimal digits in the field
-/// `lease`. Anyone who knows it can acquire with, renew, release and revoke the lease. `Debug` does not show
-/// it, and there is no `Display`: use [`LeaseSecret::reveal`] where it must be written out.
+/// The secret of a lease: 128 random bits. In JSON, it is 32 lower-case hexadecimal digits in the field `lease`. Anyone
+/// who knows the secret can acquire and release locks with the lease, and can renew and revoke the lease. `Debug` hides
+/// the secret, and there is no `Display`. To write it out, use [`LeaseSecret::reveal`].
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct LeaseSecret([u8; 16]);
 
@@ -85,7 +85,7 @@ impl LeaseSecret {
         LeaseId(bytes)
     }
 
-    /// The secret as it travels. Do not log it.
+    /// Returns the secret as the text that requests contain. Do not log this text.
     pub fn reveal(&self) -> String {
         HEXLOWER.encode(&self.0)
     }
@@ -126,8 +126,8 @@ macro_rules! public_id {
 }
 
 public_id! {
-    /// The id of a lease: a truncated SHA-256 of its secret. It grants no access, so it may appear in
-    /// URLs, listings and logs. On the wire 32 lower-case hexadecimal digits in the field `lease_id`.
+    /// The id of a lease: a truncated SHA-256 of its secret. The id grants no access, so it may appear in URLs,
+    /// listings and logs. In JSON, it is 32 lower-case hexadecimal digits in the field `lease_id`.
     LeaseId, 16, "a lease id"
 }
 
@@ -137,13 +137,13 @@ public_id! {
 }
 
 public_id! {
-    /// The SHA-256 of an access token. The cluster knows nothing else of the token. On the wire 64 lower-case
-    /// hexadecimal digits in the field `sha256`.
+    /// The SHA-256 of an access token. The cluster stores only this hash, and not the access token. In JSON, the hash
+    /// is 64 lower-case hexadecimal digits in the field `sha256`.
     TokenHash, 32, "the SHA-256 of an access token"
 }
 
 impl TokenHash {
-    /// The hash of an access token as clients send it.
+    /// Hashes an access token. `token` is the text that clients send.
     pub fn of(token: &str) -> Self {
         Self(Sha256::digest(token).into())
     }

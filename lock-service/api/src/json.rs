@@ -1,5 +1,5 @@
-//! JSON of the bodies. The implementations are here so that the programs that use them do not compile a JSON encoder
-//! and decoder for every body whenever one of their files changes.
+//! Encodes and decodes the bodies as JSON. This code is in this crate so that it is compiled only once. Otherwise,
+//! every edit to a program that uses the bodies would compile an encoder and a decoder for each body again.
 
 use serde::de::DeserializeOwned;
 
@@ -40,7 +40,7 @@ macro_rules! response_bodies {
     ($($name:ident),* $(,)?) => {
         $(impl ResponseBody for $name {
             fn to_json(&self) -> serde_json::Result<String> {
-                to_text(self)
+                encode_body(self)
             }
 
             fn decode(json: &[u8]) -> serde_json::Result<Self> {
@@ -66,14 +66,14 @@ response_bodies! {
     SettingsResponse, SnapshotResponse, TokensChangedResponse, TokensResponse, TransferResponse, UpdateResponse, VersionResponse,
 }
 
-// The server hashes acquires to recognise repeats.
+// The server encodes and hashes an acquire request to recognise a repeat of that request.
 response_bodies!(AcquireRequest);
 
-/// Most responses fit, so that the text never has to be moved while it grows.
-const USUAL_BYTES: usize = 512;
+/// Most responses fit into a buffer of this size, so the buffer rarely has to grow.
+const INITIAL_BUFFER_BYTES: usize = 512;
 
-fn to_text(body: &impl serde::Serialize) -> serde_json::Result<String> {
-    let mut text = Vec::with_capacity(USUAL_BYTES);
+fn encode_body(body: &impl serde::Serialize) -> serde_json::Result<String> {
+    let mut text = Vec::with_capacity(INITIAL_BUFFER_BYTES);
     serde_json::to_writer(&mut text, body)?;
     String::from_utf8(text).map_err(serde::ser::Error::custom)
 }
@@ -81,7 +81,7 @@ fn to_text(body: &impl serde::Serialize) -> serde_json::Result<String> {
 pub(crate) fn decode_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, InvalidRequest> {
     // Editors on Windows begin files with a byte-order mark.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
-    // serde would take an array for a struct, field by field.
+    // Without this check, serde would accept an array as a struct, with one element for each field.
     if body.trim_ascii_start().first() != Some(&b'{') {
         return Err(InvalidRequest {
             field: None,
@@ -89,7 +89,7 @@ pub(crate) fn decode_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, Inva
         });
     }
     serde_json::from_slice(body).map_err(|error| {
-        // Decoded again, because to keep track of paths slows every request down.
+        // Decode a second time to find the path. Tracking paths in the first pass would slow down every request.
         let path = path_of_error::<T>(body);
         let detail = remove_location(&error.to_string());
         let field = match error.classify() {
@@ -104,7 +104,7 @@ pub(crate) fn decode_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, Inva
     })
 }
 
-/// The path of the value that does not fit, for example `locks[0].mode`; `None` for the body itself.
+/// Returns the path of the invalid value, such as `locks[0].mode`; `None` if the body as a whole is invalid.
 fn path_of_error<T: DeserializeOwned>(body: &[u8]) -> Option<String> {
     let mut json = serde_json::Deserializer::from_slice(body);
     let error = serde_path_to_error::deserialize::<_, T>(&mut json).err()?;
@@ -113,8 +113,8 @@ fn path_of_error<T: DeserializeOwned>(body: &[u8]) -> Option<String> {
     (!matches!(path.as_str(), "." | "?")).then_some(path)
 }
 
-/// Finds the name of a missing, unknown or duplicate field in the message, where serde quotes it.
-/// The path of such an error is that of the object around the field.
+/// Finds the name of a missing, unknown or duplicate field in serde's message, which quotes the name. The path of such
+/// an error does not help, because it names only the object that contains the field.
 fn quoted_field(detail: &str) -> Option<String> {
     let rest = ["missing field `", "unknown field `", "duplicate field `"]
         .iter()
@@ -122,7 +122,7 @@ fn quoted_field(detail: &str) -> Option<String> {
     rest.split('`').next().map(str::to_owned)
 }
 
-/// serde_json ends its messages with the place in the text, which says little about one line.
+/// Removes the line and column from a message of serde_json. They help little, because most bodies have one line.
 fn remove_location(message: &str) -> String {
     match message.rfind(" at line ") {
         Some(end) => message[..end].to_owned(),
@@ -138,7 +138,7 @@ mod tests {
         decode_request::<T>(body.as_bytes()).unwrap_err()
     }
 
-    /// Each line has a body and the field that is wrong in it. `LEASE` is a secret.
+    /// Each line of `cases` has a body, then the name of its invalid field. `LEASE` stands for a lease secret.
     fn names_the_field<T: DeserializeOwned + std::fmt::Debug>(cases: &str) {
         for case in cases.trim().lines() {
             let (body, field) = case.trim().rsplit_once(' ').unwrap();
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(error.field.as_deref(), Some("lock"), "{error}");
     }
 
-    /// Each line has two bodies that mean the same. `LEASE` is a secret.
+    /// Each line of `cases` has two bodies that must decode to the same request. `LEASE` stands for a lease secret.
     fn mean_the_same<T: DeserializeOwned + PartialEq + std::fmt::Debug>(cases: &str) {
         let cases = cases.replace("LEASE", &"0".repeat(32));
         for case in cases.trim().lines() {

@@ -1,4 +1,4 @@
-//! Leases: renew, create, revoke, list, inspect.
+//! The bodies of the routes that renew, create, revoke, list and show leases.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -17,13 +17,13 @@ use crate::{
 pub struct RenewRequest {
     /// Secret of the lease to renew.
     pub lease: Option<LeaseSecret>,
-    /// Secrets of the leases to renew. Each has its own result.
+    /// Secrets of the leases to renew. The response has a separate result for each lease.
     pub leases: Option<Vec<LeaseSecret>>,
 }
 
 impl RenewRequest {
-    /// The leases to renew, or `None` unless exactly one of `lease` and `leases` (not empty, no more
-    /// than [`MAX_BATCH`](crate::MAX_BATCH)) is there.
+    /// Returns the leases to renew. Returns `None` unless the request has exactly one of `lease` and `leases`. Also
+    /// returns `None` if `leases` is empty or longer than [`MAX_BATCH`](crate::MAX_BATCH).
     pub fn targets(&self) -> Option<&[LeaseSecret]> {
         match (&self.lease, &self.leases) {
             (Some(lease), None) => Some(std::slice::from_ref(lease)),
@@ -44,13 +44,13 @@ pub struct Renewal {
     pub remaining_ms: u64,
     /// Locks that the lease holds.
     pub holds: Vec<LeaseHold>,
-    /// Ids of its requests that are in a queue, oldest first.
+    /// Ids of the lease's requests that wait in a queue, oldest first.
     #[serde(default)]
     pub waits: Vec<RequestId>,
 }
 
-/// 200 response of `POST /v1/renew` with `lease`. If the lease has ended, the response is 409 `lease_ended`;
-/// if it is unknown, 404 `lease_not_found`.
+/// 200 response of `POST /v1/renew` with `lease`. If the lease has ended, the response is 409 `lease_ended`. If the
+/// lease is unknown, the response is 404 `lease_not_found`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RenewResponse {
     /// Id of the lease.
@@ -79,7 +79,7 @@ pub struct RenewAnswer {
     pub lease_id: LeaseId,
     /// The renewal, if it succeeded.
     pub renewal: Option<Renewal>,
-    /// The error, if it failed.
+    /// The error, if the renewal failed.
     pub problem: Option<Problem>,
 }
 
@@ -88,8 +88,8 @@ pub struct RenewAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateLeaseRequest {
-    /// Secret of the lease; the node chooses one when absent. With your own secret, you can repeat the
-    /// request safely.
+    /// Secret of the lease. If this field is absent, the node chooses a secret. If you send your own secret, you can
+    /// repeat the request safely.
     pub lease: Option<LeaseSecret>,
     /// TTL in milliseconds; 15,000 when absent.
     #[serde(default, deserialize_with = "positive_ms")]
@@ -97,14 +97,14 @@ pub struct CreateLeaseRequest {
     /// The name of the lease's owner, for people.
     #[serde(default, deserialize_with = "Owner::deserialize_named")]
     pub owner: Option<Owner>,
-    /// Keys and values, for people and tools: at most 4 KiB by default settings.
+    /// Keys and values, for people and tools. With the default settings, they can have at most 4 KiB.
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     #[serde(default, deserialize_with = "Metadata::deserialize_optional")]
     #[schema(value_type = Option<Metadata>)]
     pub metadata: Metadata,
 }
 
-/// 200 response of `POST /v1/leases`: created, by this request or an earlier one.
+/// 200 response of `POST /v1/leases`: this request or an earlier request has created the lease.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseCreatedResponse {
@@ -129,24 +129,24 @@ pub struct LeaseCreatedResponse {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeLeaseRequest {
-    /// Secret of the lease to end: all that it holds is free at once.
+    /// Secret of the lease to end. All locks of the lease become free immediately.
     pub lease: Option<LeaseSecret>,
-    /// Id of the lease to end, for administrators. Its locks stay blocked until the lease would have
-    /// expired and their lock delays have passed, because the owner may not know that it ended.
+    /// Id of the lease to end, for administrators. The holder may not know that its lease has ended. So the locks stay
+    /// blocked until the lease would have expired and their lock delays have passed.
     pub lease_id: Option<LeaseId>,
     /// With `lease_id`: `true` frees the locks immediately. Only safe if the old holder has stopped.
     pub now: Option<bool>,
 }
 
-/// 200 response of `POST /v1/leases/revoke` and `POST /v1/locks/force-release`: the lease ended, by this
-/// request or an earlier one.
+/// 200 response of `POST /v1/leases/revoke` and `POST /v1/locks/force-release`: this request or an earlier request has
+/// ended the lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RevokeLeaseResponse {
     /// Id of the lease.
     pub lease_id: LeaseId,
-    /// Whether this request ended the lease; `false` if it had ended before.
+    /// Whether this request ended the lease; `false` if the lease had ended before.
     pub was_live: bool,
-    /// Locks that it held.
+    /// Locks that the lease held.
     #[serde(default)]
     pub released: Vec<LeaseHold>,
     /// How long these locks stay blocked at most, in milliseconds; 0 if they are free.
@@ -166,9 +166,9 @@ pub struct LeaseWait {
     pub request_id: RequestId,
     /// The requested mode.
     pub mode: LockMode,
-    /// With the mode `permits`: how many.
+    /// With the mode `permits`: how many permits the request asks for.
     pub permits: Option<u32>,
-    /// With the mode `permits`: how many there are.
+    /// With the mode `permits`: how many permits the lock has.
     pub limit: Option<u32>,
     /// Position at which the request joined the queue.
     pub queued_position: Position,
@@ -183,18 +183,18 @@ pub struct LeaseView {
     pub lease_id: LeaseId,
     /// Name of its owner.
     pub owner: Option<Owner>,
-    /// Keys and values from its creation.
+    /// Keys and values that were set when the lease was created.
     #[serde(default, skip_serializing_if = "Metadata::is_empty")]
     pub metadata: Metadata,
     /// TTL in milliseconds; 9007199254740991 if the lease never expires.
     pub ttl_ms: u64,
     /// Remaining time, in milliseconds; 9007199254740991 if the lease never expires.
     pub remaining_ms: u64,
-    /// Whether it was created by `POST /v1/leases` and can exist without locks.
+    /// Whether the lease was created by `POST /v1/leases`. Such a lease can exist without locks.
     pub explicit: bool,
-    /// Locks that it holds.
+    /// Locks that the lease holds.
     pub holds: Vec<LeaseHold>,
-    /// Locks that it waits for.
+    /// Locks that the lease waits for.
     pub waits: Vec<LeaseWait>,
 }
 
@@ -229,7 +229,7 @@ pub struct LeaseQuery {
 pub struct LeasesQuery {
     /// `next_cursor` of the previous page.
     pub cursor: Option<String>,
-    /// Leases in one page, 1 to 1,000, which is the default.
+    /// The maximum number of leases in one page: 1 to 1,000. The default is 1,000.
     pub page_size: Option<u64>,
     /// Whether outdated data is acceptable.
     pub consistency: Option<Consistency>,
@@ -239,9 +239,9 @@ pub struct LeasesQuery {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeasePage {
-    /// The leases, by id.
+    /// The leases, ordered by id.
     pub leases: Vec<LeaseView>,
-    /// Cursor of the next page; absent on the last one.
+    /// Cursor of the next page; absent on the last page.
     pub next_cursor: Option<String>,
     /// Position of this response.
     pub position: Position,

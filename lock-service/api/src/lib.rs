@@ -1,8 +1,8 @@
-//! The wire format of Palisade's HTTP API, version 1: JSON bodies, header names, error codes and limits.
-//! Also the value types (names, ids, fencing tokens, positions) that `lock-model` uses in its log and snapshots.
+//! The wire format of Palisade's HTTP API, version 1: JSON bodies, header names, error codes and limits. The crate also
+//! has the value types (names, ids, fencing tokens, positions) that `lock-model` uses in its log and snapshots.
 //!
-//! Server (`lock-service`) and client (`lock-client`) share this crate, so they always agree on field names.
-//! It does no IO, reads no clock and generates no random numbers. Log entries are different types, in
+//! The server (`lock-service`) and the client (`lock-client`) share this crate, so they always agree on field names.
+//! The crate does no IO, reads no clock and generates no random numbers. Log entries have their own types, which are in
 //! `lock-model`.
 //!
 //! Rules of evolution:
@@ -13,8 +13,8 @@
 //! - Error codes are append-only.
 //! - The binary encoding of the value types never changes.
 //!
-//! All times are milliseconds in a `u64`, all fencing tokens stay below 2^53, positions are text
-//! (`index.ordinal`), lease secrets and ids are 32 lower-case hexadecimal digits.
+//! All times are milliseconds in a `u64`. Fencing tokens stay below 2^53. Positions are text (`index.ordinal`). Lease
+//! secrets and lease ids are 32 lower-case hexadecimal digits.
 
 #![forbid(unsafe_code)]
 

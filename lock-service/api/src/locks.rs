@@ -17,12 +17,12 @@ use crate::{
 pub struct LocksQuery {
     /// Show this lock.
     pub name: Option<LockName>,
-    /// List locks whose names have this prefix; the empty prefix lists all.
+    /// List locks whose names have this prefix; the empty prefix lists all locks.
     pub prefix: Option<String>,
     /// `next_cursor` of the previous page.
     pub cursor: Option<String>,
-    /// Locks in one page, 1 to 1,000, which is the default. A page has fewer if many hold or wait for its
-    /// locks.
+    /// The maximum number of locks in one page: 1 to 1,000. The default is 1,000. A page has fewer locks if its locks
+    /// have many holders or waiters.
     pub page_size: Option<u64>,
     /// Whether outdated data is acceptable.
     pub consistency: Option<Consistency>,
@@ -71,12 +71,12 @@ pub struct WaiterView {
     pub permits: Option<u32>,
     /// Position at which the request joined the queue.
     pub queued_position: Position,
-    /// How long it has been waiting, in milliseconds; absent if the node does not know.
+    /// How long the request has been waiting, in milliseconds; absent if the node does not know.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_ms: Option<u64>,
     /// Remaining time of the wait, in milliseconds.
     pub wait_remaining_ms: u64,
-    /// Whether its client is away, so that others are granted the lock first. These waiters come last in the list.
+    /// Whether the client has stopped asking for now. Other waiters get the lock first, and are listed first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub away: bool,
 }
@@ -85,18 +85,18 @@ pub struct WaiterView {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Obstacle {
-    /// The lock that is not available. If the waiter requests several locks, this can be another one than the
-    /// lock in the response.
+    /// The lock that is not available. If the waiter requests several locks, this lock can differ from the lock that
+    /// the response describes.
     pub lock: LockName,
-    /// Why it is not available.
+    /// Why that lock is not available.
     pub reason: BlockReason,
-    /// Name of the owner who holds that lock; one of them, if there are several.
+    /// Name of the owner who holds that lock. If the lock has several holders, only one owner is named.
     pub holder_owner: Option<Owner>,
     /// Id of the lease that holds that lock.
     pub holder_lease_id: Option<LeaseId>,
     /// How long that lock stays blocked, in milliseconds.
     pub remaining_ms: Option<u64>,
-    /// The same as a sentence for people.
+    /// The same information as a sentence, for people.
     pub detail: String,
 }
 
@@ -115,30 +115,30 @@ pub struct LockDelay {
 pub struct LockView {
     /// The lock.
     pub lock: LockName,
-    /// How many permits it has, in the mode `permits`.
+    /// With the mode `permits`: how many permits the lock has.
     pub limit: Option<u32>,
-    /// The holders; the first 1,000 if there are more, and fewer if their values have more than 1 MiB together.
+    /// The first 1,000 holders at most. The list is shorter if the holders' values have more than 1 MiB together.
     pub holders: Vec<HolderView>,
     /// The number of all holders.
     #[serde(default)]
     pub holder_count: u64,
-    /// The queue, first waiter first; the first 1,000 if there are more.
+    /// The first 1,000 waiters at most, in the order of the queue.
     pub queue: Vec<WaiterView>,
     /// The number of all waiters.
     #[serde(default)]
     pub queue_length: u64,
-    /// Why the lock cannot be granted to the first waiter or, with an empty queue, to a new request; absent
-    /// if the lock is free.
+    /// Why the first waiter cannot get the lock. If the queue is empty: why a new request cannot get it. Absent if the
+    /// lock is free.
     pub blocked_by: Option<BlockReason>,
-    /// Details about why the first waiter is not granted the lock; absent if nobody waits, or if it waits for
-    /// another lock, which the sender's access token does not allow to read.
+    /// Details about why the first waiter does not get the lock. Absent if nobody waits. Also absent if the waiter is
+    /// blocked by another lock, and the sender's access token does not allow reading that other lock.
     pub first_waits_for: Option<Obstacle>,
     /// A delay during which nobody can be granted the lock.
     pub delay: Option<LockDelay>,
 }
 
-/// Body of `POST /v1/locks/force-release`. It names lock, fencing token and lease, so that it cannot affect a later
-/// holder.
+/// Body of `POST /v1/locks/force-release`. The request names the lock, the fencing token and the lease, so that it
+/// cannot affect a later holder.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -147,10 +147,10 @@ pub struct ForceReleaseRequest {
     pub lock: LockName,
     /// The fencing token of its holder.
     pub token: FencingToken,
-    /// Id of the lease that holds it. The lease ends, and with it all its locks.
+    /// Id of the lease that holds the lock. This lease ends, and loses all its locks.
     pub lease_id: LeaseId,
-    /// `true` frees the locks immediately. Otherwise they stay blocked until the lease would have expired
-    /// and their lock delays have passed, because the old holder may not know that it lost them.
+    /// `true` frees the locks immediately. Otherwise they stay blocked until the lease would have expired and their
+    /// lock delays have passed, because the old holder may not know that it has lost the locks.
     pub now: Option<bool>,
 }
 
@@ -162,10 +162,10 @@ pub struct EndDelayRequest {
     pub lock: LockName,
 }
 
-/// 200 response of `POST /v1/locks/end-delay` and `POST /v1/cluster/end-restore-hold`: there is no delay.
+/// 200 response of `POST /v1/locks/end-delay` and `POST /v1/cluster/end-restore-hold`: the delay is over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EndDelayResponse {
-    /// How long the delay would have lasted, in milliseconds; 0 if there was none.
+    /// How much longer the delay would have lasted, in milliseconds; 0 if there was no delay.
     pub remaining_ms: u64,
     /// Position of the change.
     pub position: Position,
@@ -188,9 +188,9 @@ pub struct LockResponse {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LockPage {
-    /// The locks, by name.
+    /// The locks, ordered by name.
     pub locks: Vec<LockView>,
-    /// Cursor of the next page; absent on the last one.
+    /// Cursor of the next page; absent on the last page.
     pub next_cursor: Option<String>,
     /// Position of this response.
     pub position: Position,

@@ -13,21 +13,20 @@ use crate::{LeaderView, MembershipVersion, NodeId};
 pub struct MemberRequest {
     /// Id of the member.
     pub node_id: NodeId,
-    /// Fail unless the membership has this version.
+    /// If present, the request fails unless the membership has this version.
     pub if_membership: Option<MembershipVersion>,
 }
 
-/// Body of `POST /v1/cluster/replace`: removes a voter and promotes a learner in one
-/// change.
+/// Body of `POST /v1/cluster/replace`: removes a voter and promotes a learner in one change.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceRequest {
-    /// Id of the voter to remove, which usually has failed.
+    /// Id of the voter to remove. Usually this is a node that has failed.
     pub old_node_id: NodeId,
     /// Id of the learner to promote.
     pub new_node_id: NodeId,
-    /// Fail unless the membership has this version.
+    /// If present, the request fails unless the membership has this version.
     pub if_membership: Option<MembershipVersion>,
 }
 
@@ -38,13 +37,13 @@ pub struct ReplaceRequest {
 pub struct AddressRequest {
     /// Id of the member.
     pub node_id: NodeId,
-    /// Its new name.
+    /// The member's new name.
     pub name: Option<String>,
-    /// Its new address for peers, as `host:port`. The member must be reachable there.
+    /// The member's new address for peers, as `host:port`. The member must be reachable there.
     pub peer_address: Option<String>,
-    /// Its new address for clients, as `host:port`.
+    /// The member's new address for clients, as `host:port`.
     pub http_address: Option<String>,
-    /// Fail unless the membership has this version.
+    /// If present, the request fails unless the membership has this version.
     pub if_membership: Option<MembershipVersion>,
 }
 
@@ -53,7 +52,7 @@ pub struct AddressRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FinishChangeRequest {
-    /// Fail unless the membership has this version.
+    /// If present, the request fails unless the membership has this version.
     pub if_membership: Option<MembershipVersion>,
 }
 
@@ -62,7 +61,7 @@ pub struct FinishChangeRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TransferRequest {
-    /// Id of the new leader; the voter with the longest log when absent.
+    /// Id of the new leader. If this field is absent, the voter with the longest log becomes the leader.
     pub to_node_id: Option<NodeId>,
 }
 
@@ -74,31 +73,31 @@ pub struct SnapshotRequest {}
 /// 200 response of `POST /v1/cluster/snapshot`. The snapshot is taken in the background.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SnapshotResponse {
-    /// Id of the node that takes the snapshot: the one that received the request.
+    /// Id of the node that received the request. This node takes the snapshot.
     pub node_id: NodeId,
-    /// Index of the last entry in its previous snapshot.
+    /// Index of the last entry in the node's previous snapshot.
     pub snapshot_index: Option<u64>,
 }
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberEntry {
-    /// Its id.
+    /// The member's id.
     pub node_id: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Whether it has a vote.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// Its address for peers.
+    /// The member's address for peers.
     pub peer_address: String,
-    /// Its address for clients.
+    /// The member's address for clients.
     pub http_address: String,
 }
 
 /// 200 response of every change of the membership: the new membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MembershipResponse {
-    /// Its version, for `if_membership`.
+    /// Version of the new membership. A later request can send it as `if_membership`.
     pub membership_version: Option<MembershipVersion>,
     /// Whether a change of voters is in progress.
     pub joint: bool,

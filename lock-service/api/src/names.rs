@@ -1,7 +1,7 @@
-//! Lock names, owners, request ids, values and metadata, with the limits of each. Each is checked when it is
-//! made, also when it is read from a request, a log or a snapshot.
+//! Lock names, owners, request ids, values and metadata, with their limits. Every value of these types is checked when
+//! it is created. This includes values that are read from a request, a log or a snapshot.
 //!
-//! The limits here are fixed. The cluster's settings can lower them; the lock model checks those.
+//! The limits here are fixed. The cluster's settings can set lower limits, which the lock model checks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,29 +23,29 @@ struct Rules {
     expected: &'static str,
     min_bytes: usize,
     max_bytes: usize,
-    control_characters: bool,
+    allows_controls: bool,
 }
 
 impl Rules {
-    /// Without control characters.
+    /// Creates rules that forbid control characters.
     const fn new(expected: &'static str, min_bytes: usize, max_bytes: usize) -> Self {
         Self {
             expected,
             min_bytes,
             max_bytes,
-            control_characters: false,
+            allows_controls: false,
         }
     }
 
     fn check(&self, text: &str) -> Result<(), InvalidText> {
-        let is_forbidden = |c: &char| !self.control_characters && c.is_control();
+        let is_forbidden = |c: &char| !self.allows_controls && c.is_control();
         let found = if !(self.min_bytes..=self.max_bytes).contains(&text.len()) {
             match text.len() {
                 0 => "empty text".to_owned(),
                 bytes => format!("text of {bytes} bytes"),
             }
         } else if text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
-            // Most texts, and quicker to see.
+            // Most texts are printable ASCII, and this check is faster than decoding characters.
             return Ok(());
         } else if let Some(control) = text.chars().find(is_forbidden) {
             format!(
@@ -102,7 +102,7 @@ macro_rules! text_type {
     };
 }
 
-/// What every text has besides its `new` and `as_str`.
+/// Implements parsing, formatting and serde for a text type that has `new` and `as_str`.
 macro_rules! text_impls {
     ($name:ident) => {
         impl std::str::FromStr for $name {
@@ -146,15 +146,15 @@ macro_rules! text_impls {
 }
 
 text_type! {
-    /// The name of a lock: 1 to 512 bytes of UTF-8 without control characters. Cheap to clone.
-    /// Compared and ordered by its bytes, so `é` as one character and as `e` with an accent are two names.
+    /// The name of a lock: 1 to 512 bytes of UTF-8 without control characters. Cheap to clone. Names are compared and
+    /// ordered by their bytes. So `é` as one character and `é` as `e` plus an accent are different names.
     LockName,
     Rules::new("a lock name of 1 to 512 bytes of UTF-8 without control characters", 1, 512)
 }
 
 text_type! {
-    /// The human-readable name of a lease's owner: up to 1,024 bytes of UTF-8 (256 by default
-    /// settings) without control characters. Empty if the lease has no named owner. Cheap to clone.
+    /// The human-readable name of a lease's owner: up to 1,024 bytes of UTF-8 without control characters. The default
+    /// settings allow 256 bytes. Empty if the lease has no named owner. Cheap to clone.
     Owner,
     Rules::new("an owner of at most 1024 bytes of UTF-8 without control characters", 0, 1024)
 }
@@ -166,7 +166,7 @@ impl Owner {
         (self.bytes() > 0).then(|| self.clone())
     }
 
-    /// For requests, which leave the field out if the lease has no named owner.
+    /// Decodes the owner in a request, and rejects an empty text. A request without an owner must omit the field.
     pub(crate) fn deserialize_named<'de, D: serde::Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Option<Self>, D::Error> {
@@ -187,31 +187,31 @@ impl Default for Owner {
 }
 
 text_type! {
-    /// The name of an access token, whose quota counts leases, waiters and locks: 1 to 1,024 bytes of
-    /// UTF-8 without control characters. Cheap to clone.
+    /// The name of an access token: 1 to 1,024 bytes of UTF-8 without control characters. Quotas count leases, waiters
+    /// and locks by this name. Cheap to clone.
     Principal,
     Rules::new("the name of an access token of 1 to 1024 bytes of UTF-8 without control characters", 1, 1024)
 }
 
 text_type! {
-    /// The value that a holder attaches to its lock, such as its address: up to 65,536 bytes of any
-    /// UTF-8 (4 KiB by default settings). Cheap to clone.
+    /// The value that a holder attaches to its lock, such as the holder's address: up to 65,536 bytes of any UTF-8. The
+    /// default settings allow 4 KiB. Cheap to clone.
     LockValue,
     Rules {
         expected: "a value of at most 65536 bytes of UTF-8",
         min_bytes: 0,
         max_bytes: 65_536,
-        control_characters: true,
+        allows_controls: true,
     }
 }
 
-/// A client's id of one acquire request, unique within its lease: 1 to 64 bytes of UTF-8 without
-/// control characters. A repeat with the same id is the same request.
+/// The id of an acquire request, unique within its lease: 1 to 64 bytes of UTF-8 without control characters. A request
+/// with the same id counts as a repeat of the first request.
 ///
-/// Stored in place rather than on the heap, because a lease remembers many.
+/// The id is stored inline and not on the heap, because a lease remembers many request ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
-    /// Padded with zeros, which no request id contains.
+    /// Padded with zero bytes. A request id never contains a zero byte.
     text: [u8; Self::MAX_BYTES],
     bytes: u8,
 }
@@ -226,7 +226,7 @@ impl RequestId {
     /// The most bytes of UTF-8 that a request id can have.
     pub const MAX_BYTES: usize = 64;
 
-    /// `-`, for grants that nobody can repeat.
+    /// The id `-`. It is used for grants whose request cannot be repeated.
     pub const NONE: Self = {
         let mut text = [0; Self::MAX_BYTES];
         text[0] = b'-';
@@ -239,7 +239,7 @@ impl RequestId {
         Self::RULES.check(text)?;
         let mut padded = [0; Self::MAX_BYTES];
         padded[..text.len()].copy_from_slice(text.as_bytes());
-        // Checked above to be at most 64.
+        // The rules have checked that the length is at most 64.
         let bytes = u8::try_from(text.len()).unwrap_or(u8::MAX);
         Ok(Self {
             text: padded,
@@ -260,7 +260,7 @@ impl RequestId {
         usize::from(self.bytes)
     }
 
-    /// A hash that differs for most pairs of ids, for finding one id among many quickly.
+    /// Returns a hash that differs for most pairs of ids. It makes the search for an id among many ids fast.
     #[must_use]
     pub fn fingerprint(&self) -> u32 {
         let (words, _) = self.text.as_chunks();
@@ -274,9 +274,9 @@ impl RequestId {
 
 text_impls!(RequestId);
 
-/// Keys and values that the creator of a lease attaches to it, for people and tools: at most 65,536
-/// bytes in all (4 KiB by default settings). Keys are not empty and have no control characters.
-/// Cheap to clone.
+/// Keys and values that the creator of a lease attaches to the lease, for people and tools. They have at most 65,536
+/// bytes together, and the default settings allow 4 KiB. Keys are not empty and have no control characters. Cheap to
+/// clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Metadata(Option<Arc<BTreeMap<String, String>>>);
 
@@ -305,7 +305,7 @@ impl Metadata {
         Ok(metadata)
     }
 
-    /// For requests, in which `null` means no entries.
+    /// Decodes the metadata in a request, where `null` means no entries.
     pub(crate) fn deserialize_optional<'de, D: serde::Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Self, D::Error> {

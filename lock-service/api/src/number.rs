@@ -1,4 +1,4 @@
-//! Fencing tokens and positions.
+//! Fencing tokens, positions, and the decoding of whole numbers in requests.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -6,16 +6,16 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A fencing token: the number that a guarded resource compares. Larger is newer.
+/// A fencing token: the number that a protected resource compares. A larger fencing token is newer.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
-pub struct FencingToken(#[serde(deserialize_with = "whole")] pub u64);
+pub struct FencingToken(#[serde(deserialize_with = "whole_number")] pub u64);
 
 impl FencingToken {
-    /// The largest fencing token that is ever issued: 2^53 − 1, the largest integer up to which JSON
-    /// readers in every language are exact.
+    /// The largest fencing token that is ever issued: 2^53 − 1. JSON parsers in every language read integers up to this
+    /// number exactly.
     pub const MAX: Self = Self((1 << 53) - 1);
 }
 
@@ -25,9 +25,9 @@ impl fmt::Display for FencingToken {
     }
 }
 
-/// The place of a response or an event in the cluster's history: a Raft log index and a number within
-/// that entry. Every response and event has its own position, and positions are totally ordered. Text
-/// is `index.ordinal`; binary formats hold the two numbers.
+/// The place of a response or an event in the cluster's history: a Raft log index and a number within that entry. Every
+/// response to a change and every event has its own position, and positions are totally ordered. Text formats write
+/// `index.ordinal`. Binary formats hold the two numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Position {
     /// Raft log index.
@@ -53,7 +53,7 @@ impl FromStr for Position {
     fn from_str(text: &str) -> Result<Self, InvalidPosition> {
         let all_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
         let (index, ordinal) = text.split_once('.').ok_or(InvalidPosition)?;
-        // `parse` alone would take a leading `+`.
+        // `parse` alone would accept a leading `+`.
         if !all_digits(index) || !all_digits(ordinal) {
             return Err(InvalidPosition);
         }
@@ -85,10 +85,10 @@ impl<'de> Deserialize<'de> for Position {
     }
 }
 
-/// A whole number, also if it is written as `5000.0`: some languages have no other numbers.
-struct Whole<T>(T);
+/// A whole number. It may be written as `5000.0`, because some languages have only floating-point numbers.
+struct WholeNumber<T>(T);
 
-impl<'de, T: TryFrom<u64>> Deserialize<'de> for Whole<T> {
+impl<'de, T: TryFrom<u64>> Deserialize<'de> for WholeNumber<T> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Visitor<T>(PhantomData<T>);
 
@@ -106,7 +106,7 @@ impl<'de, T: TryFrom<u64>> Deserialize<'de> for Whole<T> {
             }
 
             fn visit_f64<E: serde::de::Error>(self, number: f64) -> Result<T, E> {
-                // Above 2^53, it may stand for another integer.
+                // A floating-point number above 2^53 may have been rounded from a different integer.
                 let is_exact = number.fract() == 0.0 && (0.0..=MAX_EXACT).contains(&number);
                 if is_exact {
                     self.visit_u64(number as u64)
@@ -127,27 +127,27 @@ impl<'de, T: TryFrom<u64>> Deserialize<'de> for Whole<T> {
 /// The largest integer up to which floating-point numbers are exact: [`FencingToken::MAX`].
 const MAX_EXACT: f64 = FencingToken::MAX.0 as f64;
 
-/// For fields that are always present.
-pub(crate) fn whole<'de, D: serde::Deserializer<'de>, T: TryFrom<u64>>(
+/// Decodes a whole number in a required field.
+pub(crate) fn whole_number<'de, D: serde::Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
-    Whole::deserialize(deserializer).map(|Whole(number)| number)
+    WholeNumber::deserialize(deserializer).map(|WholeNumber(number)| number)
 }
 
-/// For fields that may be absent or `null`.
+/// Decodes a whole number in a field that may be absent or `null`.
 pub(crate) fn optional<'de, D: serde::Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     let number = Option::deserialize(deserializer)?;
-    Ok(number.map(|Whole(number)| number))
+    Ok(number.map(|WholeNumber(number)| number))
 }
 
-/// For fields that are 0 if they are absent or `null`.
+/// Decodes a whole number in a field that counts as 0 if it is absent or `null`.
 pub(crate) fn or_zero<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     optional(deserializer).map(Option::unwrap_or_default)
 }
 
-/// For fields that count milliseconds and may be absent but never zero.
+/// Decodes milliseconds in a field that may be absent, but must not be zero.
 pub(crate) fn positive_ms<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<u64>, D::Error> {

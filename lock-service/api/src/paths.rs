@@ -6,17 +6,17 @@ pub mod path {
     pub const ACQUIRE: &str = "/v1/acquire";
     /// `POST`: renew one lease or several.
     pub const RENEW: &str = "/v1/renew";
-    /// `POST`: release what a lease holds.
+    /// `POST`: release locks that a lease holds.
     pub const RELEASE: &str = "/v1/release";
-    /// `POST`: change what a lock shows.
+    /// `POST`: change the value that a holder has attached to its lock.
     pub const UPDATE: &str = "/v1/update";
-    /// `POST`: give up a wait.
+    /// `POST`: cancel an acquire request.
     pub const CANCEL: &str = "/v1/cancel";
-    /// `POST`: make an explicit lease. `GET`: list leases.
+    /// `POST`: create a lease that can exist without locks. `GET`: list leases.
     pub const LEASES: &str = "/v1/leases";
     /// `GET`: one lease, by its id.
     pub const LEASE: &str = "/v1/leases/{id}";
-    /// `POST`: end a lease by its secret; by its id, as administrator.
+    /// `POST`: end a lease by its secret. An administrator can also end a lease by its id.
     pub const REVOKE_LEASE: &str = "/v1/leases/revoke";
     /// `GET`: one lock by `name`, or a listing by `prefix`.
     pub const LOCKS: &str = "/v1/locks";
@@ -26,15 +26,15 @@ pub mod path {
     pub const END_DELAY: &str = "/v1/locks/end-delay";
     /// `GET`: events of a lock, or of all locks with a prefix, as server-sent events.
     pub const EVENTS: &str = "/v1/events";
-    /// `GET`: is this fencing token still the newest of its lock? `POST`: the same for several.
+    /// `GET`: check whether a fencing token is still the newest of its lock. `POST`: check several fencing tokens.
     pub const FENCE: &str = "/v1/fence";
-    /// `GET`: members of the cluster and which one leads.
+    /// `GET`: the members of the cluster, and the leader.
     pub const CLUSTER: &str = "/v1/cluster";
-    /// `GET`: version, certificates and settings of the node that is asked.
+    /// `GET`: version, certificates and settings of the node that receives the request.
     pub const NODE: &str = "/v1/cluster/node";
-    /// `POST`: give a learner its vote.
+    /// `POST`: make a learner a voter.
     pub const PROMOTE: &str = "/v1/cluster/promote";
-    /// `POST`: take a member out.
+    /// `POST`: remove a member from the cluster.
     pub const REMOVE: &str = "/v1/cluster/remove";
     /// `POST`: replace a voter by a learner.
     pub const REPLACE: &str = "/v1/cluster/replace";
@@ -44,32 +44,32 @@ pub mod path {
     pub const TRANSFER: &str = "/v1/cluster/transfer";
     /// `POST`: finish a change of voters that was interrupted.
     pub const FINISH_CHANGE: &str = "/v1/cluster/finish-change";
-    /// `POST`: have the node that is asked take a snapshot.
+    /// `POST`: take a snapshot on the node that receives the request.
     pub const SNAPSHOT: &str = "/v1/cluster/snapshot";
-    /// `POST`: grant locks again after a restore, before the time is over.
+    /// `POST`: end the time without grants after a restore early.
     pub const END_RESTORE_HOLD: &str = "/v1/cluster/end-restore-hold";
-    /// `GET`: the access tokens of the cluster. `POST`: add one.
+    /// `GET`: the access tokens of the cluster. `POST`: add an access token.
     pub const TOKENS: &str = "/v1/tokens";
     /// `POST`: replace an access token by a new one.
     pub const ROTATE_TOKEN: &str = "/v1/tokens/rotate";
     /// `POST`: remove an access token.
     pub const REMOVE_TOKEN: &str = "/v1/tokens/remove";
-    /// `GET`: the limits and durations of the lock table. `POST`: change some.
+    /// `GET`: the settings of the lock table, which are limits and durations. `POST`: change settings.
     pub const SETTINGS: &str = "/v1/cluster/settings";
-    /// `GET`: what each access token can have at once, and has. `POST`: change it.
+    /// `GET`: the quota, and how much of it each access token uses. `POST`: change the quota.
     pub const QUOTA: &str = "/v1/cluster/quota";
-    /// `POST`: raise the version of the lock table's rules.
+    /// `POST`: raise the model version, which is the version of the lock table's rules.
     pub const MODEL_VERSION: &str = "/v1/cluster/model-version";
     /// `GET`: a backup of the whole cluster, as a file.
     pub const BACKUP: &str = "/v1/cluster/backup";
-    /// `GET`: the process lives (never the quorum).
+    /// `GET`: check that the process runs. The answer does not depend on a majority.
     pub const HEALTHZ: &str = "/healthz";
-    /// `GET`: a linearizable read works.
+    /// `GET`: check that a linearizable read works on this node.
     pub const READYZ: &str = "/readyz";
     /// `GET`: metrics in Prometheus's text format.
     pub const METRICS: &str = "/metrics";
-    /// `GET`: this API, described in OpenAPI's words.
+    /// `GET`: the OpenAPI document that describes this API.
     pub const OPENAPI: &str = "/openapi.json";
-    /// `GET`: what is running.
+    /// `GET`: the versions of the program and of the API.
     pub const VERSION: &str = "/version";
 }

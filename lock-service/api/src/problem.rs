@@ -12,7 +12,7 @@ use crate::{
     RequestId,
 };
 
-/// How to end the time without grants after a restore, for people.
+/// A sentence for messages. It tells people how to end the time without grants after a restore.
 pub const END_EARLIER: &str =
     "Once all old holders have stopped, end this with `palisade end-restore-hold`";
 
@@ -56,21 +56,21 @@ error_codes! {
     MethodNotAllowed = "method_not_allowed", 405, "The method is not supported";
     /// `reason` says why.
     LockHeld = "lock_held", 409, "The lock is held";
-    /// With `token`.
+    /// `token` is the fencing token of the lock.
     AlreadyHeld = "already_held", 409, "This lease already holds the lock";
-    /// With another request id.
+    /// The waiting request has another request id.
     AlreadyWaiting = "already_waiting", 409, "This lease already waits for the lock";
     /// The lock is held or waited for in another mode or with another limit.
     ModeMismatch = "mode_mismatch", 409, "The lock is used in another mode";
     /// The lease does not hold a lock with this fencing token.
     TokenStale = "token_stale", 409, "The fencing token is stale";
-    /// A repeated acquire whose grant has ended.
+    /// The request repeats an acquire that was granted, but the lease no longer holds that grant.
     GrantEnded = "grant_ended", 409, "The grant has ended";
     LeaseEnded = "lease_ended", 409, "The lease has ended";
-    /// Repeat it with `lease` and `request_id` to continue waiting.
+    /// To continue waiting, repeat the request with `lease` and `request_id`.
     StillWaiting = "still_waiting", 409, "The request is still in the queue";
     WaitTimeout = "wait_timeout", 409, "The wait ended without a grant";
-    /// The events after this position are no longer stored, or it belongs to another cluster.
+    /// The events after this position are no longer stored, or the position belongs to another cluster.
     PositionGone = "position_gone", 410, "The events are no longer stored";
     TooLarge = "too_large", 413, "The body is too large";
     /// The body's content type is not `application/json`.
@@ -95,7 +95,7 @@ error_codes! {
     MemberNotReady = "member_not_ready", 409, "The member is not ready";
     /// The change would endanger the quorum, or contradicts the membership.
     ChangeRefused = "change_refused", 409, "The change was rejected";
-    /// Another access token has the name, or the same text.
+    /// Another access token has the same name or the same text.
     TokenExists = "token_exists", 409, "There is already such an access token";
     TokenNotFound = "token_not_found", 404, "There is no such access token";
     /// There must always be an access token with the role `admin` on all locks.
@@ -140,7 +140,7 @@ impl ErrorCode {
 pub enum Outcome {
     /// The request had no effect and never will.
     NotApplied,
-    /// The request may have been applied, or may still be. Responses without an outcome mean this.
+    /// The request may have been applied, or may be applied later. This is the default if a response has no outcome.
     #[default]
     Unknown,
 }
@@ -159,15 +159,15 @@ impl<'de> Deserialize<'de> for Outcome {
 open_enum! {
     /// Why a lock cannot be granted.
     pub enum BlockReason {
-        /// It is held.
+        /// The lock is held.
         Held = "held",
-        /// It is free, but others wait for it.
+        /// The lock is free, but other requests wait for it.
         Queued = "queued",
-        /// Its lock delay runs.
+        /// The lock delay has not passed yet.
         Delayed = "delayed",
-        /// Its last holder lost it by force and may not know yet.
+        /// The lock was taken from its last holder by force, and that holder may not know this yet.
         HeldBack = "held_back",
-        /// Its last holder released or lost it before its minimum hold was over.
+        /// The last holder released or lost the lock before the minimum hold was over.
         MinimumHold = "minimum_hold",
         /// The cluster was restored from a backup, and grants no lock yet.
         Restored = "restored",
@@ -220,7 +220,7 @@ pub struct Problem {
     pub retryable: bool,
     /// Path of the invalid field (`invalid_request`), such as `leases[3]`.
     pub field: Option<String>,
-    /// The lock in question.
+    /// The lock that the error is about.
     pub lock: Option<LockName>,
     /// Why the lock was not granted (`lock_held`, `wait_timeout`).
     pub reason: Option<BlockReason>,
@@ -239,11 +239,11 @@ pub struct Problem {
     /// The request's place in the queue of each lock (`still_waiting`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queue: Vec<QueuePlace>,
-    /// Secret of the request's lease (`still_waiting`, `deadline_exceeded`), to repeat the request with.
+    /// Secret of the request's lease (`still_waiting`, `deadline_exceeded`). Send it when you repeat the request.
     pub lease: Option<LeaseSecret>,
     /// Id of the request's lease.
     pub lease_id: Option<LeaseId>,
-    /// Id of the request (`still_waiting`, `deadline_exceeded`), to repeat the request with.
+    /// Id of the request (`still_waiting`, `deadline_exceeded`). Send it when you repeat the request.
     pub request_id: Option<RequestId>,
     /// When to retry, in milliseconds. The header `Retry-After` has the same time in seconds.
     pub retry_after_ms: Option<u64>,
@@ -254,7 +254,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Fills in everything that follows from the code.
+    /// Creates a problem, and sets all fields that depend only on the code.
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
         Self {
             type_uri: format!("urn:palisade:problem:{code}"),
@@ -300,7 +300,7 @@ pub struct QueuePlace {
     pub lock: LockName,
     /// 1 for the first in the queue.
     pub place: u64,
-    /// Number of waiters, including this one.
+    /// Number of waiters, including this request.
     pub length: u64,
     /// Position at which the request joined the queue.
     pub queued_position: Position,

@@ -1,4 +1,4 @@
-//! OpenAPI schemas of the types with their own encoding. Those of plain structs are derived.
+//! OpenAPI schemas of the types that have their own encoding. The schemas of plain structs are derived.
 
 use std::borrow::Cow;
 
@@ -37,7 +37,7 @@ macro_rules! schemas {
     };
 }
 
-/// Control characters, as JSON's regular expressions name them.
+/// A JSON Schema pattern that matches every text without control characters.
 const NO_CONTROLS: &str = r"^[^\u0000-\u001F\u007F-\u009F]*$";
 
 macro_rules! open_enums {
@@ -56,9 +56,9 @@ open_enums! {
     FenceVerdict: "Whether a fencing token is current, which can change at any time, or superseded, which is final.";
     ErrorCode: "The kind of error.";
     EventType: "What happened.";
-    EndReason: "Why something ended.";
-    TokenRole: "What an access token allows. Each role includes those before it.";
-    MemberRole: "The role of a member, as it reports itself.";
+    EndReason: "Why a wait, a hold or a lease ended.";
+    TokenRole: "What an access token allows. Each role includes the roles that are listed before it.";
+    MemberRole: "The role that a member reports for itself.";
 }
 
 schemas! {
@@ -92,7 +92,7 @@ schemas! {
     FencingToken: ObjectBuilder::new()
         .schema_type(SchemaType::Type(Type::Integer))
         .description(Some(
-            "A fencing token: larger is newer. Issued tokens are below 2^53."
+            "A fencing token: larger is newer. Issued fencing tokens are below 2^53."
         ))
         .minimum(Some(0));
 }

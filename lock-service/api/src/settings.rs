@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
-use crate::number::{optional, whole};
+use crate::number::{optional, whole_number};
 use crate::{Position, Principal};
 
 macro_rules! settings {
@@ -46,7 +46,7 @@ settings! {
     ttl_max_ms,
     /// The default TTL of a lease, in milliseconds.
     ttl_default_ms,
-    /// The longest wait in a queue, in milliseconds. Longer waits are reduced to it.
+    /// The longest wait in a queue, in milliseconds. A longer wait is shortened to this time.
     wait_max_ms,
     /// How many expired leases and waits one log entry can end.
     expiry_cap,
@@ -89,16 +89,16 @@ pub struct SettingsResponse {
     pub position: Position,
 }
 
-/// What each access token can have at once, through all nodes together.
+/// The limits for each access token: how much it can use at the same time, on all nodes together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Quota {
     /// Live leases.
     pub leases_max: u64,
-    /// Live leases, and ended ones that are still remembered.
+    /// Live leases, plus ended leases that are still remembered.
     pub tombstones_max: u64,
-    /// Places in the queues of locks. A request that waits for three locks has three.
+    /// Places in the queues of locks. A request that waits for three locks has three places.
     pub queue_places_max: u64,
-    /// Places in queues, and locks that are held or delayed. Applies since model version 4.
+    /// Places in queues, plus locks that are held or delayed. This limit applies since model version 4.
     #[serde(default)]
     pub locks_max: u64,
 }
@@ -111,18 +111,18 @@ pub struct ChangeQuotaRequest {
     /// Live leases.
     #[serde(default, deserialize_with = "optional")]
     pub leases_max: Option<u64>,
-    /// Live leases, and ended ones that are still remembered.
+    /// Live leases, plus ended leases that are still remembered.
     #[serde(default, deserialize_with = "optional")]
     pub tombstones_max: Option<u64>,
     /// Places in the queues of locks.
     #[serde(default, deserialize_with = "optional")]
     pub queue_places_max: Option<u64>,
-    /// Places in queues, and locks that are held or delayed. Needs model version 4.
+    /// Places in queues, plus locks that are held or delayed. This limit needs model version 4.
     #[serde(default, deserialize_with = "optional")]
     pub locks_max: Option<u64>,
 }
 
-/// What an access token has.
+/// How much of its quota an access token uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QuotaUsage {
     /// The name of the access token.
@@ -133,7 +133,7 @@ pub struct QuotaUsage {
     pub tombstones: u64,
     /// Places in the queues of locks.
     pub queue_places: u64,
-    /// Locks that its leases hold, and locks that are delayed because of them.
+    /// Locks that the access token's leases hold, plus locks that are delayed because of these leases.
     #[serde(default)]
     pub locks: u64,
 }
@@ -143,7 +143,7 @@ pub struct QuotaUsage {
 pub struct QuotaResponse {
     /// The current quota.
     pub quota: Quota,
-    /// What the access tokens have, by name. Those that have nothing are left out.
+    /// The usage of each access token, ordered by name. Access tokens that use nothing are left out.
     pub usage: Vec<QuotaUsage>,
     /// Position of this response.
     pub position: Position,
@@ -153,18 +153,18 @@ pub struct QuotaResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ModelVersionRequest {
-    /// The new model version, which cannot be lower than the current one. All members must support it: see
+    /// The new model version. It cannot be lower than the current version, and all members must support it: see
     /// `model_version_max` in `GET /version`.
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "whole_number")]
     pub model_version: u32,
 }
 
 /// 200 response of `POST /v1/cluster/model-version`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ModelVersionResponse {
-    /// The model version, from the next log entry on.
+    /// The model version that applies from the next log entry on.
     pub model_version: u32,
-    /// Whether this was already the model version.
+    /// Whether the cluster already had this model version.
     pub repeated: bool,
     /// Position of this response.
     pub position: Position,

@@ -1,11 +1,11 @@
-//! Types whose JSON is text, among them enums that can get new values. Unknown values are kept as text, so that old
-//! clients can read the responses of new servers.
+//! Helpers for types that are strings in JSON. Some of these types are *open enums*: later versions can add values. An
+//! open enum keeps an unknown value as text, so that old clients can read the responses of new servers.
 
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
 use std::str::FromStr;
 
-/// Defines an enum of unit variants with fixed wire names, plus `Other(String)` for the rest.
+/// Defines an enum of unit variants with fixed wire names, plus `Other(String)` for unknown names.
 macro_rules! open_enum {
     (
         $(#[$meta:meta])*
@@ -67,7 +67,7 @@ macro_rules! open_enum {
 
 pub(crate) use open_enum;
 
-/// Parses a JSON string. `expected` completes the error message for other values.
+/// Parses a JSON string. If the value is not a string, the error message says that `expected` was expected.
 pub(crate) fn from_text<'de, T, D>(deserializer: D, expected: impl Display) -> Result<T, D::Error>
 where
     T: FromStr<Err: Display>,

@@ -1,4 +1,4 @@
-//! Access tokens that live in the cluster. Their holders make them: the cluster gets only their hashes.
+//! The access tokens that the cluster stores. A client generates an access token, and sends only its hash.
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -9,13 +9,13 @@ use crate::text::open_enum;
 use crate::{LockName, Position, Principal, TokenHash};
 
 open_enum! {
-    /// What an access token allows. Each role includes those before it.
+    /// What an access token allows. Each role includes the roles that are listed before it.
     pub enum TokenRole {
-        /// Look at locks, leases and the cluster.
+        /// Read locks, leases and the state of the cluster.
         Read = "read",
-        /// Take and release locks.
+        /// Acquire and release locks.
         Lock = "lock",
-        /// End what others hold. On all locks: also change the cluster, and take backups.
+        /// End the leases and locks of other clients. If valid for all locks: also change the cluster and take backups.
         Admin = "admin",
     }
 }
@@ -27,11 +27,11 @@ open_enum! {
 pub struct AddTokenRequest {
     /// The name of the new access token, for quotas, lists and logs.
     pub name: Principal,
-    /// The SHA-256 of the access token, which must be random: use at least 128 bits.
+    /// The SHA-256 of the access token. The access token must be random, with at least 128 bits.
     pub sha256: TokenHash,
-    /// What it allows.
+    /// What the access token allows.
     pub role: TokenRole,
-    /// It is valid for locks whose names begin with one of these; if omitted, for all locks.
+    /// The access token is valid for locks whose names begin with one of these prefixes. If omitted: for all locks.
     pub prefixes: Option<Vec<LockName>>,
 }
 
@@ -43,7 +43,7 @@ pub struct RotateTokenRequest {
     pub name: Principal,
     /// The SHA-256 of the new access token.
     pub sha256: TokenHash,
-    /// How long the old access token stays valid, in milliseconds. Omitted: it ends at once.
+    /// How long the old access token stays valid, in milliseconds. If omitted, it becomes invalid immediately.
     #[serde(default, deserialize_with = "or_zero")]
     pub overlap_ms: u64,
 }
@@ -56,7 +56,7 @@ pub struct RemoveTokenRequest {
     pub name: Principal,
 }
 
-/// 200 response of every change of the access tokens: made, by this request or an earlier one.
+/// 200 response of every change of the access tokens: this request or an earlier request has made the change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokensChangedResponse {
     /// Whether an earlier request had made this change.
@@ -73,20 +73,20 @@ pub struct TokensChangedResponse {
 pub struct TokenView {
     /// Its name.
     pub name: Principal,
-    /// What it allows.
+    /// What the access token allows.
     pub role: TokenRole,
-    /// It is valid for locks whose names begin with one of these; if there are none, for all locks.
+    /// The access token is valid for locks whose names begin with one of these prefixes. If empty: for all locks.
     pub prefixes: Vec<LockName>,
-    /// How long an access token that it replaced is still valid, in milliseconds; absent if none is.
+    /// After a rotation: how long the old access token is still valid, in milliseconds. Absent if it is not valid.
     pub old_valid_ms: Option<u64>,
 }
 
 /// 200 response of `GET /v1/tokens`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokensResponse {
-    /// Whether the answering node requires an access token: because the cluster has one, or because of its own settings.
+    /// Whether the answering node requires access tokens, because the cluster has some or its own settings say so.
     pub required: bool,
-    /// The access tokens of the cluster, by name. Those in the files of nodes are not among them.
+    /// The access tokens of the cluster, ordered by name. Access tokens in the files of nodes are not listed.
     pub tokens: Vec<TokenView>,
     /// Position of this response.
     pub position: Position,

@@ -27,13 +27,13 @@ impl FromStr for TraceParent {
 
     fn from_str(text: &str) -> Result<Self, InvalidTraceParent> {
         let mut fields = text.split('-');
-        let mut field = |digits| hex(fields.next()?, digits);
+        let mut field = |digits| parse_hex(fields.next()?, digits);
         let mut parse = || Some((field(2)?, field(32)?, field(16)?, field(2)?));
         let (version, trace_id, span_id, flags) = parse().ok_or(InvalidTraceParent)?;
         // Later versions may add fields at the end.
-        let is_known = version < 0xff && (version > 0 || fields.next().is_none());
+        let is_valid_version = version < 0xff && (version > 0 || fields.next().is_none());
         let span_id = u64::try_from(span_id).map_err(|_| InvalidTraceParent)?;
-        if !is_known || trace_id == 0 || span_id == 0 {
+        if !is_valid_version || trace_id == 0 || span_id == 0 {
             return Err(InvalidTraceParent);
         }
         Ok(Self {
@@ -44,8 +44,8 @@ impl FromStr for TraceParent {
     }
 }
 
-/// Reads a number of exactly so many lower-case digits.
-fn hex(text: &str, digits: usize) -> Option<u128> {
+/// Parses a number that has exactly `digits` lower-case hexadecimal digits.
+fn parse_hex(text: &str, digits: usize) -> Option<u128> {
     let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_hex = text.len() == digits && text.bytes().all(is_digit);
     is_hex.then(|| u128::from_str_radix(text, 16).ok())?

@@ -1,5 +1,5 @@
-//! Runs the Redis commands that read and change keys. A lock is a key while it is held, and the value of its holder is
-//! the key's value. Commands read the locks as this node has seen them, and collect changes, which the caller commits.
+//! Runs the Redis commands that read and change keys. A held lock is a key, and the holder's value is the key's value.
+//! Commands work on a copy of the locks that this node has read. They only collect changes, which the caller commits.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -12,14 +12,14 @@ use crate::cluster_clock::unix_ms;
 use crate::redis_lease::new_redis_lease;
 use crate::service::SeenLock;
 
-/// Precedes values that are not text, in base64.
-const BINARY: &str = "base64:";
-const WRONG_NUMBER: &str = "value is not an integer or out of range";
-const SYNTAX: &str =
+/// A value that is not UTF-8 is stored as this prefix, followed by the value in base64.
+const BASE64_PREFIX: &str = "base64:";
+const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
+const SYNTAX_ERROR: &str =
     "syntax error; this port supports NX, XX, IFEQ, GET, EX, PX, EXAT, PXAT and KEEPTTL";
 const ANY: usize = usize::MAX;
 
-/// The commands that read and change keys, whether they only read, and how many arguments they take.
+/// The commands on keys: name, whether the command only reads, minimum and maximum number of arguments.
 const COMMANDS: [(&str, bool, usize, usize); 22] = [
     ("GET", true, 1, 1),
     ("MGET", true, 1, ANY),
@@ -45,18 +45,17 @@ const COMMANDS: [(&str, bool, usize, usize); 22] = [
     ("PERSIST", false, 1, 1),
 ];
 
-/// Whether a command only reads; `None` if it is not about keys, or not supported.
+/// Whether a command only reads. Returns `None` if the command is not in [`COMMANDS`].
 pub fn only_reads(command: &str) -> Option<bool> {
     let known = COMMANDS.iter().find(|(name, ..)| *name == command);
     known.map(|(_, only_reads, ..)| *only_reads)
 }
 
-/// The names of the commands on keys.
 pub fn names() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|(name, ..)| *name)
 }
 
-pub fn check_count(command: &str, arguments: &[Vec<u8>]) -> Result<(), String> {
+pub fn check_argument_count(command: &str, arguments: &[Vec<u8>]) -> Result<(), String> {
     let takes = |(name, _, min, max): &(&str, bool, usize, usize)| {
         *name == command && (*min..=*max).contains(&arguments.len())
     };
@@ -85,21 +84,21 @@ pub fn lock_name(key: &[u8]) -> Result<LockName, String> {
     name.map_err(|error| format!("the key cannot be a lock's name: {error}"))
 }
 
-/// Keys while a command or a script runs.
+/// The keys that a command or script works on: the locks as they were read, and the changes so far.
 pub struct Keys<'a> {
     /// Sorted by name.
     seen: &'a [SeenLock],
-    /// For each lock.
+    /// The change for each lock, in the order of `seen`.
     pub changes: Vec<Option<LockChange>>,
-    /// The places of the locks that the current operation may use, in order.
+    /// The sorted indexes in `seen` of the locks that the current operation may use.
     usable: Vec<usize>,
-    /// Leases that an earlier run of the same command got without an answer. This run can get them again, so their
-    /// locks look free.
+    /// Leases that an earlier run of the same command created, but whose reply never reached the client. This run can
+    /// take over their locks, so it treats these locks as free.
     repeated: &'a [LeaseId],
     must_expire: bool,
 }
 
-/// The value of a key that exists, and what remains of its time in milliseconds.
+/// The value of an existing key, and its remaining time in milliseconds.
 struct Entry {
     value: Vec<u8>,
     remaining_ms: u64,
@@ -118,9 +117,9 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// Runs an operation that may only use these keys. If it fails, it changes nothing.
+    /// Runs an operation that may use only these keys. If the operation fails, its changes are undone.
     pub fn run_with(&mut self, keys: &[Vec<u8>], run: impl FnOnce(&mut Self) -> Reply) -> Reply {
-        let usable = keys.iter().filter_map(|key| self.place(key));
+        let usable = keys.iter().filter_map(|key| self.index_of(key));
         self.usable = usable.sorted_unstable().dedup().collect();
         let before = self.usable.iter().map(|at| self.changes[*at].clone());
         let before: Vec<_> = before.collect();
@@ -162,17 +161,17 @@ impl<'a> Keys<'a> {
                 let kind = if exists { "string" } else { "none" };
                 Ok(Reply::Status(kind.to_owned()))
             }
-            // With a value, only its holder gets the fencing token, and not whoever has the lock by now.
+            // If a value is given, return the fencing token only if the current holder has this value.
             ("PALISADE.TOKEN", [key, value @ ..]) if value.len() <= 1 => {
                 let at = self.find(key)?;
                 let entry = self.entry(at);
-                let is_meant = entry.is_some_and(|entry| value.iter().all(|it| *it == entry.value));
-                let holder = self.seen[at].holder.as_ref().filter(|_| is_meant);
+                let is_match = entry.is_some_and(|entry| value.iter().all(|it| *it == entry.value));
+                let holder = self.seen[at].holder.as_ref().filter(|_| is_match);
                 Ok(holder.map_or(Reply::Nil, |holder| {
                     Reply::Integer(to_signed(holder.seen.token.0))
                 }))
             }
-            // Scripts tell others that a lock is free. Here `subscriptions` does that.
+            // Scripts use PUBLISH to announce a free lock. Here `subscriptions` announces it, so PUBLISH does nothing.
             ("PUBLISH", [_, _]) => Ok(Reply::Integer(0)),
             ("SET", [key, value, options @ ..]) => self.set(key, value, &SetOptions::of(options)?),
             ("SETNX", [key, value]) => {
@@ -234,7 +233,7 @@ impl<'a> Keys<'a> {
         Ok(Reply::Integer(i64::from(is_deleted)))
     }
 
-    /// EXPIRE and its siblings.
+    /// Runs EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT.
     fn expire(
         &mut self,
         name: &str,
@@ -248,7 +247,7 @@ impl<'a> Keys<'a> {
             "EXPIREAT" => b"EXAT",
             _ => b"PXAT",
         };
-        let new_ms = from_now(unit, time)?;
+        let new_ms = ms_from_now(unit, time)?;
         let conditions = expire_conditions(conditions)?;
         let at = self.find(key)?;
         let entry = self.entry(at);
@@ -272,13 +271,13 @@ impl<'a> Keys<'a> {
         Ok(Reply::Integer(count))
     }
 
-    fn place(&self, key: &[u8]) -> Option<usize> {
+    fn index_of(&self, key: &[u8]) -> Option<usize> {
         let by_key = |lock: &SeenLock| lock.lock.as_str().as_bytes().cmp(key);
         self.seen.binary_search_by(by_key).ok()
     }
 
     fn find(&self, key: &[u8]) -> Result<usize, String> {
-        let place = self.place(key);
+        let place = self.index_of(key);
         let place = place.filter(|at| self.usable.binary_search(at).is_ok());
         place.ok_or_else(|| {
             let key = String::from_utf8_lossy(key);
@@ -286,14 +285,14 @@ impl<'a> Keys<'a> {
         })
     }
 
-    /// The value of a lock that an earlier run of the same command got without an answer.
+    /// Returns the value of the lock if its holder is one of the `repeated` leases.
     fn repeated_value(&self, at: usize) -> Option<Vec<u8>> {
         let holder = self.seen[at].holder.as_ref()?;
         let value = holder.value.as_ref().map_or(Vec::new(), decode);
         self.repeated.contains(&holder.lease).then_some(value)
     }
 
-    /// What the key is after the changes so far.
+    /// Returns the key with the changes so far applied; `None` if the key does not exist.
     fn entry(&self, at: usize) -> Option<Entry> {
         let holder = self.seen[at].holder.as_ref();
         let value = holder.and_then(|holder| holder.value.as_ref());
@@ -321,12 +320,12 @@ impl<'a> Keys<'a> {
             .map_or(Reply::Nil, |entry| Reply::Bulk(entry.value))
     }
 
-    /// Whether nobody holds the lock, and it cannot be granted either.
+    /// Whether the lock cannot be granted although nobody holds it.
     fn is_unavailable(&self, at: usize) -> bool {
         self.seen[at].is_unavailable
     }
 
-    fn may_change(&self, at: usize) -> Result<(), String> {
+    fn check_changeable(&self, at: usize) -> Result<(), String> {
         let seen = &self.seen[at];
         if seen.holder.as_ref().is_some_and(|holder| holder.has_secret) {
             return Err(format!(
@@ -403,9 +402,9 @@ impl<'a> Keys<'a> {
         Ok(())
     }
 
-    /// Without time left, the key is deleted.
+    /// Sets the TTL of a key. A TTL of 0 deletes the key, and with `None` the key never expires.
     fn set_ttl(&mut self, at: usize, new_ms: Option<u64>) -> Result<(), String> {
-        self.may_change(at)?;
+        self.check_changeable(at)?;
         match &mut self.changes[at] {
             change @ Some(LockChange::Grant { .. }) if new_ms == Some(0) => *change = None,
             change if new_ms == Some(0) => *change = Some(LockChange::Release),
@@ -429,7 +428,7 @@ impl<'a> Keys<'a> {
 struct SetOptions<'a> {
     only_new: bool,
     only_existing: bool,
-    /// Only if the key has this value.
+    /// IFEQ: set the key only if it has this value.
     only_if: Option<&'a [u8]>,
     get: bool,
     keep_ttl: bool,
@@ -445,15 +444,15 @@ impl<'a> SetOptions<'a> {
                 b"NX" => options.only_new = true,
                 b"XX" => options.only_existing = true,
                 b"IFEQ" if options.only_if.is_none() => {
-                    options.only_if = Some(words.next().ok_or(SYNTAX)?);
+                    options.only_if = Some(words.next().ok_or(SYNTAX_ERROR)?);
                 }
                 b"GET" => options.get = true,
                 b"KEEPTTL" => options.keep_ttl = true,
                 unit @ (b"EX" | b"PX" | b"EXAT" | b"PXAT") if options.ttl_ms.is_none() => {
-                    let time = words.next().ok_or(SYNTAX)?;
+                    let time = words.next().ok_or(SYNTAX_ERROR)?;
                     options.ttl_ms = Some(new_ttl(unit, time)?);
                 }
-                _ => return Err(SYNTAX.to_owned()),
+                _ => return Err(SYNTAX_ERROR.to_owned()),
             }
         }
         let has_value = options.only_if.is_some();
@@ -461,14 +460,14 @@ impl<'a> SetOptions<'a> {
         let contradicts = conditions.into_iter().filter(|is_given| *is_given).count() > 1
             || (options.keep_ttl && options.ttl_ms.is_some());
         if contradicts {
-            return Err(SYNTAX.to_owned());
+            return Err(SYNTAX_ERROR.to_owned());
         }
         Ok(options)
     }
 }
 
-/// Whether the conditions of EXPIRE and its siblings let the time of a key change. A key that never expires has
-/// [`NEVER_MS`] left.
+/// Whether the conditions of an EXPIRE command (NX, XX, GT, LT) allow the new TTL. For a key that never expires,
+/// `remaining_ms` is [`NEVER_MS`].
 fn may_expire(conditions: &[Vec<u8>], remaining_ms: u64, new_ms: i64) -> bool {
     let expires = remaining_ms != NEVER_MS;
     let remaining_ms = to_signed(remaining_ms);
@@ -482,7 +481,7 @@ fn may_expire(conditions: &[Vec<u8>], remaining_ms: u64, new_ms: i64) -> bool {
         })
 }
 
-/// Checks the conditions for [`may_expire`].
+/// Checks that the conditions are known and compatible. Returns them in capital letters, for [`may_expire`].
 fn expire_conditions(words: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
     let conditions: Vec<_> = words.iter().map(|word| word.to_ascii_uppercase()).collect();
     let has = |condition: &[u8]| conditions.iter().any(|word| word == condition);
@@ -504,19 +503,19 @@ fn expire_conditions(words: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
     }
 }
 
-/// A time in milliseconds, in the unit of this option of SET.
-fn milliseconds(unit: &[u8], number: &[u8]) -> Result<i64, String> {
+/// Converts `number` to milliseconds. The units `EX` and `EXAT` count seconds, and `PX` and `PXAT` milliseconds.
+fn parse_ms(unit: &[u8], number: &[u8]) -> Result<i64, String> {
     let unit_ms = if unit.starts_with(b"E") { 1_000 } else { 1 };
     let text = std::str::from_utf8(number).ok();
     let number: Option<i64> = text.and_then(|text| text.parse().ok());
     let ms = number.and_then(|number| number.checked_mul(unit_ms));
     ms.filter(|ms| ms.unsigned_abs() < NEVER_MS)
-        .ok_or_else(|| WRONG_NUMBER.to_owned())
+        .ok_or_else(|| NOT_AN_INTEGER.to_owned())
 }
 
-/// The milliseconds until a time, which `EXAT` and `PXAT` count from 1970.
-fn from_now(unit: &[u8], number: &[u8]) -> Result<i64, String> {
-    let ms = milliseconds(unit, number)?;
+/// Returns the milliseconds from now until the given time. With `EXAT` and `PXAT`, `number` is a Unix time.
+fn ms_from_now(unit: &[u8], number: &[u8]) -> Result<i64, String> {
+    let ms = parse_ms(unit, number)?;
     if unit.ends_with(b"AT") {
         Ok(ms - to_signed(unix_ms()))
     } else {
@@ -524,25 +523,25 @@ fn from_now(unit: &[u8], number: &[u8]) -> Result<i64, String> {
     }
 }
 
-/// The TTL of a key that is set; 0 if its time is over.
+/// Returns the TTL for a key that is being set; 0 if the given time is in the past.
 fn new_ttl(unit: &[u8], number: &[u8]) -> Result<u64, String> {
-    match milliseconds(unit, number)? {
-        1.. => Ok(u64::try_from(from_now(unit, number)?).unwrap_or(0)),
+    match parse_ms(unit, number)? {
+        1.. => Ok(u64::try_from(ms_from_now(unit, number)?).unwrap_or(0)),
         _ => Err("invalid expire time".to_owned()),
     }
 }
 
-/// Fencing tokens and times are below 2^53.
+/// Converts without loss, because fencing tokens and times are below 2^53.
 fn to_signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// A lock's value is text. Other bytes are written in base64.
+/// Converts bytes to a lock's value, which must be text. Bytes that are not UTF-8 are stored in base64.
 fn encode(value: &[u8]) -> Result<LockValue, String> {
     let text = std::str::from_utf8(value).ok();
-    let value = match text.filter(|text| !text.starts_with(BINARY)) {
+    let value = match text.filter(|text| !text.starts_with(BASE64_PREFIX)) {
         Some(text) => LockValue::new(text),
-        None => LockValue::new(format!("{BINARY}{}", BASE64.encode(value))),
+        None => LockValue::new(format!("{BASE64_PREFIX}{}", BASE64.encode(value))),
     };
     value.map_err(|error| error.to_string())
 }
@@ -550,7 +549,7 @@ fn encode(value: &[u8]) -> Result<LockValue, String> {
 fn decode(value: &LockValue) -> Vec<u8> {
     let text = value.as_str();
     let binary = text
-        .strip_prefix(BINARY)
+        .strip_prefix(BASE64_PREFIX)
         .and_then(|text| BASE64.decode(text).ok());
     binary.unwrap_or_else(|| text.as_bytes().to_vec())
 }

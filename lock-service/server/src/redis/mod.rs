@@ -1,12 +1,12 @@
-//! A port for clients that speak the Redis protocol, so that programs which acquire locks with `SET NX` and small
-//! scripts get replicated ones.
+//! Serves clients that speak the Redis protocol. Programs that acquire locks with `SET NX` and small scripts get
+//! replicated locks through this port. A command passes through these steps:
 //!
 //! ```text
 //! protocol -> session -> operation -> commands, script -> Service::change_locks -> Command::CompareAndChange
 //! ```
 //!
-//! Such a client has no lease secret: it proves by a key's value that it holds the lock. So a command or a
-//! script runs on what this node reads, and its changes are committed if the locks are still as they were read.
+//! A Redis client has no lease secret. It proves that it holds a lock by knowing the key's value. So a command or
+//! script runs on the locks that this node has read. Its changes are committed only if these locks are still unchanged.
 
 mod commands;
 mod operation;
@@ -35,18 +35,18 @@ use crate::auth::Auth;
 use crate::client_connections::{ClientListener, Stream};
 use crate::service::Service;
 
-/// A command must arrive completely within this time. Between commands, clients can be silent.
+/// A command must arrive completely within this time. There is no such limit for the pause between commands.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// After an invalid command, this much input is discarded for this long, so that the client can read the error.
-const DISCARDED_BYTES: u64 = 1 << 20;
+/// After an invalid command, input is discarded within these two limits, so that the client can read the error.
+const MAX_DISCARDED_BYTES: u64 = 1 << 20;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Replies to pipelined commands are sent once they have this size. Each connection has such a buffer.
+/// The size of each connection's reply buffer. Replies to pipelined commands are sent when the buffer is full.
 const BUFFER_BYTES: usize = 4 * 1_024;
-/// How much input is read while a command runs.
+/// How much further input is read while a command runs.
 const READ_AHEAD_BYTES: usize = 64 * 1_024;
-/// A client that closes its connection when a command has taken longer than this has given up waiting. Before, it may
-/// have sent its last command, and still read the reply.
-const GIVES_UP_AFTER: Duration = Duration::from_millis(500);
+/// When a command has run for this long, a closed connection means that the client has stopped waiting. Earlier, the
+/// client may only have closed its sending side after its last command, and may still read the reply.
+const DISCONNECT_CHECK_DELAY: Duration = Duration::from_millis(500);
 
 /// Serves until `stop` is cancelled, then finishes the commands in progress.
 pub async fn run(
@@ -103,7 +103,7 @@ impl Connection {
                     return Ok(());
                 };
                 self.reply(&reply).await?;
-                if self.session.is_over || self.stop.is_cancelled() {
+                if self.session.has_quit || self.stop.is_cancelled() {
                     return self.stream.flush().await;
                 }
                 continue;
@@ -135,7 +135,7 @@ impl Connection {
         }
     }
 
-    /// Runs a command. Returns `None` if the client closes the connection, so that it never gets a reply.
+    /// Runs a command. Returns `None` if the client closes the connection before the reply is ready.
     async fn run(
         &mut self,
         command: Vec<Vec<u8>>,
@@ -143,7 +143,7 @@ impl Connection {
     ) -> io::Result<Option<Reply>> {
         let run = self.session.run(command);
         tokio::pin!(run);
-        if let Ok(reply) = timeout(GIVES_UP_AFTER, &mut run).await {
+        if let Ok(reply) = timeout(DISCONNECT_CHECK_DELAY, &mut run).await {
             return Ok(Some(reply));
         }
         self.stream.flush().await?;
@@ -160,11 +160,11 @@ impl Connection {
         }
     }
 
-    /// Closes the connection after the client could read the last reply. Closing while more input arrives would
-    /// reset it, and the reply would be lost.
+    /// Closes the connection, but lets the client read the last reply first. Closing while more input arrives would
+    /// reset the connection, and the reply would be lost.
     async fn close(mut self) -> io::Result<()> {
         self.stream.shutdown().await?;
-        let mut rest = self.stream.take(DISCARDED_BYTES);
+        let mut rest = self.stream.take(MAX_DISCARDED_BYTES);
         let _ = timeout(CLOSE_TIMEOUT, copy(&mut rest, &mut sink())).await;
         Ok(())
     }
@@ -217,7 +217,7 @@ mod tests {
         replies
     }
 
-    /// The replies to commands that are sent at once, without the one to QUIT.
+    /// Sends commands at once. Returns their replies on one line, without the reply to QUIT.
     async fn replies(address: SocketAddr, commands: &str) -> String {
         let replies = send(address, &commands.replace("; ", "\r\n")).await;
         let replies = replies.strip_suffix("+OK\r\n").unwrap();
@@ -228,8 +228,8 @@ mod tests {
     async fn exec_replies_like_redis() {
         let (_folder, service, address) = serve(Auth::default()).await;
         let too_long = format!("MULTI; {}EXEC\r\n", "DEL a; ".repeat(2_100));
-        // StackExchange.Redis extends a lock with the second. The third changes its own lock after WATCH. A command
-        // that fails while it runs does not stop the others, as `SET a you`; one that is rejected does, as `LPUSH`.
+        // StackExchange.Redis extends a lock as in case 2. Case 3 changes its own lock after WATCH. A command that
+        // fails while it runs (`SET a you`) does not abort the transaction, but a rejected command (`LPUSH`) does.
         let cases = "
             MULTI; SET a me NX PX 60000; PING; GET a; EXEC | +OK +QUEUED +QUEUED +QUEUED *3 +OK +PONG $2 me
             WATCH a; GET a; MULTI; PEXPIRE a 50000; EXEC | +OK $2 me +OK +QUEUED *1 :1
@@ -261,7 +261,7 @@ mod tests {
         service.node().stop().await.unwrap();
     }
 
-    /// A command as clients send it.
+    /// Encodes a command as clients send it.
     fn encoded(words: &[&str]) -> String {
         let encode = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
         let strings: String = words.iter().map(encode).collect();
@@ -280,7 +280,7 @@ mod tests {
                 return true
             end
             return false";
-        // In the mode PUB_SUB_LOCK.
+        // The release script of Spring Integration's mode PUB_SUB_LOCK.
         const RELEASE: &str = "
             local lockClientId = redis.call('GET', KEYS[1])
             if (lockClientId == ARGV[1] and redis.call('UNLINK', KEYS[1]) == 1) then
@@ -304,7 +304,7 @@ mod tests {
         service.node().stop().await.unwrap();
     }
 
-    /// Reads until the text ends so.
+    /// Reads until the received text ends with `end`.
     async fn receive(stream: &mut TcpStream, end: &str) -> String {
         let mut text = String::new();
         while !text.ends_with(end) {

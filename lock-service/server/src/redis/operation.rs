@@ -1,4 +1,4 @@
-//! What runs on keys: a command or a script.
+//! An operation is a command or a script that reads or changes keys.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use super::protocol::Reply;
 use super::script::Script;
 use crate::auth::Role;
 
-/// Two operations have the same hash if they would do the same.
+/// A command or script with its arguments. Two operations with the same name and arguments have the same hash.
 pub struct Operation {
-    /// In capital letters; for a script its SHA-1.
+    /// The command's name in capital letters, or the script's SHA-1.
     name: String,
-    /// `None` for a command.
+    /// The script and its number of keys; `None` for a command.
     script: Option<(Arc<Script>, usize)>,
     arguments: Vec<Vec<u8>>,
 }
@@ -24,9 +24,9 @@ impl Hash for Operation {
 }
 
 impl Operation {
-    /// A command, whose name is known.
+    /// Creates the operation for a supported command on keys. Checks the number of arguments.
     pub fn command(name: &str, arguments: &[Vec<u8>]) -> Result<Self, String> {
-        commands::check_count(name, arguments)?;
+        commands::check_argument_count(name, arguments)?;
         Ok(Self {
             name: name.to_owned(),
             script: None,
@@ -34,7 +34,7 @@ impl Operation {
         })
     }
 
-    /// A script with the arguments of EVAL: the number of keys, the keys, the script's arguments.
+    /// Creates the operation for a script. `arguments` are as in EVAL: the number of keys, the keys, the other values.
     pub fn script(
         script: Arc<Script>,
         hash: String,
@@ -54,7 +54,7 @@ impl Operation {
         }
     }
 
-    /// The only keys that it uses.
+    /// Returns the keys that the operation may use.
     pub fn keys(&self) -> &[Vec<u8>] {
         match self.script {
             None => commands::keys_of(&self.name, &self.arguments),
@@ -62,7 +62,7 @@ impl Operation {
         }
     }
 
-    /// The role that it needs on its keys.
+    /// Returns the role that the caller needs on the operation's keys.
     pub fn role(&self) -> Role {
         if self.script.is_none() && only_reads(&self.name) == Some(true) {
             Role::Read
@@ -71,7 +71,7 @@ impl Operation {
         }
     }
 
-    /// Runs it. If it fails, it changes nothing. `steps` counts the work of all scripts that run together.
+    /// Runs the operation. If it fails, it changes nothing. `steps` counts the work of all scripts in a transaction.
     pub fn run(&self, keys: &mut Keys<'_>, steps: &mut usize) -> Reply {
         keys.run_with(self.keys(), |keys| {
             let Some((script, _)) = &self.script else {

@@ -1,7 +1,7 @@
 //! The Redis protocol, versions 2 and 3: reads commands and writes replies.
 //!
-//! The reader only accepts lists of strings and typed lines, because clients send nothing else. It never allocates
-//! memory for data that has not arrived.
+//! The reader accepts only arrays of strings and inline commands (lines that a person types), because clients send
+//! nothing else. The reader never allocates memory for data that has not arrived.
 
 use std::io::Write;
 
@@ -18,7 +18,7 @@ pub struct CommandLimits {
 impl CommandLimits {
     pub const DEFAULT: Self = Self {
         strings: 1_024,
-        // There can be thousands of clients that never finish a command.
+        // The limit is low, because thousands of clients could each leave an unfinished command in memory.
         bytes: 64 * 1_024,
         exceeded: "the command is too long",
     };
@@ -30,15 +30,15 @@ impl CommandLimits {
     };
 }
 
-/// The longest line, which is a length or a command that somebody typed.
-const MAX_LINE: usize = 4_096;
+/// The limit for one line. A line is either the length of an array or string, or an inline command.
+const MAX_LINE_BYTES: usize = 4_096;
 
-/// What a client sent is not the Redis protocol. The connection cannot be used any more.
+/// A client sent data that is not in the Redis protocol. The connection cannot be used any more.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("ERR Protocol error: {0}")]
 pub struct ProtocolError(&'static str);
 
-/// Removes the next command from `input`; `None` if it has not arrived completely.
+/// Removes the next command from `input` and returns it; `None` if the command has not arrived completely.
 pub fn read_command(
     input: &mut BytesMut,
     limits: CommandLimits,
@@ -68,20 +68,20 @@ fn parse_command(
     let Some(count) = line.strip_prefix(b"*") else {
         let words = split_words(line).ok_or(ProtocolError("unbalanced quotes in request"))?;
         let name = words.first().map(|word| word.to_ascii_uppercase());
-        // Every web page can make a browser send HTTP to this port. Its body must not be executed.
+        // Any web page can make a browser send an HTTP request to this port. Its body must not run as commands.
         if matches!(name.as_deref(), Some(b"POST" | b"HOST:")) {
             return Err(ProtocolError("this port is for clients of Redis, not HTTP"));
         }
         return Ok(Some(words));
     };
     let (mut strings, mut room) = (Vec::new(), limits.bytes);
-    for _ in 0..length(count, limits.strings, limits.exceeded)? {
+    for _ in 0..parse_length(count, limits.strings, limits.exceeded)? {
         let Some(line) = take_line(rest)? else {
             return Ok(None);
         };
         let bytes = line.strip_prefix(b"$").filter(|it| !it.starts_with(b"-"));
         let expected = ProtocolError("expected the length of a string, `$` and digits");
-        let bytes = length(bytes.ok_or(expected)?, room, limits.exceeded)?;
+        let bytes = parse_length(bytes.ok_or(expected)?, room, limits.exceeded)?;
         room -= bytes;
         let Some((string, after)) = rest.split_at_checked(bytes + 2) else {
             return Ok(None);
@@ -92,10 +92,11 @@ fn parse_command(
     Ok(Some(strings))
 }
 
-/// Removes a line, without its end; `None` if it has not arrived completely.
+/// Removes a line from `input`, and returns it without the line break; `None` if the line is not complete.
 fn take_line<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, ProtocolError> {
-    let Some(end) = input.iter().take(MAX_LINE).position(|byte| *byte == b'\n') else {
-        return if input.len() < MAX_LINE {
+    let mut bytes = input.iter().take(MAX_LINE_BYTES);
+    let Some(end) = bytes.position(|byte| *byte == b'\n') else {
+        return if input.len() < MAX_LINE_BYTES {
             Ok(None)
         } else {
             Err(ProtocolError("a line is too long"))
@@ -106,8 +107,8 @@ fn take_line<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, ProtocolError
     Ok(Some(line))
 }
 
-/// Splits a command that somebody typed. As in Redis, words can be in quotes, and `\n`, `\x0a` and so on are escapes
-/// within double ones. `None` if a quote has no end, or if text follows it.
+/// Splits an inline command into words. As in Redis, words can be in quotes, and double quotes allow escapes such as
+/// `\n` and `\x0a`. Returns `None` if a closing quote is missing, or if text follows it without a space.
 fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
     while let Some(first) = rest.first() {
@@ -131,7 +132,7 @@ fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(words)
 }
 
-/// Reads a word up to its second quote. Also returns what follows.
+/// Reads a word up to its closing quote, and resolves its escapes. Also returns the text after the quote.
 fn unescape(text: &[u8], quote: u8) -> Option<(Vec<u8>, &[u8])> {
     let is_double = quote == b'"';
     let (mut word, mut rest) = (Vec::new(), text);
@@ -165,14 +166,14 @@ fn unescape(text: &[u8], quote: u8) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-fn length(digits: &[u8], max: usize, exceeded: &'static str) -> Result<usize, ProtocolError> {
+fn parse_length(digits: &[u8], max: usize, exceeded: &'static str) -> Result<usize, ProtocolError> {
     let length = std::str::from_utf8(digits)
         .ok()
         .and_then(|number| number.parse::<i64>().ok());
     match length.map(usize::try_from) {
         Some(Ok(length)) if length <= max => Ok(length),
         Some(Ok(_)) => Err(ProtocolError(exceeded)),
-        // An empty list, which some clients send.
+        // A negative length means an empty list, which some clients send.
         Some(Err(_)) => Ok(0),
         None => Err(ProtocolError("invalid length")),
     }
@@ -184,16 +185,16 @@ pub enum Reply {
     /// The reply to EXEC if a watched key has changed.
     NilArray,
     Status(String),
-    /// Begins with a code in capital letters.
+    /// An error message. It begins with a code in capital letters.
     Error(String),
     Integer(i64),
     Bulk(Vec<u8>),
     Array(Vec<Reply>),
-    /// A message that is no reply to a command. A list in version 2.
+    /// A message that the server sends without a command. Version 2 of the protocol encodes it as a list.
     Push(Vec<Reply>),
-    /// Several replies to one command.
-    Row(Vec<Reply>),
-    /// A list of keys and values in version 2.
+    /// Several replies or messages that are written one after another.
+    Batch(Vec<Reply>),
+    /// Version 2 of the protocol encodes a map as a list of keys and values.
     Map(Vec<(&'static str, Reply)>),
 }
 
@@ -232,7 +233,7 @@ impl Reply {
                 line(if is_push { '>' } else { '*' }, &items.len());
                 items.iter().for_each(|item| item.write(version, to));
             }
-            (Self::Row(replies), _) => replies.iter().for_each(|reply| reply.write(version, to)),
+            (Self::Batch(replies), _) => replies.iter().for_each(|reply| reply.write(version, to)),
             (Self::Map(pairs), _) => {
                 match version {
                     Version::Two => line('*', &(2 * pairs.len())),
@@ -311,7 +312,7 @@ mod tests {
             ("*one\r\n", "invalid length"),
             ("POST / HTTP/1.1\r\nHost: a\r\n\r\nDEL a\r\n", "not HTTP"),
             ("host: a\r\n\r\nDEL a\r\n", "not HTTP"),
-            (&"x".repeat(MAX_LINE), "line is too long"),
+            (&"x".repeat(MAX_LINE_BYTES), "line is too long"),
         ] {
             match read(&[sent.as_bytes()]) {
                 Ok(_) => assert_eq!(problem, "", "{sent}"),

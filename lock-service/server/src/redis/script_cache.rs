@@ -1,5 +1,5 @@
 //! Remembers the scripts that clients have sent, so that EVALSHA can name them by their SHA-1. Each node has its own
-//! scripts, and keeps those of each user apart, so that nobody can make others' scripts be forgotten.
+//! cache. Each user has a separate part of the cache, so that one user cannot evict the scripts of another user.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +10,11 @@ use sha1::{Digest, Sha1};
 
 use super::script::{Script, ScriptError};
 
-/// The longest script, in bytes.
-const MAX_SCRIPT: usize = 16 * 1_024;
-/// The most bytes of a user's scripts. Clients send them again when they have been forgotten.
-const MAX_ALL: usize = 256 * 1_024;
+const MAX_SCRIPT_BYTES: usize = 16 * 1_024;
+/// If a user's scripts exceed this size together, all of them are forgotten. Clients then send them again.
+const MAX_BYTES_PER_USER: usize = 256 * 1_024;
 
-/// By the user's name.
+/// The scripts of each user, by the user's name.
 #[derive(Default)]
 pub struct ScriptCache(Mutex<BTreeMap<String, UserScripts>>);
 
@@ -26,10 +25,12 @@ struct UserScripts {
 }
 
 impl ScriptCache {
-    /// Remembers a script. Returns it and its SHA-1.
+    /// Parses and remembers a script. Returns the parsed script and its SHA-1.
     pub fn load(&self, user: &str, text: &[u8]) -> Result<(Arc<Script>, String), String> {
-        if text.len() > MAX_SCRIPT {
-            return Err(format!("the script is longer than {MAX_SCRIPT} bytes"));
+        if text.len() > MAX_SCRIPT_BYTES {
+            return Err(format!(
+                "the script is longer than {MAX_SCRIPT_BYTES} bytes"
+            ));
         }
         let hash = HEXLOWER.encode(&Sha1::digest(text));
         if let Some(known) = self.get(user, &hash) {
@@ -40,7 +41,7 @@ impl ScriptCache {
         let script = Arc::new(script);
         let mut users = self.0.lock();
         let known = users.entry(user.to_owned()).or_default();
-        if known.bytes + text.len() > MAX_ALL {
+        if known.bytes + text.len() > MAX_BYTES_PER_USER {
             *known = UserScripts::default();
         }
         known.bytes += text.len();
@@ -65,8 +66,8 @@ mod tests {
         let (_, hash) = scripts.load("a", b"return 1").unwrap();
         assert_eq!(hash, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert!(scripts.get("a", &hash.to_uppercase()).is_some());
-        let space = " ".repeat(MAX_SCRIPT - 20);
-        for number in 0..MAX_ALL / MAX_SCRIPT + 1 {
+        let space = " ".repeat(MAX_SCRIPT_BYTES - 20);
+        for number in 0..MAX_BYTES_PER_USER / MAX_SCRIPT_BYTES + 1 {
             let text = format!("return {number}{space}");
             scripts.load("b", text.as_bytes()).unwrap();
             let is_known = scripts.get("a", &hash).is_some();
@@ -74,7 +75,7 @@ mod tests {
             scripts.load("a", text.as_bytes()).unwrap();
         }
         assert!(scripts.get("a", &hash).is_none());
-        let too_long = " ".repeat(MAX_SCRIPT + 1);
+        let too_long = " ".repeat(MAX_SCRIPT_BYTES + 1);
         assert!(scripts.load("a", too_long.as_bytes()).is_err());
     }
 }

@@ -19,11 +19,11 @@ use crate::metrics::measure_redis;
 use crate::problem::Failure;
 use crate::service::{SeenLock, Service, Taker};
 
-/// The version of Redis whose commands for locks this port has. Some clients adapt to it.
+/// The Redis version that this port reports, and whose lock commands it supports. Some clients adapt to the version.
 const REDIS_VERSION: &str = "7.4.0";
 /// The owner of locks whose client has no name.
-const OWNER: &str = "redis client";
-/// Most clients wait 5 s or longer. For others, see [`UnansweredLeases`].
+const DEFAULT_OWNER: &str = "redis client";
+/// Shorter than the timeout of most clients, which is 5 s or more. [`UnansweredLeases`] helps the other clients.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The commands that are not about keys.
@@ -33,7 +33,6 @@ const CONNECTION_COMMANDS: [&str; 18] = [
 ];
 const CHANNEL_COMMANDS: [&str; 4] = ["PSUBSCRIBE", "PUNSUBSCRIBE", "SUBSCRIBE", "UNSUBSCRIBE"];
 
-/// A reply, or the error instead of it.
 type Answer = Result<Reply, Reply>;
 
 pub struct Shared {
@@ -42,7 +41,7 @@ pub struct Shared {
     pub scripts: ScriptCache,
     pub unanswered: UnansweredLeases,
     pub must_expire: bool,
-    /// Done when a client has sent a password to a node without access tokens.
+    /// Logs only once that a client has sent a password to a node without access tokens.
     pub password_ignored: Once,
 }
 
@@ -50,7 +49,7 @@ pub struct Session {
     shared: Arc<Shared>,
     pub activity: Arc<Activity>,
     pub version: Version,
-    /// The password. Checked for each command, because access tokens can be revoked.
+    /// The access token that the client sent as its password. Checked for each command, because it can be revoked.
     token: String,
     /// Whether the access token was valid when the client sent it.
     has_authenticated: bool,
@@ -58,7 +57,7 @@ pub struct Session {
     transaction: Transaction,
     subscriptions: Subscriptions,
     /// Whether the client has asked to close the connection.
-    pub is_over: bool,
+    pub has_quit: bool,
 }
 
 impl Session {
@@ -72,7 +71,7 @@ impl Session {
             name: String::new(),
             transaction: Transaction::default(),
             subscriptions: Subscriptions::default(),
-            is_over: false,
+            has_quit: false,
         }
     }
 
@@ -84,8 +83,8 @@ impl Session {
         }
     }
 
-    /// The next messages for the channels to which the client has subscribed. `None` if it may no longer get any. Waits
-    /// forever without channels.
+    /// Waits for the next messages on the client's channels. Returns `None` if the client may no longer get messages.
+    /// Waits forever if the client has not subscribed to a channel.
     ///
     /// Cancellation safe.
     pub async fn messages(&mut self) -> Option<Reply> {
@@ -98,7 +97,7 @@ impl Session {
             let messages = freed.flat_map(|lock| self.subscriptions.messages(lock));
             let messages: Vec<Reply> = messages.collect();
             if !messages.is_empty() {
-                return Some(Reply::Row(messages));
+                return Some(Reply::Batch(messages));
             }
         }
     }
@@ -115,10 +114,10 @@ impl Session {
                 Ok(Reply::Status("RESET".to_owned()))
             }
             ("QUIT", _) => {
-                self.is_over = true;
+                self.has_quit = true;
                 Ok(Reply::ok())
             }
-            // All others need authentication.
+            // All other commands need authentication.
             _ => match self.caller() {
                 Some(caller) => self.execute(&caller, &name, &command).await,
                 None if self.transaction.has_begun() => {
@@ -143,7 +142,7 @@ impl Session {
         }
         self.token = String::from_utf8_lossy(token).into_owned();
         if self.caller().is_none() {
-            // The access token may be on its way to this node.
+            // This node may not have received the access token yet.
             self.shared.service.catch_up_with_tokens().await?;
         }
         let caller = self.caller();
@@ -226,14 +225,14 @@ impl Session {
             ("DISCARD", []) => self.transaction = Transaction::default(),
             ("UNWATCH", []) if !is_in_transaction => self.transaction = Transaction::default(),
             _ => {
-                let command = self.read(caller, name, arguments);
+                let command = self.prepare(caller, name, arguments);
                 if is_in_transaction {
                     return Ok(self.transaction.queue(command, arguments));
                 }
                 return match command? {
                     Queued::Done(reply) => Ok(reply),
                     Queued::Operation(operation) => {
-                        let replies = self.change(caller, &Watched::new(), &[operation]).await?;
+                        let replies = self.commit(caller, &Watched::new(), &[operation]).await?;
                         let mut replies = replies.into_iter().flatten();
                         Ok(replies.next().unwrap_or(Reply::Nil))
                     }
@@ -243,8 +242,8 @@ impl Session {
         Ok(Reply::ok())
     }
 
-    /// Reads a command. Those that only concern the connection run at once.
-    fn read(
+    /// Turns a command on keys, or a script, into an operation that runs later. Runs all other commands immediately.
+    fn prepare(
         &mut self,
         caller: &Caller,
         name: &str,
@@ -257,7 +256,7 @@ impl Session {
                 let service = self.shared.service.clone();
                 self.subscriptions.change(name, channels, &service)
             }
-            // Clients of version 2 take everything else for the reply to a command.
+            // In version 2, a subscribed client cannot tell normal replies from messages, so most commands are refused.
             ("PING", text) if self.subscriptions.is_active() && self.version == Version::Two => {
                 let text = text.first().cloned().unwrap_or_default();
                 Reply::Array(vec![Reply::text("pong"), Reply::Bulk(text)])
@@ -269,24 +268,26 @@ impl Session {
             ("PING" | "ECHO", [text]) => Reply::Bulk(text.clone()),
             ("SELECT", [database]) if database == b"0" => Reply::ok(),
             ("SELECT", [_]) => Reply::error("there is only database 0, which holds the locks"),
-            ("CLIENT", [subcommand, rest @ ..]) => self.client(subcommand, rest),
+            ("CLIENT", [subcommand, rest @ ..]) => self.client_command(subcommand, rest),
             ("COMMAND", [subcommand]) if subcommand.eq_ignore_ascii_case(b"COUNT") => {
                 Reply::Integer(i64::try_from(all_commands().count()).unwrap_or(i64::MAX))
             }
             ("COMMAND", [subcommand]) if subcommand.eq_ignore_ascii_case(b"LIST") => {
                 Reply::Array(all_commands().map(Reply::text).collect())
             }
-            // Clients work without descriptions.
+            // Clients also work without the descriptions of the commands.
             ("COMMAND", _) => Reply::Array(Vec::new()),
             ("INFO", _) => Reply::text(info()),
-            // Within a transaction, it has no effect.
+            // Within a transaction, UNWATCH has no effect.
             ("UNWATCH", []) => Reply::ok(),
-            ("SCRIPT", [subcommand, rest @ ..]) => self.script(caller.name(), subcommand, rest),
+            ("SCRIPT", [subcommand, rest @ ..]) => {
+                self.script_command(caller.name(), subcommand, rest)
+            }
             ("EVAL", [text, rest @ ..]) => {
                 let loaded = self.shared.scripts.load(caller.name(), text);
                 let operation =
                     loaded.and_then(|(script, hash)| Operation::script(script, hash, rest));
-                return check(caller, operation);
+                return authorize(caller, operation);
             }
             ("EVALSHA", [hash, rest @ ..]) => {
                 let hash = String::from_utf8_lossy(hash).to_ascii_lowercase();
@@ -294,10 +295,10 @@ impl Session {
                     let error = "NOSCRIPT No matching script. Use EVAL.";
                     return Err(Reply::Error(error.to_owned()));
                 };
-                return check(caller, Operation::script(script, hash, rest));
+                return authorize(caller, Operation::script(script, hash, rest));
             }
             _ if only_reads(name).is_some() => {
-                return check(caller, Operation::command(name, arguments));
+                return authorize(caller, Operation::command(name, arguments));
             }
             _ if all_commands().any(|known| known == name) => Reply::error(wrong_count(name)),
             _ => Reply::error(format!(
@@ -341,7 +342,7 @@ impl Session {
                 }
             });
         }
-        let Some(changed) = self.change(caller, watched, &operations).await? else {
+        let Some(changed) = self.commit(caller, watched, &operations).await? else {
             return Ok(Reply::NilArray);
         };
         let mut changed = changed.into_iter();
@@ -350,7 +351,7 @@ impl Session {
         Ok(Reply::Array(replies.collect()))
     }
 
-    fn client(&mut self, subcommand: &[u8], arguments: &[Vec<u8>]) -> Reply {
+    fn client_command(&mut self, subcommand: &[u8], arguments: &[Vec<u8>]) -> Reply {
         match (subcommand.to_ascii_uppercase().as_slice(), arguments) {
             (b"SETNAME", [name]) => self.set_name(name).unwrap_or_else(|error| error),
             (b"GETNAME", []) if self.name.is_empty() => Reply::Nil,
@@ -361,7 +362,7 @@ impl Session {
         }
     }
 
-    fn script(&self, user: &str, subcommand: &[u8], arguments: &[Vec<u8>]) -> Reply {
+    fn script_command(&self, user: &str, subcommand: &[u8], arguments: &[Vec<u8>]) -> Reply {
         let scripts = &self.shared.scripts;
         match (subcommand.to_ascii_uppercase().as_slice(), arguments) {
             (b"LOAD", [text]) => match scripts.load(user, text) {
@@ -381,7 +382,7 @@ impl Session {
     }
 
     /// Runs operations and commits their changes together. Returns their replies; `None` if a watched lock has changed.
-    async fn change(
+    async fn commit(
         &self,
         caller: &Caller,
         watched: &Watched,
@@ -423,7 +424,7 @@ impl Session {
     fn taker(&self, caller: &Caller) -> Taker {
         let principal = caller.principal();
         let name = match (&*self.name, &principal) {
-            ("", None) => OWNER,
+            ("", None) => DEFAULT_OWNER,
             ("", Some(principal)) => principal.as_str(),
             (name, _) => name,
         };
@@ -434,14 +435,13 @@ impl Session {
     }
 }
 
-/// Checks that a caller may run an operation.
-fn check(caller: &Caller, operation: Result<Operation, String>) -> Result<Queued, Reply> {
+fn authorize(caller: &Caller, operation: Result<Operation, String>) -> Result<Queued, Reply> {
     let operation = operation.map_err(Reply::error)?;
     allowed_locks(caller, operation.role(), operation.keys())?;
     Ok(Queued::Operation(operation))
 }
 
-/// The locks with these keys, if the caller has this role on them. Sorted, each once.
+/// Checks that the caller has `role` on all keys. Returns their lock names, sorted and without duplicates.
 fn allowed_locks(caller: &Caller, role: Role, keys: &[Vec<u8>]) -> Result<Vec<LockName>, Reply> {
     let names = keys.iter().map(|key| lock_name(key).map_err(Reply::error));
     let mut names: Vec<LockName> = names.collect::<Result<_, _>>()?;

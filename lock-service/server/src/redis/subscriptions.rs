@@ -1,9 +1,9 @@
-//! Tells Redis clients that wait for a lock when it is free: SUBSCRIBE and PSUBSCRIBE.
+//! Implements SUBSCRIBE and PSUBSCRIBE, which tell waiting Redis clients that a lock is free.
 //!
-//! In Redis, the script that releases a lock publishes the lock's name on a channel. Here every node learns from the
-//! lock table that a lock becomes free, also if its holder has died. So PUBLISH sends nothing, and a subscriber gets
-//! the names of all locks that become free: on its channel, or for the pattern `CHANNEL*` on the channel `CHANNEL` and
-//! the lock's name.
+//! In Redis, the script that releases a lock publishes the lock's name on a channel. Here PUBLISH sends nothing.
+//! Instead, every node learns from the lock table that a lock has become free, even if its holder has died. A
+//! subscriber gets the names of all such locks on each of its channels. With the pattern `free:*`, the message about
+//! the lock `job` comes from the channel `free:job`.
 
 use lock_api::{EventType, LockEvent, LockName, ResponseBody};
 use lock_model::LockTable;
@@ -12,13 +12,13 @@ use super::protocol::Reply;
 use crate::events::{Filter, Update, Watch};
 use crate::service::Service;
 
-/// A client rarely has more than one.
+/// The limit for one client. A client rarely has more than one channel.
 const MAX_CHANNELS: usize = 100;
 
 #[derive(Default)]
 pub struct Subscriptions {
     channels: Vec<Channel>,
-    /// `None` without channels.
+    /// The stream of lock events; `None` while the client has no channels.
     watch: Option<Watch>,
 }
 
@@ -33,10 +33,10 @@ impl Subscriptions {
         !self.channels.is_empty()
     }
 
-    /// Runs SUBSCRIBE, UNSUBSCRIBE or one of their siblings. `command` is in capital letters.
+    /// Runs SUBSCRIBE, UNSUBSCRIBE, PSUBSCRIBE or PUNSUBSCRIBE. `command` is in capital letters.
     pub fn change(&mut self, command: &str, names: &[Vec<u8>], service: &Service) -> Reply {
         let is_pattern = command.starts_with('P');
-        if is_pattern && names.iter().any(|name| !is_supported(name)) {
+        if is_pattern && names.iter().any(|name| !is_supported_pattern(name)) {
             return Reply::error("this port supports only patterns with one `*`, at their end");
         }
         let ends = command.ends_with("UNSUBSCRIBE");
@@ -78,10 +78,10 @@ impl Subscriptions {
         } else if self.watch.is_none() {
             self.watch = Some(watch(service));
         }
-        Reply::Row(confirmed)
+        Reply::Batch(confirmed)
     }
 
-    /// The next locks that become free. Waits forever without channels.
+    /// Waits for the next locks that become free. Waits forever if the client has no channels.
     ///
     /// Cancellation safe.
     pub async fn next(&mut self, service: &Service) -> Option<Vec<LockName>> {
@@ -98,7 +98,7 @@ impl Subscriptions {
         }
     }
 
-    /// The messages that say that a lock is free.
+    /// Returns one message for each channel, which says that `lock` is free.
     pub fn messages(&self, lock: &LockName) -> impl Iterator<Item = Reply> {
         let lock = lock.as_str();
         self.channels.iter().map(move |channel| {
@@ -119,7 +119,7 @@ impl Subscriptions {
     }
 }
 
-fn is_supported(pattern: &[u8]) -> bool {
+fn is_supported_pattern(pattern: &[u8]) -> bool {
     let special = pattern.iter().position(|byte| b"*?[\\".contains(byte));
     special.is_some_and(|at| at + 1 == pattern.len() && pattern.ends_with(b"*"))
 }
@@ -130,7 +130,7 @@ fn watch(service: &Service) -> Watch {
     service.watch(Filter::Prefix(String::new()), now)
 }
 
-/// The locks that a holder has left, in a text of server-sent events.
+/// Parses server-sent events, and returns the locks that a holder has released or lost.
 fn freed_locks(events: &[u8]) -> Vec<LockName> {
     let text = std::str::from_utf8(events).unwrap_or_default();
     let bodies = text.lines().filter_map(|line| line.strip_prefix("data: "));

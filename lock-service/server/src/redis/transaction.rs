@@ -9,19 +9,19 @@ use super::protocol::Reply;
 use crate::service::SeenLock;
 
 const MAX_WATCHED_KEYS: usize = 1_024;
-/// The most memory of the queued commands. There can be thousands of clients that never send EXEC.
-const MAX_BYTES: usize = 128 * 1_024;
-/// The memory of a string, beside its text.
-const STRING_BYTES: usize = 32;
+/// The memory limit for the queued commands of one client. Thousands of clients could each never send EXEC.
+const MAX_QUEUED_BYTES: usize = 128 * 1_024;
+/// The memory that a string needs in addition to its text.
+const STRING_OVERHEAD_BYTES: usize = 32;
 
-/// Locks and their holders, as they were watched.
+/// The watched locks, each with the holder that it had when WATCH ran.
 pub type Watched = BTreeMap<LockName, Option<SeenHolder>>;
 
 /// A command between MULTI and EXEC.
 pub enum Queued {
-    /// Runs with EXEC.
+    /// An operation on keys, which runs when EXEC arrives.
     Operation(Operation),
-    /// It concerned the connection only, and has run.
+    /// The reply to a command that uses no keys, and that has already run.
     Done(Reply),
 }
 
@@ -49,7 +49,7 @@ impl Transaction {
         self.queue = Some(Queue::default());
     }
 
-    /// Adds keys. One that is watched already stays as it was.
+    /// Adds watched locks. For a lock that is already watched, the holder from the first WATCH is kept.
     pub fn watch(&mut self, locks: Watched) -> Result<(), String> {
         for (lock, holder) in locks {
             self.watched.entry(lock).or_insert(holder);
@@ -64,15 +64,15 @@ impl Transaction {
         }
     }
 
-    /// Queues a command that has these arguments. A rejected one makes EXEC fail.
+    /// Queues a command. `arguments` is used only to count its memory. If the command is rejected, EXEC will fail.
     pub fn queue(&mut self, command: Result<Queued, Reply>, arguments: &[Vec<u8>]) -> Reply {
         let Some(queue) = &mut self.queue else {
             return Reply::error("EXEC without MULTI");
         };
-        let bytes = arguments.iter().map(|it| STRING_BYTES + it.len());
-        queue.bytes += STRING_BYTES + bytes.sum::<usize>();
+        let bytes = arguments.iter().map(|it| STRING_OVERHEAD_BYTES + it.len());
+        queue.bytes += STRING_OVERHEAD_BYTES + bytes.sum::<usize>();
         match command {
-            Ok(command) if queue.bytes <= MAX_BYTES => {
+            Ok(command) if queue.bytes <= MAX_QUEUED_BYTES => {
                 queue.commands.push(command);
                 Reply::Status("QUEUED".to_owned())
             }
@@ -85,7 +85,7 @@ impl Transaction {
         }
     }
 
-    /// Ends the transaction, and returns what to run.
+    /// Ends the transaction. Returns the watched locks and the queued commands.
     pub fn end(&mut self) -> Result<(Watched, Vec<Queued>), Reply> {
         let Self { watched, queue } = std::mem::take(self);
         match queue {

@@ -1,8 +1,8 @@
-//! Lets a client that repeats a command get the lock that its first command was granted. Such a client had given up
-//! before the answer, or the answer came too late. Otherwise, it would find its own lock taken.
+//! Lets a client that repeats a command get the lock that its first attempt acquired. The client stopped waiting for
+//! the first reply, or the reply came too late. Without this module, the client would be blocked by its own lock.
 //!
-//! Only a command that is the same in every byte can get such a lock, and only once. The client of the first one
-//! was never told that it has the lock, so no two clients get it. Each node knows its own unanswered commands.
+//! Only a command that is the same in every byte can get such a lock, and only once. The first attempt never told its
+//! client about the lock, so no two clients hold the lock. Each node knows only its own unanswered commands.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -19,11 +19,11 @@ type Leases = HashMap<u64, Vec<LeaseId>>;
 #[derive(Default)]
 pub struct UnansweredLeases {
     hasher: RandomState,
-    /// The newer and the older half.
+    /// The newer half of the remembered commands, then the older half.
     leases: Mutex<[Leases; 2]>,
 }
 
-/// A command that can create leases. If it is dropped before [`Self::mark_answered`], a repeat can get them.
+/// A running command that can create leases. If it is dropped before [`Self::mark_answered`], a repeat gets its leases.
 pub struct LeasingCommand<'a> {
     unanswered: &'a UnansweredLeases,
     command: u64,
@@ -41,7 +41,7 @@ impl UnansweredLeases {
 }
 
 impl LeasingCommand<'_> {
-    /// The leases of earlier runs of the same command that were not answered. No other run gets them.
+    /// Takes over the leases of unanswered earlier runs of the same command, so that no other run gets them.
     pub fn take_unanswered_leases(&self) -> Vec<LeaseId> {
         let mut own = self.leases.lock();
         for half in &mut *self.unanswered.leases.lock() {
@@ -50,12 +50,12 @@ impl LeasingCommand<'_> {
         own.clone()
     }
 
-    /// The command is about to create this lease.
+    /// Records a lease that the command is about to create.
     pub fn add_lease(&self, lease: LeaseId) {
         self.leases.lock().push(lease);
     }
 
-    /// The client gets the answer.
+    /// Records that the client gets the reply, so that no repeat can take over the leases.
     pub fn mark_answered(self) {
         self.leases.lock().clear();
     }

@@ -1,4 +1,4 @@
-//! Authentication of requests, and the roles that they need.
+//! Authenticates requests, and checks that the caller has the role that a request needs.
 
 use std::sync::Arc;
 
@@ -15,16 +15,16 @@ use crate::client_connections::Activity;
 use crate::problem::{Failure, unavailable};
 
 impl Shared {
-    /// The sender of a request with this access token.
+    /// Finds the sender of a request by its access token.
     async fn caller(&self, token: Option<&str>) -> Result<Caller, Failure> {
         if let Some(caller) = self.auth.caller(token) {
             return Ok(caller);
         }
         match (self.auth.requires_token(), token, self.service.get()) {
             (Some(true), None, _) => return Err(no_token()),
-            // There is no lock table yet. Handlers reject what needs it.
+            // There is no lock table yet. The handlers reject all requests that need the table.
             (None, _, None) => return Ok(Caller::Anyone),
-            // The access token, or the whole lock table, may be on its way to this node.
+            // This node may not have received the access token yet, or not even the lock table.
             _ => self.service()?.catch_up_with_tokens().await?,
         }
         match (self.auth.caller(token), self.auth.requires_token()) {
@@ -37,8 +37,8 @@ impl Shared {
         }
     }
 
-    /// Looks up again what the access token of a caller allows. For responses that take long, because the access token
-    /// may have changed meanwhile.
+    /// Looks up again what the caller's access token allows. Responses that take a long time need this check, because
+    /// the access token may have changed since the request arrived.
     pub(super) fn recheck(&self, caller: &Caller) -> Result<Caller, Failure> {
         self.auth.recheck(caller).ok_or_else(|| match caller {
             Caller::Anyone => no_token(),
@@ -47,13 +47,13 @@ impl Shared {
     }
 }
 
-/// Rejects requests without a valid access token, and stores the [`Caller`] for the handler, which checks its role.
+/// Rejects requests without a valid access token. Stores the [`Caller`], so that the handler can check its role.
 pub async fn admit_caller(caller: Caller, mut request: Request, next: Next) -> Response {
     request.extensions_mut().insert(caller);
     next.run(request).await
 }
 
-/// Rejects everybody but administrators of the whole cluster. Comes after [`admit_caller`].
+/// Rejects all callers except administrators of the whole cluster. This layer runs after [`admit_caller`].
 pub async fn require_administrator(
     caller: Caller,
     request: Request,
@@ -104,7 +104,7 @@ impl FromRequestParts<App> for Caller {
 }
 
 impl Caller {
-    /// Rejects a caller without `role` on the lock `name`, or on every lock if `name` is empty.
+    /// Checks that the caller has `role` on the lock `name`. If `name` is empty, the caller needs `role` on all locks.
     pub(super) fn check(&self, role: Role, name: &str) -> Result<(), Failure> {
         if self.may(role, name) {
             Ok(())
@@ -115,7 +115,7 @@ impl Caller {
         }
     }
 
-    /// Rejects a caller without `role` on any lock.
+    /// Checks that the caller has `role` on at least one lock name.
     pub(super) fn check_somewhere(&self, role: Role) -> Result<(), Failure> {
         if self.may_somewhere(role) {
             Ok(())
@@ -124,7 +124,7 @@ impl Caller {
         }
     }
 
-    pub(super) fn forbidden(&self, role: Role, reach: &str) -> Failure {
+    pub(super) fn forbidden(&self, role: Role, scope: &str) -> Failure {
         let own: Vec<&str> = match self {
             Self::TokenOwner(owner) => owner.prefixes(role).collect(),
             Self::Anyone => Vec::new(),
@@ -136,7 +136,7 @@ impl Caller {
         Failure::new(
             ErrorCode::Forbidden,
             format!(
-                "this requires the role `{}` {reach}, which the access token of `{}` does not have{own}; \
+                "this requires the role `{}` {scope}, which the access token of `{}` does not have{own}; \
                  `palisade token add` makes one that has it",
                 role.as_str(),
                 self.name()

@@ -1,4 +1,4 @@
-//! Acquire, release and cancel locks, and update their values.
+//! The routes that acquire and release locks, update their values, and cancel requests.
 
 use std::time::{Duration, Instant};
 
@@ -21,13 +21,13 @@ use crate::service::{Service, cancel_command, unexpected};
 pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
     let (app, caller, options, request) = (call.app, call.caller, call.options, call.request);
     let targets = request.targets()?;
-    may_lock(&caller, &targets)?;
+    check_lock_role(&caller, &targets)?;
     let span = Span::current();
     if !span.is_none() {
         let names: Vec<&str> = targets.iter().map(|(lock, _)| lock.as_str()).collect();
         span.record("palisade.locks", names.join(", "));
     }
-    // A timeout that the client chose covers the wait too.
+    // If the client chose a timeout, this timeout includes the wait in the queue.
     let max_wait = Duration::from_millis(MAX_HTTP_WAIT_MS);
     let wait = Duration::from_millis(request.wait_ms).min(max_wait);
     let deadline = if options.timeout_is_default {
@@ -43,36 +43,36 @@ pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
     let can_wait = request.wait_ms > 0;
     let (by, locks) = (principal.clone(), targets.clone());
     let acquired = service.acquire(by, request, locks, options.timeout, wait_until);
-    // Its access token may end, or allow less, while it waits.
+    // While the request waits, its access token may become invalid or lose a role.
     let denied = app
         .auth
-        .first_error(|| may_lock(&app.recheck(&caller)?, &targets));
+        .first_error(|| check_lock_role(&app.recheck(&caller)?, &targets));
     let granted = tokio::select! {
         biased;
         denied = denied, if can_wait => {
-            // Requests whose ids the client did not choose cancel themselves. If the access token was replaced, the
-            // request keeps its place until the client repeats it with the new one.
+            // A request without ids from the client cancels itself when it is dropped. If the access token was
+            // replaced, the request keeps its place in the queue until the client repeats it with the new access token.
             if let Some((lease, request_id)) = ids
-                && !app.auth.has_token(&caller, |new| may_lock(new, &targets).is_ok())
+                && !app.auth.has_token(&caller, |new| check_lock_role(new, &targets).is_ok())
             {
                 service.cancel_abandoned(cancel_command(principal, lease, request_id));
             }
             return Err(denied);
         }
         acquired = acquired => {
-            acquired.map_err(|failure| explain(failure, service, &targets, &caller))?
+            acquired.map_err(|failure| add_obstacle(failure, service, &targets, &caller))?
         }
     };
     Ok(Json::at(granted.position, &granted))
 }
 
-fn may_lock(caller: &Caller, targets: &[(LockName, Mode)]) -> Result<(), Failure> {
+fn check_lock_role(caller: &Caller, targets: &[(LockName, Mode)]) -> Result<(), Failure> {
     let mut locks = targets.iter();
     locks.try_for_each(|(lock, _)| caller.check(Role::Lock, lock.as_str()))
 }
 
-/// Adds what blocks the locks now to a failure that only says that others were first.
-fn explain(
+/// If a failure only says that other requests are ahead in the queue, adds what blocks the locks now.
+fn add_obstacle(
     Failure(mut problem): Failure,
     service: &Service,
     locks: &[(LockName, Mode)],

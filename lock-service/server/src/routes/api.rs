@@ -1,4 +1,4 @@
-//! Adds routes to axum's router together with their descriptions, so that none is missing in the OpenAPI document.
+//! Adds each route to axum's router and to the OpenAPI document in one call, so that the document lists all routes.
 
 use std::any::type_name_of_val;
 
@@ -13,7 +13,7 @@ use super::extract::Call;
 use super::openapi::{Operation, change, empty_document};
 use super::{App, Reply};
 
-/// axum's router, and what its routes take and return.
+/// axum's router, and the OpenAPI document that describes its routes.
 pub struct Api {
     pub router: Router<App>,
     pub document: OpenApi,
@@ -27,7 +27,7 @@ impl Api {
         }
     }
 
-    /// Adds a change. The handler's types say what it takes and returns.
+    /// Adds a `POST` route. The schemas of its request and response come from the handler's types.
     pub fn post<B, T, F>(
         self,
         path: &'static str,
@@ -42,7 +42,7 @@ impl Api {
         self.route(path, HttpMethod::Post, name, post(handler), operation)
     }
 
-    /// Adds a read, whose handler can have any of axum's extractors.
+    /// Adds a `GET` route. Its handler can use any of axum's extractors, and `operation` describes it.
     pub fn get<T: 'static>(
         self,
         path: &'static str,
@@ -62,7 +62,7 @@ impl Api {
         operation: Operation,
     ) -> Self {
         self.router = self.router.route(path, methods);
-        // The type of a function is named like the function: `lock_service::routes::leases::renew`.
+        // `handler` is a path like `lock_service::routes::leases::renew`. Its last parts become tag and operation id.
         let mut names = handler.rsplit("::");
         let content = operation.content.operation_id(names.next());
         let content = content.tags(names.next().map(|module| [module]));

@@ -22,18 +22,18 @@ use crate::cluster_clock::unix_ms;
 use crate::metrics::BACKUP_TIME;
 use crate::problem::{Failure, unavailable};
 
-/// Chunks buffered for the client, each as large as the writer's buffer (64 KiB) at most.
-const CHUNKS: usize = 4;
-/// The backup is aborted if the client reads nothing for this long, because the frozen state needs memory.
+/// How many chunks are buffered for the client. A chunk is at most as large as the writer's buffer (64 KiB).
+const MAX_BUFFERED_CHUNKS: usize = 4;
+/// The backup is aborted if the client reads nothing for this long, because the backup's copy of the state uses memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A writer whose output becomes the response body. For a blocking thread.
-struct Chunks {
+/// A writer whose output becomes the response body. `write` blocks, so it must run on a blocking thread.
+struct ChunkWriter {
     sender: mpsc::Sender<Result<Bytes, BackupError>>,
     runtime: Handle,
 }
 
-impl io::Write for Chunks {
+impl io::Write for ChunkWriter {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         let sent = self.sender.send(Ok(Bytes::copy_from_slice(buffer)));
         match self.runtime.block_on(timeout(STALL_TIMEOUT, sent)) {
@@ -65,8 +65,8 @@ pub async fn backup(
             "this node is already writing other backups; retry later, or on another node",
         )
     })?;
-    let (sender, mut chunks) = mpsc::channel(CHUNKS);
-    let out = Chunks {
+    let (sender, mut chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
+    let out = ChunkWriter {
         sender: sender.clone(),
         runtime: Handle::current(),
     };
@@ -79,7 +79,7 @@ pub async fn backup(
                 gauge!(BACKUP_TIME).set(Duration::from_millis(backup.taken_unix_ms));
             }
             Err(error) => {
-                // Fails if the client has disconnected.
+                // Sending fails only if the client has disconnected.
                 let _ = sender.send(Err(error)).await;
             }
         }

@@ -1,4 +1,4 @@
-//! Show the cluster, its members, and whether this node is ready.
+//! The routes that show the cluster, its members, and whether this node is ready.
 
 use std::time::Instant;
 
@@ -23,9 +23,9 @@ pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterRes
     let service = app.service()?;
     let node = service.node();
     let status = node.status();
-    let leads = status.progress.role == raft_core::Role::Leader;
-    let leaders_last_index = status.progress.last_log_index.filter(|_| leads);
-    // This node knows its own progress. The others report theirs from time to time.
+    let is_leader = status.progress.role == raft_core::Role::Leader;
+    let leaders_last_index = status.progress.last_log_index.filter(|_| is_leader);
+    // This node knows its own progress. For the other members, it uses their latest reports.
     let members = status.members.iter().map(|member| {
         let report = if member.node == status.node {
             Some(Report {
@@ -77,7 +77,6 @@ pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterRes
     Ok(Json::new(&body))
 }
 
-/// `GET /v1/cluster/node`
 pub async fn node(State(app): State<App>, caller: Caller) -> Reply<NodeResponse> {
     caller.check_somewhere(Role::Read)?;
     let id = NodeId(app.service()?.node().id().0);
@@ -96,17 +95,17 @@ fn role(role: raft_core::Role) -> MemberRole {
     }
 }
 
-/// `GET /healthz`: the process runs. Needs no quorum.
+/// `GET /healthz`: shows that the process runs. Needs no majority.
 pub async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// `GET /readyz`: a linearizable read works here.
+/// `GET /readyz`: succeeds if a linearizable read works on this node.
 pub async fn readyz(State(app): State<App>, options: RequestOptions) -> Reply<ReadyResponse> {
     let (service, _) = service_for_read(&app, &options, Some(Consistency::Linearizable)).await?;
-    let (founded, position) =
+    let (has_lock_table, position) =
         service.read(|table| (table.cluster_id().is_some(), table.last_position()));
-    if !founded {
+    if !has_lock_table {
         return Err(unavailable(
             ErrorCode::NoLeader,
             "the first leader of this cluster has not created the lock table yet; retry in a moment",

@@ -1,7 +1,7 @@
-//! The web console: a page for people at `/`, its files, and what it reads beyond the API.
+//! Serves the web console: a page for people at `/`, its files, and the extra routes that only this page reads.
 //!
-//! The page shows names, owners and values of strangers. Its content security policy allows no script but its
-//! own, and no markup from text.
+//! The page shows names, owners and values that untrusted clients have chosen. So its content security policy allows
+//! only the page's own script, and does not let the script turn text into markup.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, header};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::cross_origin::member_addresses;
 use super::extract::{Call, UrlQuery};
 use super::locks::delay_reason;
-use super::{App, list, not_found};
+use super::{App, build_listing, not_found};
 use crate::auth::{Caller, Role};
 use crate::problem::Failure;
 
@@ -24,12 +24,12 @@ const SCRIPT: &str = include_str!("../console/console.js");
 const STYLE: &str = include_str!("../console/console.css");
 const ICON: &str = include_str!("../console/icon.svg");
 
-/// Locks or leases in one answer. People narrow their search rather than read more.
+/// The maximum number of locks or leases in a response. To see other rows, people narrow their search.
 const MAX_ROWS: usize = 200;
-/// Events that the page shows when it is opened.
+/// How many past events the page shows when it is opened.
 const RECENT_EVENTS: usize = 200;
 
-/// The page and its files, which contain no data and need no authentication.
+/// The routes of the page and its files. They contain no data and need no authentication.
 pub fn files() -> Router<App> {
     Router::new()
         .route("/", any(page))
@@ -38,7 +38,7 @@ pub fn files() -> Router<App> {
         .route("/console/icon.svg", file("image/svg+xml", ICON))
 }
 
-/// What the page reads.
+/// The routes from which the page reads its data.
 pub fn data() -> Router<App> {
     Router::new()
         .route("/console/status", get(status))
@@ -62,8 +62,8 @@ async fn page(State(app): State<App>, headers: HeaderMap) -> Response {
     if !accept.is_some_and(|accept| accept.contains("text/html")) {
         return not_found().await.into_response();
     }
-    // If the node that served the page fails, it continues with another. Where access needs an access token, strangers
-    // must not learn the addresses from the header.
+    // If this node fails, the page continues with another member, so the policy must allow the members' addresses. But
+    // if the node requires access tokens, the header must not show these addresses to anonymous visitors.
     let members = if app.auth.requires_token() == Some(false) {
         member_addresses(&app).join(" ")
     } else {
@@ -85,14 +85,13 @@ async fn page(State(app): State<App>, headers: HeaderMap) -> Response {
     (headers, PAGE).into_response()
 }
 
-/// `GET /console/status`
 async fn status(State(app): State<App>, caller: Caller) -> Result<Response, Failure> {
     let table = app.service()?.table();
     let restore_hold = table.restore_hold_until();
     let earlier = table.events().nth_back(RECENT_EVENTS);
     Ok(Json(json!({
-        // `null` if this node requires no authentication. Otherwise who reads the page, and the prefixes of the locks
-        // that it may read and free.
+        // `null` if this node requires no authentication. Otherwise the caller's name, and the prefixes of the locks
+        // that the caller may read and may release by force.
         "caller": match &caller {
             Caller::Anyone => Value::Null,
             Caller::TokenOwner(owner) => json!({
@@ -101,7 +100,7 @@ async fn status(State(app): State<App>, caller: Caller) -> Result<Response, Fail
                 "admin": owner.prefixes(Role::Admin).collect::<Vec<_>>(),
             }),
         },
-        // How long the cluster still grants nothing after a restore.
+        // After a restore: for how much longer the cluster grants no locks.
         "restore_hold_ms": restore_hold.map_or(0, |until| table.clock().ms_until(until)),
         // The position after which the page shows events.
         "recent_events": earlier.map_or(table.oldest_event_position(), |event| event.position),
@@ -112,7 +111,7 @@ async fn status(State(app): State<App>, caller: Caller) -> Result<Response, Fail
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Search {
-    /// Part of the name or of an owner; letter case does not matter.
+    /// Text to search for in lock names and owners. Letter case does not matter.
     #[serde(default)]
     text: String,
     #[serde(default)]
@@ -132,12 +131,11 @@ enum Show {
     Delayed,
 }
 
-/// `GET /console/locks`
 async fn locks(call: Call<Search>) -> Result<Response, Failure> {
     let (app, caller, options, search) = (call.app, call.caller, call.options, call.request);
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
-    list(&app, service, options.deadline(), move |table| {
+    build_listing(&app, service, options.deadline(), move |table| {
         let (mut all, mut all_waited, mut all_delayed) = (0, 0, 0);
         let (mut rows, mut others) = (Vec::new(), Vec::new());
         for lock in table.lock_summaries() {
@@ -158,7 +156,7 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
                 Show::Waited => waited,
                 Show::Delayed => delayed,
             };
-            // Locks that keep somebody waiting come first.
+            // Locks with waiters come first.
             let rows = if waited { &mut rows } else { &mut others };
             if shown && rows.len() < MAX_ROWS {
                 rows.push(lock_row(lock, table));
@@ -177,7 +175,7 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
 fn lock_row(lock: LockSummary<'_>, table: &LockTable) -> Value {
     let clock = table.clock();
     let first = lock.holders().next();
-    // Since when the holder has not renewed its lease, if it should have done so.
+    // The time since the holder last renewed its lease, if this time is longer than half of the TTL.
     let silent_ms = first.and_then(|(_, lease)| {
         let silent_ms = lease.ttl_ms.checked_sub(clock.ms_until(lease.deadline))?;
         (silent_ms > lease.ttl_ms / 2).then_some(silent_ms)
@@ -202,7 +200,7 @@ async fn leases(call: Call<Search>) -> Result<Response, Failure> {
     let (app, caller, options, search) = (call.app, call.caller, call.options, call.request);
     caller.check(Role::Read, "")?;
     let service = app.service()?;
-    list(&app, service, options.deadline(), move |table| {
+    build_listing(&app, service, options.deadline(), move |table| {
         let text = &search.text;
         let matches = |lease: &LeaseSummary<'_>| {
             contains(lease.owner.as_str(), text)
@@ -220,7 +218,6 @@ async fn leases(call: Call<Search>) -> Result<Response, Failure> {
                     "ttl_ms": lease.ttl_ms,
                     "remaining_ms": clock.ms_until(lease.deadline),
                     "holds": lease.holds().len(),
-                    // The first lock that it holds.
                     "first": lease.holds().next(),
                     "waits": lease.wait_count(),
                 }));
@@ -231,13 +228,12 @@ async fn leases(call: Call<Search>) -> Result<Response, Failure> {
     .await
 }
 
-/// Whether `text` contains `part`, whatever the case of ASCII letters.
+/// Whether `text` contains `part`, ignoring the case of ASCII letters.
 fn contains(text: &str, part: &str) -> bool {
     let mut parts = text.as_bytes().windows(part.len().max(1));
     part.is_empty() || parts.any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
 }
 
-/// `GET /console/history`
 async fn history(State(app): State<App>, caller: Caller) -> Result<Response, Failure> {
     caller.check_somewhere(Role::Read)?;
     Ok(Json(app.last_hour.view()).into_response())

@@ -1,6 +1,6 @@
-//! Lets the [console](super::console) pages that other members have served read responses of this node. So such a page
-//! can continue with this node if the other one fails. Browsers allow that only if this node does. It allows it to
-//! nobody else.
+//! Lets a [console](super::console) page from another member read the responses of this node (CORS). The page can then
+//! continue with this node if the other member fails. Browsers allow such reads only with this node's permission, and
+//! the node gives the permission only to pages of members.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tower_http::cors::{AllowOrigin, CorsLayer};
 
 use super::App;
 
-/// How long a browser needs not ask again.
-const PERMISSION_LASTS: Duration = Duration::from_secs(600);
+/// How long a browser may remember the permission before it asks again.
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 
-/// The HTTP addresses of all members, as far as they can be part of a header.
+/// Returns the HTTP addresses of the members. Leaves out addresses with characters that are not safe in a header.
 pub fn member_addresses(app: &App) -> Vec<String> {
     let Ok(service) = app.service() else {
         return Vec::new();
@@ -38,7 +38,7 @@ pub fn allow_member_pages(app: App) -> CorsLayer {
         .allow_methods([Method::GET, Method::POST])
         .allow_headers([header::AUTHORIZATION, header::CONTENT_TYPE])
         .expose_headers([HeaderName::from_static(POSITION_HEADER)])
-        .max_age(PERMISSION_LASTS)
+        .max_age(PREFLIGHT_MAX_AGE)
         .vary([header::ORIGIN])
 }
 

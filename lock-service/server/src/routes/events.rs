@@ -12,7 +12,7 @@ use lock_api::{
 };
 use lock_model::LockTable;
 
-use super::extract::{Call, option};
+use super::extract::{Call, parse_header};
 use super::{App, check_cluster, position_gone, service_for_read};
 use crate::auth::{Caller, Role};
 use crate::events::{Filter, Update, Watch, encode};
@@ -30,7 +30,7 @@ pub async fn events(headers: HeaderMap, call: Call<EventsQuery>) -> Result<Respo
         }
     };
     caller.check(Role::Read, filter.as_str())?;
-    let after = option(&headers, LAST_EVENT_ID_HEADER, str::parse)?.or(query.after);
+    let after = parse_header(&headers, LAST_EVENT_ID_HEADER, str::parse)?.or(query.after);
     let service = app.service()?;
     let cluster_id = service.node().cluster_id().to_string();
     let after = match after {
@@ -43,8 +43,8 @@ pub async fn events(headers: HeaderMap, call: Call<EventsQuery>) -> Result<Respo
             check_cluster(service, &after)?;
             let after = after.position;
             if service.read(LockTable::last_position) < after || !service.node().has_leader() {
-                // This node may be behind or cut off. A linearizable read waits for every position that the cluster has
-                // issued.
+                // This node may lag behind or be cut off. After a linearizable read, the node has applied every
+                // position that the cluster has issued.
                 service.node().read_barrier(options.deadline()).await?;
             }
             let table = service.table();
@@ -84,7 +84,7 @@ struct EventStream {
 }
 
 impl EventStream {
-    /// Encodes the next events. Also returns the stream, unless these are the last ones.
+    /// Waits for the next events and encodes them. Also returns the stream, or `None` in its place if it must end.
     async fn next(mut self) -> Option<(Result<Bytes, Infallible>, Option<Self>)> {
         let update = self.watch.next().await?;
         // The access tokens may have changed since the stream began.

@@ -1,4 +1,4 @@
-//! Decodes request bodies, queries and headers. Errors name the field, and the connection stays usable.
+//! Decodes request bodies, queries and headers. An error names the invalid field, and leaves the connection usable.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
@@ -24,12 +24,12 @@ use crate::service::Service;
 
 /// A body that is too large is read and discarded up to this size, so that the connection stays usable.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
-/// A body must arrive within this.
+/// A body must arrive within this time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest timeout that a request can ask for.
 const MAX_TIMEOUT_MS: u64 = 60_000;
 
-/// A request with a caller: who sent it, how it is to be answered, and what it asks for.
+/// A decoded request: its sender, the options from its headers, and its body or query.
 pub struct Call<T> {
     pub app: App,
     pub caller: Caller,
@@ -39,19 +39,19 @@ pub struct Call<T> {
 }
 
 impl<T> Call<T> {
-    /// The service, once this node is a member of a cluster.
+    /// Returns the service. Fails until this node is a member of a cluster.
     pub fn service(&self) -> Result<&Service, Failure> {
         Ok(self.app.service()?)
     }
 
-    /// Has a command replicated and applied. A refusal by the lock table is a failure.
+    /// Proposes a command, and waits until it is applied. Fails if the lock table refuses the command.
     pub async fn propose(&self, command: &Command) -> Result<(Response, Position), Failure> {
         let (service, deadline) = (self.service()?, self.options.deadline());
         let outcome = service.propose(command, deadline).await?;
         Ok((outcome.response, outcome.position))
     }
 
-    /// Fails unless the state accepts the commands of this model version.
+    /// Fails unless the lock table has the model version `needed` or a newer version.
     pub async fn require(&self, needed: ModelVersion) -> Result<(), Failure> {
         let (service, deadline) = (self.service()?, self.options.deadline());
         service.require(needed, deadline).await
@@ -89,7 +89,7 @@ impl<T: UrlQuery> FromRequestParts<App> for Call<T> {
 }
 
 async fn read_json(headers: &HeaderMap, body: Body) -> Result<Vec<u8>, Failure> {
-    // An unread body would close the connection, so it is read before the content type is checked.
+    // Read the body before checking the content type, because an unread body would close the connection.
     let read = tokio::time::timeout(BODY_TIMEOUT, read_body(body))
         .await
         .map_err(|_| invalid("the body did not arrive within 10 s"))?;
@@ -160,8 +160,8 @@ fn read_query<T: UrlQuery>(uri: &Uri) -> Result<T, Failure> {
     query.map(|Query(query)| query)
 }
 
-/// Finds the field in axum's message: `Failed to deserialize query string: FIELD: DETAIL`, or only a
-/// DETAIL that quotes the field.
+/// Converts axum's error message into a failure that names the field. The message is
+/// `Failed to deserialize query string: FIELD: DETAIL`. Sometimes `FIELD:` is missing, and DETAIL quotes the field.
 fn query_error(text: &str) -> Failure {
     let detail = text
         .strip_prefix("Failed to deserialize query string: ")
@@ -193,7 +193,7 @@ pub struct RequestOptions {
     pub timeout_is_default: bool,
     /// When the request arrived.
     pub began: Instant,
-    /// This node answers once it has applied this position.
+    /// This node answers a read only after it has applied this position.
     pub min_position: Option<EventPosition>,
 }
 
@@ -203,7 +203,7 @@ impl RequestOptions {
     }
 
     fn of(headers: &HeaderMap) -> Result<Self, Failure> {
-        let timeout_ms = option(headers, TIMEOUT_HEADER, |value| {
+        let timeout_ms = parse_header(headers, TIMEOUT_HEADER, |value| {
             let timeout_ms = value.parse().ok();
             let timeout_ms = timeout_ms.filter(|ms| (1..=MAX_TIMEOUT_MS).contains(ms));
             timeout_ms.ok_or_else(|| format!("expected 1 to {MAX_TIMEOUT_MS}"))
@@ -212,7 +212,7 @@ impl RequestOptions {
             timeout: Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_REQUEST_TIMEOUT_MS)),
             timeout_is_default: timeout_ms.is_none(),
             began: Instant::now(),
-            min_position: option(headers, MIN_POSITION_HEADER, str::parse)?,
+            min_position: parse_header(headers, MIN_POSITION_HEADER, str::parse)?,
         })
     }
 }
@@ -225,8 +225,8 @@ impl<S: Send + Sync> FromRequestParts<S> for RequestOptions {
     }
 }
 
-/// Parses a header; `None` without it.
-pub fn option<T, E: Display>(
+/// Parses the header `name`. Returns `None` if the request does not have this header.
+pub fn parse_header<T, E: Display>(
     headers: &HeaderMap,
     name: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,

@@ -1,4 +1,4 @@
-//! Check whether a fencing token is still the newest of its lock.
+//! The routes that check whether a fencing token is still the newest of its lock.
 
 use axum::http::StatusCode;
 use axum::response::IntoResponse;

@@ -1,4 +1,4 @@
-//! Create, renew, revoke, list and inspect leases.
+//! The routes that create, renew, revoke, list and show leases.
 
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
@@ -19,11 +19,11 @@ use crate::json::Json;
 use crate::problem::{Failure, invalid_field, refused};
 use crate::service::{ttl_warning, unexpected};
 
-/// Holders and waiters in one page of locks, and holds and waits in one page of leases. The first lock or
-/// lease of a page can have more.
+/// The limit for the holders and waiters in a page of locks, and for the holds and waits in a page of leases. The first
+/// lock or lease of a page can exceed the limit.
 const PAGE_ENTRIES: usize = 5_000;
-/// Bytes of values in one page of locks, and of metadata in one page of leases. The first lock or lease of a
-/// page can have a little more.
+/// The limit for the bytes of values in a page of locks, and of metadata in a page of leases. The first lock or lease
+/// of a page can exceed the limit a little.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 
 pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
@@ -49,7 +49,7 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     };
     let mut answers = renewals
         .into_iter()
-        .map(|renewal| (renewal.lease, answer_renewal(renewal)));
+        .map(|renewal| (renewal.lease, renewal_result(renewal)));
     if call.request.lease.is_some()
         && let Some((lease_id, renewal)) = answers.next()
     {
@@ -76,7 +76,7 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     Ok(Json::at(position, &response).into_one_of())
 }
 
-fn answer_renewal(renewal: lock_model::Renewal) -> Result<Renewal, Failure> {
+fn renewal_result(renewal: lock_model::Renewal) -> Result<Renewal, Failure> {
     let renewed = renewal.result.map_err(|refusal| {
         let mut failure = refused(&refusal, renewal.position);
         failure.0.lease_id = Some(renewal.lease);
@@ -91,7 +91,6 @@ fn answer_renewal(renewal: lock_model::Renewal) -> Result<Renewal, Failure> {
     })
 }
 
-/// `POST /v1/leases`
 pub async fn create(call: Call<CreateLeaseRequest>) -> Reply<LeaseCreatedResponse> {
     call.caller.check_somewhere(Role::Lock)?;
     let request = &call.request;
@@ -194,8 +193,8 @@ fn ended_response(
     Json::at(position, &body)
 }
 
-/// Ends the lease of somebody else with this command, if the caller may do that, and logs it as `what`. Locks that the
-/// lease acquires after the check are not considered.
+/// Checks that the caller may end the lease of another client, proposes `command`, and writes `what` to the audit log.
+/// The check does not cover locks that the lease acquires between the check and the command.
 pub(super) async fn end_by_id<T>(
     call: &Call<T>,
     command: &Command,
@@ -231,8 +230,8 @@ pub(super) async fn end_by_id<T>(
     }
 }
 
-/// The caller must have `role` on all locks that the lease holds or waits for. If there are none, the lease must have
-/// been created with the caller's access token, or the caller must have `role` on all locks.
+/// Checks that the caller has `role` on all locks that the lease holds or waits for. A lease without such locks must
+/// have been created with the caller's access token, unless the caller has `role` on all lock names.
 fn check_lease(caller: &Caller, role: Role, lease: &lock_model::LeaseView) -> Result<(), Failure> {
     let held = lease.holds.iter().map(|hold| &hold.lock);
     let waits = lease.waits.iter().flat_map(|wait| &wait.locks);
@@ -248,21 +247,20 @@ fn check_lease(caller: &Caller, role: Role, lease: &lock_model::LeaseView) -> Re
     if locks.all(|lock| caller.may(role, lock.as_str())) {
         Ok(())
     } else {
-        // Does not name the lock, which the caller may not know.
+        // The error does not name the lock, because the caller may not be allowed to see this name.
         Err(caller.forbidden(role, "on all locks that the lease holds or waits for"))
     }
 }
 
-/// `GET /v1/leases`
 pub async fn list(call: Call<LeasesQuery>) -> Reply<LeasePage> {
     let (app, options, query) = (&call.app, &call.options, &call.request);
-    // The response names all locks of each lease.
+    // The caller needs the role on all lock names, because the response names all locks of each lease.
     call.caller.check(Role::Read, "")?;
     let size = page_size(query.page_size)?;
     let after = query.cursor.as_deref();
     let after = after.map(|cursor| lease_id("cursor", cursor)).transpose()?;
     let (service, stale_by_ms) = service_for_read(app, options, query.consistency).await?;
-    super::list(app, service, options.deadline(), move |table| {
+    super::build_listing(app, service, options.deadline(), move |table| {
         let leases = table.leases(after);
         let leases = leases.map(|lease| view_lease(lease, table.clock()));
         let (leases, has_more) = fill_page(leases, size, |lease| {
@@ -282,7 +280,6 @@ pub async fn list(call: Call<LeasesQuery>) -> Reply<LeasePage> {
     .await
 }
 
-/// `GET /v1/leases/{id}`
 pub async fn inspect(
     id: Result<Path<String>, PathRejection>,
     call: Call<LeaseQuery>,
@@ -315,7 +312,7 @@ fn lease_id(field: &str, text: &str) -> Result<LeaseId, Failure> {
     text.parse().map_err(|error| invalid_field(field, error))
 }
 
-/// Locks or leases in one page.
+/// Checks the requested page size, and returns the maximum number of locks or leases in the page.
 pub(super) fn page_size(asked: Option<u64>) -> Result<usize, Failure> {
     let size = asked.unwrap_or(MAX_PAGE_SIZE);
     if (1..=MAX_PAGE_SIZE).contains(&size) {
@@ -326,8 +323,8 @@ pub(super) fn page_size(asked: Option<u64>) -> Result<usize, Failure> {
     }
 }
 
-/// The first of `all` that fit into one page, and whether there are more. `measure` counts the entries of each, and the
-/// bytes of its values.
+/// Takes items from `all` until the page is full. Returns the page, and whether more items follow. `measure` returns
+/// the number of entries of an item, and the bytes of its values.
 pub(super) fn fill_page<T>(
     all: impl Iterator<Item = T>,
     size: usize,

@@ -1,4 +1,4 @@
-//! Show locks, and release them by force.
+//! The routes that show locks, release them by force, and end their delays.
 
 use lock_api::{
     BlockReason, END_EARLIER, EndDelayRequest, EndDelayResponse, ForceReleaseRequest, HolderView,
@@ -12,15 +12,15 @@ use lock_model::{
 use super::extract::Call;
 use super::leases::{PAGE_BYTES, end_by_id, fill_page, page_size};
 use super::schema::Locks;
-use super::{Reply, list, service_for_read};
+use super::{Reply, build_listing, service_for_read};
 use crate::auth::{Caller, Role};
 use crate::json::Json;
 use crate::problem::{self, invalid_field};
 use crate::service::unexpected;
 
-/// Holders and waiters that are shown of each lock. There are fewer holders if their values are long.
+/// How many holders, and how many waiters, are shown for a lock. Fewer holders are shown if their values are long.
 const MAX_SHOWN_ENTRIES: usize = 1_000;
-/// A lock with so many holders and waiters is shown in less time than another thread needs to begin.
+/// Up to this many holders and waiters, building the response is faster than passing the work to another thread.
 const MAX_INLINE_ENTRIES: usize = 16;
 
 /// `GET /v1/locks?name=` and `GET /v1/locks?prefix=`
@@ -68,11 +68,11 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
         return if has_few {
             Ok(build(&table))
         } else {
-            list(&app, service, options.deadline(), build).await
+            build_listing(&app, service, options.deadline(), build).await
         };
     }
-    // With a prefix: a page of locks. It ends earlier if they have many holders or long values.
-    list(&app, service, options.deadline(), move |table| {
+    // With a prefix: a page of locks. The page is shorter if the locks have many holders or long values.
+    build_listing(&app, service, options.deadline(), move |table| {
         let locks = table.locks(&prefix, after.as_ref(), MAX_SHOWN_ENTRIES);
         let locks = locks.map(|lock| view_lock(lock, table, &caller));
         let (locks, has_more) = fill_page(locks, size, |lock| {
@@ -124,7 +124,7 @@ pub async fn end_delay(call: Call<EndDelayRequest>) -> Reply<EndDelayResponse> {
     Ok(Json::at(position, &body))
 }
 
-/// What the caller may see of a lock that it may read.
+/// Builds the view of a lock that the caller may read. Hides other locks that the caller may not read.
 fn view_lock(lock: lock_model::LockView, table: &LockTable, caller: &Caller) -> LockView {
     let clock = table.clock();
     let queue = lock.queue.into_iter().zip(1..);
@@ -163,7 +163,7 @@ fn view_lock(lock: lock_model::LockView, table: &LockTable, caller: &Caller) -> 
         reason: delay_reason(delay.reason, table),
         remaining_ms: clock.ms_until(delay.until),
     });
-    // The first waiter may wait for another lock.
+    // The first waiter may be blocked by another lock, which the caller may not be allowed to read.
     let may_see = |obstacle: &ObstacleView| caller.may(Role::Read, obstacle.lock.as_str());
     let first_waits_for = lock.first_waits_for.filter(may_see);
     let first_waits_for = first_waits_for.map(|found| obstacle(found, table));
@@ -172,8 +172,8 @@ fn view_lock(lock: lock_model::LockView, table: &LockTable, caller: &Caller) -> 
         (None, false, _) => Some(BlockReason::Held),
         (None, true, Some(delay)) => Some(delay.reason.clone()),
         (None, true, None) => {
-            let is_kept = queue.iter().any(|waiter| !waiter.away);
-            is_kept.then_some(BlockReason::Queued)
+            let has_active_waiter = queue.iter().any(|waiter| !waiter.away);
+            has_active_waiter.then_some(BlockReason::Queued)
         }
     };
     LockView {
@@ -202,7 +202,7 @@ pub(super) fn delay_reason(reason: DelayReason, table: &LockTable) -> BlockReaso
     }
 }
 
-/// What blocks a new request for these locks, as far as the caller may know it; `None` if it would be granted.
+/// Returns what blocks a new request for these locks, or `None`. Hides other locks that the caller may not read.
 pub(super) fn obstacle_to(
     table: &LockTable,
     locks: &[(LockName, Mode)],

@@ -1,4 +1,4 @@
-//! Change the membership, transfer the leadership, trigger snapshots.
+//! The routes that change the membership, transfer the leadership and trigger snapshots.
 
 use lock_api::{
     AddressRequest, ErrorCode, FinishChangeRequest, InvalidRequest, LeaderView, MemberEntry,
@@ -58,12 +58,12 @@ pub async fn address(call: Call<AddressRequest>) -> Reply<MembershipResponse> {
     let node = node(request.node_id);
     let known = call.service()?.node().membership();
     let Some(mut member) = known.members.get(&node).cloned() else {
-        return Err(failure(MembershipError::UnknownMember { node }));
+        return Err(to_failure(MembershipError::UnknownMember { node }));
     };
     member.name = request.name.clone().unwrap_or(member.name);
     member.peer_address = peer_address.unwrap_or(member.peer_address);
     member.service_address = http_address.unwrap_or(member.service_address);
-    // Fields that the request omits come from this membership, and must not overwrite newer ones.
+    // Omitted fields were copied from `known`. Require its version, so that they cannot overwrite newer values.
     let based_on = request.if_membership.or(known.version.map(version));
     change_membership(&call, MembershipChange::Update { node, member }, based_on).await
 }
@@ -76,7 +76,7 @@ pub async fn transfer(call: Call<TransferRequest>) -> Reply<TransferResponse> {
     let raft = call.service()?.node();
     let to = call.request.to_node_id.map(node);
     let transferred = raft.transfer_leadership(to, call.options.deadline()).await;
-    let leader = transferred.map_err(failure)?;
+    let leader = transferred.map_err(to_failure)?;
     let status = raft.status();
     let name = status.member(leader).map(|it| it.member.name.clone());
     let leader = LeaderView {
@@ -108,11 +108,11 @@ async fn change_membership<T>(
     let expected = expected
         .map(|MembershipVersion { term, index }| raft_core::MembershipVersion { term, index });
     let changed = raft.change_membership(change, expected, call.options.deadline());
-    let membership = changed.await.map_err(failure)?;
-    Ok(Json::new(&body(&membership)))
+    let membership = changed.await.map_err(to_failure)?;
+    Ok(Json::new(&membership_response(&membership)))
 }
 
-fn body(membership: &Membership) -> MembershipResponse {
+fn membership_response(membership: &Membership) -> MembershipResponse {
     let entry = |(node, member): (&raft_core::NodeId, &raft_core::Member)| MemberEntry {
         node_id: NodeId(node.0),
         name: member.name.clone(),
@@ -127,7 +127,7 @@ fn body(membership: &Membership) -> MembershipResponse {
     }
 }
 
-fn failure(error: MembershipError) -> Failure {
+fn to_failure(error: MembershipError) -> Failure {
     let detail = error.to_string();
     let code = match error {
         MembershipError::NoLeader => {

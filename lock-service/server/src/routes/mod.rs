@@ -1,8 +1,9 @@
 //! The HTTP API: one file per resource. A route checks the caller's role, calls the service and encodes
 //! the response. It decides nothing about locks.
 //!
-//! To add a route, write a handler from [`extract::Call`] to [`Reply`], and name it in [`administrators_api`],
-//! [`locking_api`], [`authenticated_api`] or [`public_api`]. Reads can have any extractor of axum.
+//! To add a route, write a handler that takes an [`extract::Call`] and returns a [`Reply`]. Register it in
+//! [`administrators_api`], [`locking_api`], [`authenticated_api`] or [`public_api`]. `GET` handlers can use any
+//! extractor of axum.
 
 mod access;
 mod acquire;
@@ -54,17 +55,16 @@ use crate::problem::{Failure, unavailable};
 use crate::service::Service;
 use crate::traces::{record_response, request_span};
 
-/// What the routes share.
 pub type App = Arc<Shared>;
 
-/// The service, once this node is a member of a cluster, the access tokens, and more.
+/// The state that all routes share. `service` is set as soon as this node is a member of a cluster.
 pub struct Shared {
     service: OnceLock<Arc<Service>>,
     /// What the members report about themselves.
     pub member_reports: MemberReports,
-    /// The last hour of this node.
+    /// Measurements of this node from the last hour, for the console.
     pub last_hour: LastHour,
-    /// Taken while a list is built: see [`list`].
+    /// Locked while [`build_listing`] builds a response.
     listing: Arc<Mutex<()>>,
     exposition: Exposition,
     oldest_lock: OldestLock,
@@ -102,9 +102,9 @@ impl Shared {
     }
 }
 
-/// Builds a response about locks that can be many, or have many holders, from a copy of the lock table. This happens on
-/// another thread and for one request at a time, so that lists take no CPU time from those who lock.
-async fn list<R: Send + 'static>(
+/// Builds a response that can be large, such as a list of locks, from a copy of the lock table. `build` runs on another
+/// thread and for one request at a time, so that listings do not take CPU time from acquires and releases.
+async fn build_listing<R: Send + 'static>(
     app: &App,
     service: &Service,
     deadline: Instant,
@@ -123,8 +123,8 @@ async fn list<R: Send + 'static>(
     built.await.map_err(|error| Failure::internal(&error))
 }
 
-/// Waits until this node's state is as fresh as the read requests. Returns the service and, for a stale
-/// read, how old the state can be, in milliseconds.
+/// Waits until this node's state is as fresh as `consistency` and `options` require. Returns the service. For a stale
+/// read, also returns how old the state can be, in milliseconds.
 async fn service_for_read<'a>(
     app: &'a App,
     options: &RequestOptions,
@@ -140,7 +140,7 @@ async fn service_for_read<'a>(
     Ok((service, waited.await?))
 }
 
-/// Rejects a position of another cluster. After a restore, positions start again.
+/// Rejects a position from another cluster. A restored cluster has a new id, and its positions start again.
 fn check_cluster(service: &Service, position: &EventPosition) -> Result<(), Failure> {
     let own = service.node().cluster_id().to_string();
     if position.cluster_id.as_ref().is_none_or(|id| *id == own) {
@@ -150,7 +150,7 @@ fn check_cluster(service: &Service, position: &EventPosition) -> Result<(), Fail
     Err(position_gone(own, oldest))
 }
 
-/// The events after a position are no longer stored, or the position belongs to another cluster.
+/// The failure for a position whose following events are no longer stored, or that belongs to another cluster.
 fn position_gone(cluster_id: String, oldest: Position) -> Failure {
     let oldest = EventPosition {
         position: oldest,
@@ -168,7 +168,7 @@ fn position_gone(cluster_id: String, oldest: Position) -> Failure {
 /// What most handlers return: the JSON of a `T`, or why the request failed.
 type Reply<T> = Result<Json<T>, Failure>;
 
-/// For administrators of the whole cluster.
+/// The routes for administrators of the whole cluster.
 fn administrators_api() -> Api {
     let settings = read::<SettingsResponse>();
     Api::new()
@@ -191,7 +191,7 @@ fn administrators_api() -> Api {
         .post(path::REMOVE_TOKEN, tokens::remove_token)
 }
 
-/// What programs with locks call all the time. For callers like those of [`authenticated_api`], but not for web pages.
+/// The routes that lock clients call most. Authenticated like [`authenticated_api`], but without the CORS layer.
 fn locking_api() -> Api {
     Api::new()
         .post(path::ACQUIRE, acquire::acquire)
@@ -201,7 +201,7 @@ fn locking_api() -> Api {
         .post(path::RENEW, leases::renew)
 }
 
-/// For callers with an access token, if the cluster has some. The handlers check their roles.
+/// The routes that need an access token if the cluster has access tokens. Each handler checks the caller's role.
 fn authenticated_api() -> Api {
     let lease = read::<LeaseResponse>().with::<PathOfLease>();
     let backup = "The backup. An incomplete response is not a valid backup.";
@@ -232,7 +232,7 @@ fn authenticated_api() -> Api {
         .get(path::BACKUP, backup::backup, backup)
 }
 
-/// For everybody, also without an access token.
+/// The routes that everybody may call, even without an access token.
 fn public_api() -> Api {
     let health = "The process runs. Needs no quorum.";
     let health = public_file::<String>("text/plain", health);
@@ -244,7 +244,7 @@ fn public_api() -> Api {
         .get(path::OPENAPI, openapi::openapi, document)
 }
 
-/// All routes. `trace_ratio` is for [`request_span`].
+/// Builds the router with all routes. `trace_ratio` is passed to [`request_span`].
 pub fn router(app: App, trace_ratio: Option<f64>) -> Router {
     let admit_caller = from_fn_with_state(app.clone(), access::admit_caller);
     let require_administrator = from_fn_with_state(app.clone(), access::require_administrator);
@@ -263,7 +263,7 @@ pub fn router(app: App, trace_ratio: Option<f64>) -> Router {
         .router
         .method_not_allowed_fallback(async |_: Caller| method_not_allowed().await);
     let public = public_api().router.merge(console::files());
-    // Each layer costs every request memory and copies, so those of `locking` are few.
+    // Each layer costs memory and copies in every request, so `locking` gets as few layers as possible.
     Router::new()
         .merge(administrators)
         .merge(authenticated)
@@ -276,7 +276,7 @@ pub fn router(app: App, trace_ratio: Option<f64>) -> Router {
         .with_state(app)
 }
 
-/// Measures a request, and traces it if it is to be traced.
+/// Records the metrics of a request. Also traces the request if [`request_span`] selects it.
 async fn observe_request(
     State(trace_ratio): State<Option<f64>>,
     request: Request,

@@ -14,9 +14,9 @@ use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 use super::schema::OptionHeaders;
 use crate::json::encoded;
 
-/// Statuses of errors of reads.
+/// The error statuses that a read can return.
 const READ_ERRORS: &[u16] = &[400, 401, 403, 404, 410, 500, 503];
-/// Statuses of errors of requests that change something.
+/// The error statuses that a change can return.
 const CHANGE_ERRORS: &[u16] = &[400, 401, 403, 404, 409, 413, 415, 429, 500, 503, 504];
 
 #[derive(OpenApi)]
@@ -30,7 +30,7 @@ const CHANGE_ERRORS: &[u16] = &[400, 401, 403, 404, 409, 413, 415, 429, 500, 503
 )]
 struct Document;
 
-/// The document without routes.
+/// Returns the OpenAPI document without any routes.
 pub fn empty_document() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
     let bearer = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).build();
@@ -47,40 +47,40 @@ pub struct Operation {
     pub schemas: Vec<(String, RefOr<Schema>)>,
 }
 
-/// An operation that answers everybody with JSON.
+/// Describes an operation that returns JSON and needs no access token.
 pub fn public<T: ToSchema>() -> Operation {
-    // The response is described by the comment of its type.
+    // The doc comment of `T` becomes the description of the response.
     let schema = serde_json::to_value(T::schema()).unwrap_or_default();
     let description = schema["description"].as_str().unwrap_or_default();
     Operation::default().returns::<T>(200, description)
 }
 
-/// A read that answers with JSON.
+/// Describes a read that returns JSON.
 pub fn read<T: ToSchema>() -> Operation {
-    public::<T>().fails(READ_ERRORS)
+    public::<T>().with_errors(READ_ERRORS)
 }
 
-/// A read that answers with something else.
+/// Describes a read whose response has the content type `kind`.
 pub fn file<T: PartialSchema>(kind: &str, description: &str) -> Operation {
-    public_file::<T>(kind, description).fails(READ_ERRORS)
+    public_file::<T>(kind, description).with_errors(READ_ERRORS)
 }
 
-/// As [`file`], for everybody.
+/// Like [`file`], but for an operation that needs no access token.
 pub fn public_file<T: PartialSchema>(kind: &str, description: &str) -> Operation {
     Operation::default().responds(200, description, kind, T::schema())
 }
 
-/// A fence check, whose 404 and 409 are verdicts.
+/// Describes a fence check. Its statuses 404 and 409 are verdicts, and not errors.
 pub fn fence_check() -> Operation {
     public::<FenceResponse>()
         .returns::<FenceResponse>(404, "`unknown`.")
         .returns::<FenceResponse>(409, "`superseded`.")
-        .fails(&[400, 401, 403, 410, 500, 503])
+        .with_errors(&[400, 401, 403, 410, 500, 503])
 }
 
-/// A change with this body and this response.
+/// Describes a change with the request body `B` and the response `T`.
 pub fn change<B: ToSchema, T: ToSchema>() -> Operation {
-    let mut operation = public::<T>().fails(CHANGE_ERRORS);
+    let mut operation = public::<T>().with_errors(CHANGE_ERRORS);
     let content = Content::new(Some(operation.refer_to::<B>()));
     let body = RequestBodyBuilder::new().content(JSON_CONTENT_TYPE, content);
     let body = body.required(Some(Required::True)).build();
@@ -89,7 +89,6 @@ pub fn change<B: ToSchema, T: ToSchema>() -> Operation {
 }
 
 impl Operation {
-    /// Adds parameters.
     pub fn with<T: IntoParams>(mut self) -> Self {
         let parameters = T::into_params(|| None);
         self.content = self.content.parameters(Some(parameters));
@@ -120,8 +119,8 @@ impl Operation {
         self
     }
 
-    /// Adds errors with these statuses, and the headers with options.
-    fn fails(self, statuses: &[u16]) -> Self {
+    /// Adds an error response for each status. Also adds the request headers of [`OptionHeaders`].
+    fn with_errors(self, statuses: &[u16]) -> Self {
         let operation = self.with::<OptionHeaders>();
         statuses.iter().fold(operation, |operation, status| {
             let codes = ErrorCode::ALL.iter().filter(|it| it.status() == *status);

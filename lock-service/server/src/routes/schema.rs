@@ -1,4 +1,4 @@
-//! Headers and responses that several routes have in common, as the OpenAPI document describes them.
+//! Types that exist only to describe headers, paths and responses in the OpenAPI document.
 
 use lock_api::{LockPage, LockResponse, RenewManyResponse, RenewResponse};
 use utoipa::{IntoParams, ToSchema};
@@ -8,11 +8,11 @@ use utoipa::{IntoParams, ToSchema};
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "only describes the headers")]
 pub struct OptionHeaders {
-    /// How long the server may work on this request, in milliseconds; 5,000 when absent, on top of
-    /// the request's wait.
+    /// How long the server may work on this request, in milliseconds. The default is 5,000 plus the request's
+    /// `wait_ms`.
     #[param(rename = "palisade-timeout-ms", minimum = 1, maximum = 60_000)]
     timeout_ms: Option<u64>,
-    /// The node answers once it has applied this position. Use it to read your own writes on any node.
+    /// The node answers a read only after it has applied this position. Use it to read your own writes on any node.
     #[param(rename = "palisade-min-position")]
     min_position: Option<lock_api::EventPosition>,
 }

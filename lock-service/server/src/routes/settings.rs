@@ -1,4 +1,4 @@
-//! Show and change the settings, the quota and the model version of the lock table.
+//! The routes that show and change the settings, the quota and the model version of the lock table.
 
 use axum::extract::State;
 use lock_api::{
@@ -14,18 +14,16 @@ use crate::json::Json;
 use crate::problem::invalid_field;
 use crate::service::unexpected;
 
-/// `GET /v1/cluster/settings`
 pub async fn settings(State(app): State<App>, options: RequestOptions) -> Reply<SettingsResponse> {
     let (service, _) = service_for_read(&app, &options, None).await?;
-    let settings = service.read(current);
+    let settings = service.read(current_settings);
     Ok(Json::at(settings.position, &settings))
 }
 
-/// `POST /v1/cluster/settings`
 pub async fn change_settings(call: Call<ChangeSettingsRequest>) -> Reply<SettingsResponse> {
     let service = call.service()?;
     service.node().read_barrier(call.options.deadline()).await?;
-    let before = service.read(current);
+    let before = service.read(current_settings);
     let settings = call.request.over(&before.settings);
     let new = bodies::model_settings(&settings);
     let checked = new.validate();
@@ -43,7 +41,7 @@ pub async fn change_settings(call: Call<ChangeSettingsRequest>) -> Reply<Setting
     Ok(Json::at(position, &body))
 }
 
-fn current(table: &LockTable) -> SettingsResponse {
+fn current_settings(table: &LockTable) -> SettingsResponse {
     SettingsResponse {
         settings: bodies::settings(table.settings()),
         model_version: table.model_version().map_or(0, u32::from),
@@ -51,14 +49,12 @@ fn current(table: &LockTable) -> SettingsResponse {
     }
 }
 
-/// `GET /v1/cluster/quota`
 pub async fn quota(State(app): State<App>, options: RequestOptions) -> Reply<QuotaResponse> {
     let (service, _) = service_for_read(&app, &options, None).await?;
     let quota = service.read(quota_usage);
     Ok(Json::at(quota.position, &quota))
 }
 
-/// `POST /v1/cluster/quota`
 pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse> {
     let change = &call.request;
     let limits = [
@@ -91,7 +87,7 @@ pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse
         return Err(unexpected(&command));
     };
     tracing::warn!(target: "audit", by = call.caller.name(), request = ?call.request, "changed the quota");
-    // This node has applied the change.
+    // This node has applied the change, so a local read returns the new quota.
     let changed = service.read(quota_usage);
     Ok(Json::at(changed.position, &changed))
 }
@@ -117,7 +113,6 @@ pub(super) fn quota_usage(table: &LockTable) -> QuotaResponse {
     }
 }
 
-/// `POST /v1/cluster/model-version`
 pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<ModelVersionResponse> {
     let model_version = ModelVersion::try_from(call.request.model_version);
     let model_version = model_version.map_err(|error| {

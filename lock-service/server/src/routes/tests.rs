@@ -1,4 +1,4 @@
-//! Requests to a cluster of one node, without a network.
+//! Tests that send requests to a cluster of one node, without a network.
 
 use std::path::Path;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl Served {
         self.post("/v1/acquire", body).await
     }
 
-    /// Acquires while the cluster's clock runs.
+    /// Sends an acquire request, and advances the cluster time until the response arrives.
     async fn wait_for(&self, body: &Value) -> Value {
         let clock = async {
             loop {
@@ -90,7 +90,7 @@ impl Served {
         (status, serde_json::from_slice(&body).unwrap())
     }
 
-    /// Shares a lock with those who already have it.
+    /// Acquires `lock` in shared mode, with a new lease.
     async fn share(&self, lock: &str, value: Option<LockValue>) -> GrantedResponse {
         let request = AcquireRequest {
             mode: Some(lock_api::LockMode::Shared),
@@ -169,7 +169,7 @@ async fn acquire_explains_what_blocks_a_lock() {
     let detail = late["detail"].to_string();
     assert!(detail.contains("deadline: busy is held by"), "{late}");
 
-    // `free` is free, but the first in its queue also waits for `busy`.
+    // Nobody holds the lock `free`, but the first request in its queue also waits for the lock `busy`.
     let both = json!({"locks": [{"name": "free"}, {"name": "busy"}], "wait_ms": 60_000});
     let first = served.acquire(&both);
     let second = async {

@@ -1,4 +1,4 @@
-//! Show and change the access tokens of the cluster.
+//! The routes that show and change the access tokens of the cluster.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use raft_core::Node;
 use tokio::time::{sleep, timeout};
 
 use super::extract::{Call, RequestOptions};
-use super::{App, Reply, list, service_for_read};
+use super::{App, Reply, build_listing, service_for_read};
 use crate::bodies;
 use crate::json::Json;
 use crate::machine::LockMachine;
@@ -21,21 +21,19 @@ use crate::service::unexpected;
 
 /// How long to wait until all members have applied a change.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two questions to a member.
+/// How long to pause before asking a member for its progress again.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(5);
 
-/// `GET /v1/tokens`
 pub async fn tokens(State(app): State<App>, options: RequestOptions) -> Reply<TokensResponse> {
     let (service, _) = service_for_read(&app, &options, None).await?;
     let required = app.auth.requires_token() == Some(true);
-    list(&app, service, options.deadline(), move |table| {
+    build_listing(&app, service, options.deadline(), move |table| {
         let body = bodies::tokens(table, required);
         Json::at(body.position, &body)
     })
     .await
 }
 
-/// `POST /v1/tokens`
 pub async fn add(call: Call<AddTokenRequest>) -> Reply<TokensChangedResponse> {
     let request = &call.request;
     let mut roles = Role::ALL.into_iter();
@@ -66,7 +64,6 @@ pub async fn rotate(call: Call<RotateTokenRequest>) -> Reply<TokensChangedRespon
     change_tokens(&call, change).await
 }
 
-/// `POST /v1/tokens/remove`
 pub async fn remove_token(call: Call<RemoveTokenRequest>) -> Reply<TokensChangedResponse> {
     let name = call.request.name.clone();
     change_tokens(&call, TokenChange::Remove { name }).await
@@ -74,7 +71,7 @@ pub async fn remove_token(call: Call<RemoveTokenRequest>) -> Reply<TokensChanged
 
 async fn change_tokens<T>(call: &Call<T>, change: TokenChange) -> Reply<TokensChangedResponse> {
     if let Some(first) = call.app.auth.first_token() {
-        // The leader is about to add it.
+        // The leader will soon add the initial administrator's access token. Add it now, before the requested change.
         change_and_confirm(call, &first).await?;
     }
     let (by, changed) = (call.caller.name(), change_and_confirm(call, &change).await);
@@ -92,7 +89,7 @@ async fn change_tokens<T>(call: &Call<T>, change: TokenChange) -> Reply<TokensCh
     Ok(Json::at(changed.position, &changed))
 }
 
-/// Changes the access tokens. Afterwards, all members that can be reached reject access tokens that have ended.
+/// Changes the access tokens. When this returns, all reachable members reject the access tokens that became invalid.
 async fn change_and_confirm<T>(
     call: &Call<T>,
     change: &TokenChange,
@@ -102,8 +99,9 @@ async fn change_and_confirm<T>(
     let Response::TokensChanged { repeated } = response else {
         return Err(unexpected(&response));
     };
-    // Members look for an access token that they do not know. But one that they know may have ended, and with the first
-    // one of the cluster, requests without an access token are rejected.
+    // A member that gets an unknown access token catches up by itself, so a new access token needs no confirmation. But
+    // a member does not notice that a known access token became invalid, or that the cluster got its first access token
+    // and now rejects requests without one. These changes must be confirmed.
     let node = call.service()?.node();
     let tokens = node.read(|machine| machine.table.access_tokens().len());
     let unconfirmed = match change {
@@ -117,7 +115,7 @@ async fn change_and_confirm<T>(
     })
 }
 
-/// Waits until the members have applied an entry. Returns the names of those that have not.
+/// Waits until the other members have applied the entry `index`. Returns the names of the members that time out.
 async fn find_late_members(node: &Node<LockMachine>, index: u64) -> Vec<String> {
     let status = node.status();
     let others = status.members.iter().filter(|it| it.node != status.node);

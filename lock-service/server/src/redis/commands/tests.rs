@@ -6,8 +6,8 @@ use crate::service::Holder;
 
 const LEASE: LeaseId = LeaseId([1; 16]);
 
-/// `a` is free, and `a?` is free but cannot be taken. `a=v` is held with this value for another 900 ms, `a=v:5` for 5
-/// ms, and `a=v:ever` never expires. `a!=v` was acquired over HTTP.
+/// Parses a lock. `a` is free, and `a?` is free but cannot be acquired. `a=v` is held with the value `v` for 900 ms,
+/// `a=v:5` for 5 ms, and `a=v:ever` forever. `a!=v` was acquired over HTTP.
 fn lock(text: &str) -> SeenLock {
     let (name, held) = text.split_once('=').unzip();
     let name = name.unwrap_or(text);
@@ -31,12 +31,12 @@ fn lock(text: &str) -> SeenLock {
     }
 }
 
-/// Runs commands on locks. Returns the last reply, and what changes.
+/// Runs commands on locks. Returns the last reply and the changes.
 fn run(locks: &str, commands: &str) -> (String, String) {
     run_again(locks, &[], commands)
 }
 
-/// [`run`], after earlier runs got these leases without an answer.
+/// Like [`run`], but earlier runs created the `repeated` leases, and their replies never reached the client.
 fn run_again(locks: &str, repeated: &[LeaseId], commands: &str) -> (String, String) {
     let seen: Vec<_> = locks.split(' ').map(lock).collect();
     let mut keys = Keys::new(&seen, repeated, false);

@@ -9,10 +9,10 @@ use super::parser::{Block, Expression, Statement};
 use super::value::Value;
 use crate::redis::protocol::Reply;
 
-/// The most statements and expressions that the scripts of one command evaluate: some milliseconds. Also bounds the
-/// memory that it uses, because text and lists cost steps.
+/// How many statements and expressions the scripts of one command may evaluate. This takes a few milliseconds. The
+/// limit also bounds the memory of the scripts, because texts and lists cost steps.
 const MAX_STEPS: usize = 20_000;
-/// The most variables at a time, because each use searches for its variable. Lua has the same limit.
+/// How many variables can exist at once. Each use of a variable searches them all. Lua has the same limit.
 const MAX_VARIABLES: usize = 200;
 /// Bytes of text that cost one step.
 const BYTES_PER_STEP: usize = 16;
@@ -28,7 +28,7 @@ enum Stop {
 
 struct Interpreter<'a> {
     call: &'a mut dyn FnMut(Vec<Vec<u8>>) -> Reply,
-    /// The innermost last. An assignment to an unknown name is an error, as in Redis.
+    /// The variables of the innermost block come last. An assignment to an unknown name is an error, as in Redis.
     variables: Vec<(String, Value)>,
     steps: &'a mut usize,
     line: usize,
@@ -63,7 +63,7 @@ impl Interpreter<'_> {
         Err(ScriptError::at(self.line, problem))
     }
 
-    fn step(&mut self, cost: usize) -> Result<(), ScriptError> {
+    fn count_steps(&mut self, cost: usize) -> Result<(), ScriptError> {
         *self.steps = self.steps.saturating_add(cost);
         if *self.steps > MAX_STEPS {
             return self.fail("the script runs for too long; this port is for locks");
@@ -71,12 +71,12 @@ impl Interpreter<'_> {
         Ok(())
     }
 
-    /// Counts the memory of a value that is copied or made.
+    /// Counts steps for the memory of a value that is copied or created.
     fn count_memory(&mut self, value: &Value) -> Result<(), ScriptError> {
         match value {
-            Value::Text(text) => self.step(text.len() / BYTES_PER_STEP),
+            Value::Text(text) => self.count_steps(text.len() / BYTES_PER_STEP),
             Value::List(items) => {
-                self.step(items.len())?;
+                self.count_steps(items.len())?;
                 items.iter().try_for_each(|item| self.count_memory(item))
             }
             _ => Ok(()),
@@ -88,7 +88,7 @@ impl Interpreter<'_> {
         let outside = self.variables.len();
         let ended = block.iter().try_for_each(|(statement, line)| {
             self.line = *line;
-            self.step(1)?;
+            self.count_steps(1)?;
             self.statement(statement)
         });
         self.variables.truncate(outside);
@@ -98,16 +98,16 @@ impl Interpreter<'_> {
     fn statement(&mut self, statement: &Statement) -> Result<(), Stop> {
         match statement {
             Statement::Local(names, expressions) => {
-                let values = self.values(expressions)?;
+                let values = self.eval_all(expressions)?;
                 let values = values.into_iter().chain(std::iter::repeat(Value::Nil));
-                self.step(names.len())?;
+                self.count_steps(names.len())?;
                 self.variables.extend(names.iter().cloned().zip(values));
                 if self.variables.len() > MAX_VARIABLES {
                     self.fail(format!("more than {MAX_VARIABLES} variables"))?;
                 }
             }
             Statement::Assign(name, expression) => {
-                let value = self.value(expression)?;
+                let value = self.eval(expression)?;
                 let mut variables = self.variables.iter_mut().rev();
                 match variables.find(|(known, _)| known == name) {
                     Some((_, variable)) => *variable = value,
@@ -116,48 +116,48 @@ impl Interpreter<'_> {
             }
             Statement::If(branches) => {
                 for (condition, block) in branches {
-                    if self.value(condition)?.is_true() {
+                    if self.eval(condition)?.is_true() {
                         return self.block(block);
                     }
                 }
             }
             Statement::While(condition, block) => {
-                while self.value(condition)?.is_true() && self.repeat([], block)? {}
+                while self.eval(condition)?.is_true() && self.iterate([], block)? {}
             }
             Statement::For(name, [from, to, by], block) => {
                 let (mut at, to, by) = (self.number(from)?, self.number(to)?, self.number(by)?);
                 while ((by > 0.0 && at <= to) || (by < 0.0 && at >= to))
-                    && self.repeat([(name, Value::Number(at))], block)?
+                    && self.iterate([(name, Value::Number(at))], block)?
                 {
                     at += by;
                 }
             }
             Statement::ForEach([index, item], list, block) => {
-                let Value::List(items) = self.value(list)? else {
+                let Value::List(items) = self.eval(list)? else {
                     return self.fail("`ipairs` needs a list")?;
                 };
                 for (number, value) in (1_u32..).zip(items) {
                     let number = Value::Number(f64::from(number));
-                    if !self.repeat([(index, number), (item, value)], block)? {
+                    if !self.iterate([(index, number), (item, value)], block)? {
                         break;
                     }
                 }
             }
-            Statement::Return(expression) => return Err(Stop::Return(self.value(expression)?)),
+            Statement::Return(expression) => return Err(Stop::Return(self.eval(expression)?)),
             Statement::Break => return Err(Stop::Break),
-            Statement::Call(call) => drop(self.value(call)?),
+            Statement::Call(call) => drop(self.eval(call)?),
         }
         Ok(())
     }
 
-    /// Runs the block of a loop once, with its variables. Returns whether the loop goes on.
-    fn repeat<const N: usize>(
+    /// Runs the block of a loop once, with the loop's variables. Returns whether the loop continues.
+    fn iterate<const N: usize>(
         &mut self,
         variables: [(&String, Value); N],
         block: &Block,
     ) -> Result<bool, Stop> {
         // Setting the variables costs a step, if there are any.
-        self.step(N.min(1))?;
+        self.count_steps(N.min(1))?;
         let outside = self.variables.len();
         let variables = variables.map(|(name, value)| (name.clone(), value));
         self.variables.extend(variables);
@@ -170,10 +170,10 @@ impl Interpreter<'_> {
         }
     }
 
-    fn values(&mut self, expressions: &[Expression]) -> Result<Vec<Value>, ScriptError> {
+    fn eval_all(&mut self, expressions: &[Expression]) -> Result<Vec<Value>, ScriptError> {
         let mut values = Vec::with_capacity(expressions.len());
         for expression in expressions {
-            match (expression, self.value(expression)?) {
+            match (expression, self.eval(expression)?) {
                 (Expression::Call(function, _), Value::List(items)) if function == "unpack" => {
                     values.extend(items);
                 }
@@ -184,15 +184,15 @@ impl Interpreter<'_> {
     }
 
     fn number(&mut self, expression: &Expression) -> Result<f64, ScriptError> {
-        let value = self.value(expression)?;
+        let value = self.eval(expression)?;
         match value.number() {
             Some(number) => Ok(number),
             None => self.fail(format!("a {} where a number is needed", value.kind())),
         }
     }
 
-    fn value(&mut self, expression: &Expression) -> Result<Value, ScriptError> {
-        self.step(1)?;
+    fn eval(&mut self, expression: &Expression) -> Result<Value, ScriptError> {
+        self.count_steps(1)?;
         let value = match expression {
             Expression::Constant(value) => value.clone(),
             Expression::Name(name) => {
@@ -202,29 +202,29 @@ impl Interpreter<'_> {
                     None => return self.fail(format!("`{name}` is not supported")),
                 }
             }
-            Expression::List(items) => Value::List(self.values(items)?),
+            Expression::List(items) => Value::List(self.eval_all(items)?),
             Expression::Item(list, index) => {
-                let (list, index) = (self.value(list)?, self.value(index)?);
+                let (list, index) = (self.eval(list)?, self.eval(index)?);
                 self.item(list, &index)?
             }
-            Expression::Binary(operator @ ("and" | "or"), one, other) => match self.value(one)? {
+            Expression::Binary(operator @ ("and" | "or"), one, other) => match self.eval(one)? {
                 value if value.is_true() == (*operator == "or") => value,
-                _ => self.value(other)?,
+                _ => self.eval(other)?,
             },
-            Expression::Unary("not", operand) => Value::Bool(!self.value(operand)?.is_true()),
+            Expression::Unary("not", operand) => Value::Bool(!self.eval(operand)?.is_true()),
             Expression::Unary("-", operand) => Value::Number(-self.number(operand)?),
-            Expression::Unary(_, operand) => match self.value(operand)? {
+            Expression::Unary(_, operand) => match self.eval(operand)? {
                 Value::Text(text) => length(text.len()),
                 Value::List(items) => length(items.len()),
                 value => return self.fail(format!("a {} has no length", value.kind())),
             },
             Expression::Binary(operator, one, other) => {
-                let (one, other) = (self.value(one)?, self.value(other)?);
+                let (one, other) = (self.eval(one)?, self.eval(other)?);
                 self.binary(operator, &one, &other)?
             }
             Expression::Call(function, arguments) => {
-                let arguments = self.values(arguments)?;
-                self.function(function, arguments)?
+                let arguments = self.eval_all(arguments)?;
+                self.call_function(function, arguments)?
             }
         };
         self.count_memory(&value)?;
@@ -237,7 +237,7 @@ impl Interpreter<'_> {
                 #[expect(
                     clippy::cast_possible_truncation,
                     clippy::cast_sign_loss,
-                    reason = "what is no index is out of bounds"
+                    reason = "a number that is not a valid index is out of bounds"
                 )]
                 let at = (*number as usize).wrapping_sub(1);
                 Ok(if at < items.len() && number.fract() == 0.0 {
@@ -300,7 +300,7 @@ impl Interpreter<'_> {
         }))
     }
 
-    fn function(&mut self, name: &str, arguments: Vec<Value>) -> Result<Value, ScriptError> {
+    fn call_function(&mut self, name: &str, arguments: Vec<Value>) -> Result<Value, ScriptError> {
         let mut values = arguments.into_iter();
         let mut first = || values.next().unwrap_or(Value::Nil);
         Ok(match name {
@@ -313,8 +313,8 @@ impl Interpreter<'_> {
                     reply => reply.into(),
                 }
             }
-            "redis.status_reply" => Value::Status(lossy(&first())),
-            "redis.error_reply" => Value::Error(lossy(&first())),
+            "redis.status_reply" => Value::Status(lossy_text(&first())),
+            "redis.error_reply" => Value::Error(lossy_text(&first())),
             "redis.log" | "redis.replicate_commands" => Value::Nil,
             "tonumber" => first().number().map_or(Value::Nil, Value::Number),
             "tostring" => match first() {
@@ -333,6 +333,6 @@ fn length(length: usize) -> Value {
     Value::Number(f64::from(u32::try_from(length).unwrap_or(u32::MAX)))
 }
 
-fn lossy(value: &Value) -> String {
+fn lossy_text(value: &Value) -> String {
     String::from_utf8_lossy(&value.text().unwrap_or_default()).into_owned()
 }

@@ -1,4 +1,4 @@
-//! Splits a script into tokens.
+//! Splits a script into lexical tokens: names, keywords, symbols, strings and numbers.
 
 use super::ScriptError;
 
@@ -11,20 +11,20 @@ pub enum Token<'a> {
     End,
 }
 
-/// All symbols. Longer ones come before those that they begin with.
+/// All symbols. The first match wins, so `...` must come before `..`, and `==` before `=`.
 const SYMBOLS: [&str; 25] = [
     "...", "..", "==", "~=", "<=", ">=", "<", ">", "=", "+", "-", "*", "/", "%", "#", "(", ")",
     "{", "}", "[", "]", ",", ";", ":", ".",
 ];
 
-/// The tokens, each with its line.
+/// Returns the tokens of a script, each with its line number.
 pub fn tokens(script: &str) -> Result<Vec<(Token<'_>, usize)>, ScriptError> {
     let mut tokens = Vec::new();
     let mut rest = script;
     let mut line = 1;
     loop {
         let trimmed = rest.trim_start();
-        line += newlines(&rest[..rest.len() - trimmed.len()]);
+        line += count_newlines(&rest[..rest.len() - trimmed.len()]);
         rest = trimmed;
         let Some(first) = rest.chars().next() else {
             tokens.push((Token::End, line));
@@ -34,7 +34,7 @@ pub fn tokens(script: &str) -> Result<Vec<(Token<'_>, usize)>, ScriptError> {
             let is_long = comment.starts_with("[[");
             let end = if is_long { "]]" } else { "\n" };
             let length = comment.find(end).map_or(comment.len(), |at| at + end.len());
-            line += newlines(&comment[..length]);
+            line += count_newlines(&comment[..length]);
             rest = &comment[length..];
             continue;
         }
@@ -51,14 +51,14 @@ pub fn tokens(script: &str) -> Result<Vec<(Token<'_>, usize)>, ScriptError> {
             (Token::Number(number), length)
         } else if first == '"' || first == '\'' {
             let why = "a string has no end, or an escape that is not supported";
-            text(rest, first).ok_or_else(|| ScriptError::at(line, why))?
+            read_string(rest, first).ok_or_else(|| ScriptError::at(line, why))?
         } else if let Some(symbol) = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
             (Token::Word(symbol), symbol.len())
         } else {
             return Err(ScriptError::at(line, format!("`{first}` is not supported")));
         };
         tokens.push((token, line));
-        line += newlines(&rest[..length]);
+        line += count_newlines(&rest[..length]);
         rest = &rest[length..];
     }
 }
@@ -68,12 +68,12 @@ pub fn is_name(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
 }
 
-fn newlines(text: &str) -> usize {
+fn count_newlines(text: &str) -> usize {
     text.bytes().filter(|byte| *byte == b'\n').count()
 }
 
-/// A string in quotes, and its length with them.
-fn text(rest: &str, quote: char) -> Option<(Token<'_>, usize)> {
+/// Reads a quoted string at the start of `rest`. Also returns its length in the script, including the quotes.
+fn read_string(rest: &str, quote: char) -> Option<(Token<'_>, usize)> {
     let mut text = Vec::new();
     let mut characters = rest.char_indices().skip(1);
     while let Some((at, character)) = characters.next() {

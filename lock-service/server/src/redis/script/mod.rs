@@ -8,8 +8,8 @@
 //! `value` converts between Lua values and Redis replies.
 //!
 //! Only a small part of Lua is supported: local variables, `if`, `for`, `while`, operators, lists, `redis.call` and
-//! `redis.pcall`, `tonumber`, `tostring`, `type` and `unpack`. A script cannot define functions or change tables. It
-//! cannot run for long, and reaches nothing but the commands that its caller gives it.
+//! `redis.pcall`, `tonumber`, `tostring`, `type` and `unpack`. A script cannot define functions, change tables or run
+//! for long. It has access only to the commands that its caller provides.
 
 mod interpreter;
 mod lexer;
@@ -42,8 +42,8 @@ impl Script {
         parser::parse(text).map(Self)
     }
 
-    /// Runs the script. `call` executes the commands that it calls. `steps` counts the work of all scripts that run
-    /// together.
+    /// Runs the script. `call` executes the Redis commands of the script. `steps` counts the work of all scripts in a
+    /// transaction.
     pub fn run(
         &self,
         keys: &[Vec<u8>],
@@ -55,7 +55,7 @@ impl Script {
     }
 }
 
-/// A number as Lua writes it: decimal, or hexadecimal without a fraction.
+/// Parses a Lua number: decimal, or hexadecimal without a fraction.
 fn number(text: &str) -> Option<f64> {
     if let Some(digits) = text.strip_prefix("0x").or(text.strip_prefix("0X")) {
         return u32::from_str_radix(digits, 16).ok().map(f64::from);

@@ -6,7 +6,7 @@ use super::value::Value;
 
 /// Deeper nesting would exhaust the stack.
 const MAX_DEPTH: usize = 60;
-/// A row of operators or indices makes a tree as deep as the row is long, so the whole script is bounded too.
+/// Each item of a chain like `a + b + c` or `a[1][2]` makes the tree deeper, so the script's length is limited too.
 const MAX_TOKENS: usize = 2_000;
 
 pub type Block = Vec<(Statement, usize)>;
@@ -15,10 +15,10 @@ pub type Block = Vec<(Statement, usize)>;
 pub enum Statement {
     Local(Vec<String>, Vec<Expression>),
     Assign(String, Expression),
-    /// Conditions with their blocks, in order. `else` has the condition `true`, and so has the only block of `do`.
+    /// Conditions with their blocks, in order. An `else` block and a `do … end` block get the condition `true`.
     If(Vec<(Expression, Block)>),
     While(Expression, Block),
-    /// First, last, step.
+    /// A numeric `for` loop. The three expressions are the first value, the last value and the step.
     For(String, [Expression; 3], Block),
     /// `for index, item in ipairs(list)`, also with `pairs`.
     ForEach([String; 2], Expression, Block),
@@ -41,8 +41,8 @@ pub enum Expression {
 
 const ALWAYS: Expression = Expression::Constant(Value::Bool(true));
 
-/// Operators by precedence, the weakest first. They group from the left; `..` does not, but that makes no
-/// difference.
+/// Operators by precedence, the lowest first. All are parsed as left-associative. In Lua, `..` is right-associative,
+/// but the result is the same.
 const OPERATORS: [&[&str]; 6] = [
     &["or"],
     &["and"],
@@ -165,7 +165,6 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// `do`, a block, and `end`.
     fn do_block(&mut self) -> Result<Block, ScriptError> {
         self.expect("do")?;
         let block = self.block()?;
@@ -187,10 +186,10 @@ impl<'a> Parser<'a> {
             return Ok(Statement::Local(names, values));
         }
         if self.take("if") {
-            return self.branches();
+            return self.if_statement();
         }
         if self.take("for") {
-            return self.loop_over();
+            return self.for_loop();
         }
         if self.take("while") {
             let condition = self.expression()?;
@@ -221,7 +220,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn branches(&mut self) -> Result<Statement, ScriptError> {
+    fn if_statement(&mut self) -> Result<Statement, ScriptError> {
         let mut branches = Vec::new();
         loop {
             let condition = self.expression()?;
@@ -238,7 +237,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn loop_over(&mut self) -> Result<Statement, ScriptError> {
+    fn for_loop(&mut self) -> Result<Statement, ScriptError> {
         let first = self.name()?;
         if self.take("=") {
             let from = self.expression()?;
@@ -298,7 +297,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A value, and what follows it in brackets or after a dot.
+    /// Parses a value with its suffixes: `[index]`, `.field` and `(arguments)`.
     fn value_with_suffixes(&mut self) -> Result<Expression, ScriptError> {
         let mut value = self.value()?;
         loop {
@@ -332,7 +331,7 @@ impl<'a> Parser<'a> {
         Ok(Expression::Call(function, self.items(")")?))
     }
 
-    /// Expressions up to this symbol, which ends them.
+    /// Parses a list of expressions, and then the closing symbol `end`.
     fn items(&mut self, end: &str) -> Result<Vec<Expression>, ScriptError> {
         let items = if self.is(end) {
             Vec::new()

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::super::protocol::Version;
 use super::*;
 
-/// Runs a script on keys with these values, which it can read and delete.
+/// Runs a script that can read and delete keys. Only the key `a` exists, with the value `mine`.
 fn run(text: &str, keys: &[&str], arguments: &[&str]) -> Result<Reply, ScriptError> {
     let mut values = BTreeMap::from([(b"a".to_vec(), b"mine".to_vec())]);
     let bytes = |texts: &[&str]| -> Vec<Vec<u8>> {
@@ -41,7 +41,7 @@ fn run_deletes_a_lock_only_by_its_value() {
     assert_eq!(run(script, &["b"], &["mine"]), Ok(Reply::Integer(0)));
 }
 
-/// Compares what scripts return with what follows ` -> `, in the protocol of Redis.
+/// Each line is `SCRIPT -> REPLY`. Checks that the script returns this reply, written in the Redis protocol.
 #[track_caller]
 fn all_return(scripts: &str) {
     for line in scripts.trim().lines() {
@@ -118,7 +118,7 @@ fn parse_limits_the_depth_of_a_script() {
     fails(&format!("return {deep}"), "too deeply");
     fails(&format!("return {}1", "not ".repeat(500)), "too deeply");
     fails(&"if 1 then ".repeat(500), "too deeply");
-    // As deep as a tree can be.
+    // The deepest tree that the limits allow.
     let row = " and 1".repeat(998);
     all_return(&format!("return 1{row} -> :1"));
     for row in ["+ 1", ".a", "[1]", " and 1"] {

@@ -22,7 +22,7 @@ impl Value {
         !matches!(self, Self::Nil | Self::Bool(false))
     }
 
-    /// The number, also of a text that is one.
+    /// Returns the value as a number. A text that contains a number is converted.
     pub fn number(&self) -> Option<f64> {
         match self {
             Self::Number(number) => Some(*number),
@@ -31,19 +31,19 @@ impl Value {
         }
     }
 
-    /// The text, also of a number, which Lua shortens to 14 digits.
+    /// Returns the value as text. A number is converted, and shortened to 14 digits as in Lua.
     pub fn text(&self) -> Option<Vec<u8>> {
         match self {
-            Self::Number(number) => Some(shorten(*number).into_bytes()),
+            Self::Number(number) => Some(format_like_lua(*number).into_bytes()),
             value => value.argument(),
         }
     }
 
-    /// The text for a command, which gets all digits of a number.
+    /// Returns the value as an argument of a Redis command. A number keeps all its digits.
     pub fn argument(&self) -> Option<Vec<u8>> {
         match self {
             Self::Text(text) => Some(text.clone()),
-            // Also writes whole numbers without a point.
+            // `to_string` writes whole numbers without a decimal point.
             Self::Number(number) => Some(number.to_string().into_bytes()),
             _ => None,
         }
@@ -60,8 +60,8 @@ impl Value {
     }
 }
 
-/// Writes a number as `%.14g` in C does. Whole ones keep all digits, because a fencing token has 16.
-fn shorten(number: f64) -> String {
+/// Formats a number like `%.14g` in C. But whole numbers keep all digits, because a fencing token can have 16.
+fn format_like_lua(number: f64) -> String {
     const DIGITS: i32 = 14;
     if number.is_nan() {
         return "nan".to_owned();
@@ -91,13 +91,13 @@ impl From<Reply> for Value {
             Reply::Nil | Reply::NilArray => Self::Bool(false),
             #[expect(
                 clippy::cast_precision_loss,
-                reason = "tokens and times are below 2^53"
+                reason = "fencing tokens and times are below 2^53"
             )]
             Reply::Integer(number) => Self::Number(number as f64),
             Reply::Bulk(bytes) => Self::Text(bytes),
             Reply::Status(status) => Self::Status(status),
             Reply::Error(error) => Self::Error(error),
-            Reply::Array(items) | Reply::Push(items) | Reply::Row(items) => {
+            Reply::Array(items) | Reply::Push(items) | Reply::Batch(items) => {
                 Self::List(items.into_iter().map(Self::from).collect())
             }
             Reply::Map(pairs) => Self::List(
