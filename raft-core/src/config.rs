@@ -10,17 +10,17 @@ use derive_more::Display;
 use crate::trace::Tracer;
 use crate::types::Member;
 
-/// How a node with an empty data directory gets into a cluster. Ignored once it belongs to one.
+/// How a node with an empty data directory gets into a cluster. Ignored if the node already belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     /// Fail if the data directory is empty.
     Existing,
-    /// Bootstrap a cluster with these peers, each `host:port`, including this node's own advertised
-    /// address. Every node gets the same list in the same order. The first node coordinates the
-    /// bootstrap. It takes place only while all nodes are empty and permit it, see
-    /// [`Config::bootstrap_until`]. If the peers have a cluster already, the node joins it.
+    /// Bootstrap a cluster with these peers, each `host:port`. The list includes this node's own advertised address.
+    /// Every node gets the same list in the same order, and the first node coordinates the bootstrap. The bootstrap
+    /// takes place only if all nodes are empty and permit it: see [`Config::bootstrap_until`]. If the peers already
+    /// have a cluster, this node joins that cluster.
     InitialPeers(Vec<String>),
-    /// Bootstrap a cluster of one.
+    /// Bootstrap a cluster with only this node.
     Alone,
     /// Join a running cluster through any of these members, each `host:port`. The node is added as
     /// a learner and becomes a voter once it has caught up, unless [`Config::stay_learner`] is set.
@@ -30,47 +30,46 @@ pub enum Start {
 /// Everything a [`Node`](crate::Node) needs to start.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Holds identity, log and snapshots. Only one process can use it.
+    /// The directory for the node's identity, log and snapshots. Only one process can use it at a time.
     pub data_directory: PathBuf,
     /// Name and addresses of this node in the membership. If they differ from what the cluster
     /// knows, the node updates the membership once it reaches the leader.
     pub member: Member,
     /// What to do with an empty data directory.
     pub start: Start,
-    /// With [`Start::InitialPeers`]: until when this node may bootstrap a cluster. By default, it
-    /// may only if it has never belonged to a cluster: a node that belongs to one writes this into
-    /// a folder beside the data directory. Without these rules, nodes that lost all their disks
-    /// would begin a new cluster without the old state.
+    /// The time until which this node may bootstrap a cluster with [`Start::InitialPeers`]. With `None`, the default,
+    /// the node may bootstrap only if it has never belonged to a cluster. To know this, the node records its cluster in
+    /// a folder beside the data directory. Without these rules, nodes that lost all their disks would begin a new
+    /// cluster without the old state.
     pub bootstrap_until: Option<SystemTime>,
     /// How often a leader sends heartbeats. Default 50 ms.
     pub heartbeat_interval: Duration,
-    /// A follower that receives no heartbeat starts an election after a random time between these
-    /// two. Followers reject votes for the larger one after the last heartbeat. Default 200 ms, 400
-    /// ms.
+    /// The minimum and the maximum time after which a follower without heartbeats starts an election. The follower
+    /// chooses a random time in this range. After a heartbeat, a follower rejects candidates for the maximum time.
+    /// Default 200 ms and 400 ms.
     pub election_timeout: (Duration, Duration),
     /// A snapshot is taken after this many entries. Default 50,000.
     pub snapshot_after_entries: u64,
-    /// A snapshot is also taken after this many bytes of commands. Checked once a second. Default
-    /// 256 MiB.
+    /// A snapshot is also taken after this many bytes of commands. Checked once a second. Default 256 MiB.
     pub snapshot_after_bytes: u64,
-    /// Entries kept in the log behind a snapshot, for followers that lag slightly. Default 10,000.
+    /// How many entries stay in the log although a snapshot covers them, for followers that lag a little. Default
+    /// 10,000.
     pub keep_entries: u64,
-    /// If less space than this is free in the data directory, a leader transfers its leadership to
-    /// a voter with space. If there is none, it rejects proposals of
-    /// [`Priority::Normal`](crate::Priority::Normal) until a quarter more is free. Checked once a
-    /// second; 0 disables the check. Default 256 MiB: two write-ahead logs, two snapshots, and some
-    /// time to react.
+    /// If less space than this is free in the data directory, a leader transfers its leadership to a voter with enough
+    /// space. If there is no such voter, the leader rejects proposals of [`Priority::Normal`](crate::Priority::Normal)
+    /// until 1.25 times this space is free. Checked once a second. 0 disables the check. Default 256 MiB, which is
+    /// enough for two write-ahead logs, two snapshots, and some time to react.
     pub free_space_floor_bytes: u64,
-    /// Whether writes are synced. Any value but the default loses acknowledged writes.
+    /// Whether writes are synced. With any value except the default, acknowledged writes can be lost.
     pub sync: SyncPolicy,
 
-    /// The most proposals in flight at this node: its own until their outcome is known, and on the
-    /// leader those of all nodes until they are applied. Further ones fail immediately with
-    /// [`ProposeError::Overloaded`](crate::ProposeError::Overloaded). At least 1. Default 4096: at
-    /// ten thousand entries a second, the last one waits for less than half a second.
+    /// The maximum number of proposals in flight at this node. The node's own proposals count until their outcome is
+    /// known. On the leader, the proposals of all nodes count until they are applied. Further proposals fail
+    /// immediately with [`ProposeError::Overloaded`](crate::ProposeError::Overloaded). At least 1. Default 4096: at ten
+    /// thousand entries a second, the last proposal waits for less than half a second.
     pub max_in_flight_proposals: usize,
-    /// The most encoded bytes of proposals in flight. A larger proposal is admitted when nothing
-    /// else is in flight. At least 1. Default 16 MiB.
+    /// The maximum size of all encoded proposals in flight. A single larger proposal is admitted when nothing else is
+    /// in flight. At least 1. Default 16 MiB.
     pub max_in_flight_bytes: usize,
     /// How connections between peers are protected. Plaintext by default.
     pub security: PeerSecurity,
@@ -105,7 +104,7 @@ impl Config {
         }
     }
 
-    /// The same settings for openraft.
+    /// Converts these settings to the settings of openraft.
     pub(crate) fn to_openraft(&self, cluster: &str) -> Result<openraft::Config, String> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let (election_timeout_min, election_timeout_max) = (
@@ -117,18 +116,17 @@ impl Config {
             heartbeat_interval: millis(self.heartbeat_interval),
             election_timeout_min,
             election_timeout_max,
-            // Longer than a round of votes. Followers reject votes for that long anyway.
+            // This is longer than one round of voting. Followers reject candidates for this long anyway.
             quorum_loss_probe_interval: Some(2 * election_timeout_max),
             enable_pre_vote: Some(true),
-            // A restarted leader must win an election: its state machine may lag behind what it had
-            // applied.
+            // A restarted leader must win a new election, because its state may be older than before the restart.
             enable_leader_restore: Some(false),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
             // `consensus::log_retention` purges the log, because it knows which snapshots are being sent.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // Followers sync at the same time as the leader, not after its next loop.
+            // Send entries at once, not in openraft's next loop, so that the followers and the leader sync in parallel.
             broadcast_submitted_on_append: Some(true),
-            // A lagging follower gets a snapshot only if its entries are gone.
+            // A lagging follower gets a snapshot only if the entries that it needs were purged.
             replication_lag_threshold: u64::MAX,
             max_payload_entries: 4096,
             backoff: "20ms 40ms 80ms ...500ms".to_owned(),
@@ -141,7 +139,7 @@ impl Config {
 
 /// Whether written entries are synced before they are acknowledged.
 ///
-/// `Never` is for tests. The power-cut test must fail with it, or it proves nothing.
+/// `Never` is for tests. The power-cut test must fail with `Never`, which shows that the test detects lost writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncPolicy {
     /// Every batch is synced to disk before it is acknowledged.
@@ -149,8 +147,7 @@ pub enum SyncPolicy {
     Always,
     /// Nothing is synced. Acknowledged writes are lost when the machine stops.
     Never,
-    /// Entries are synced, but votes are only kept in memory. A restarted node may vote twice in
-    /// one term.
+    /// Entries are synced, but votes are only kept in memory. A restarted node may vote twice in one term.
     #[cfg(feature = "planted-bugs")]
     ForgetVotes,
 }
@@ -158,8 +155,8 @@ pub enum SyncPolicy {
 /// How peers' connections are protected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum PeerSecurity {
-    /// Unprotected: anyone who reaches the peer port can read and change the replicated state. For
-    /// loopback, and for networks that are trusted or encrypted otherwise.
+    /// Unprotected: anyone who reaches the peer port can read and change the replicated state. Use it on loopback, and
+    /// on networks that are trusted or encrypted in another way.
     #[default]
     Plaintext,
     /// TLS 1.3. Both sides present a certificate and check the other's against the same CA.
@@ -173,9 +170,9 @@ pub enum PeerSecurity {
 /// connects to (a DNS name or IP address among the subject alternative names). Certificates must
 /// allow both server and client authentication, or not restrict their use.
 ///
-/// Files are read again for every new connection and every few seconds, so a renewed certificate
-/// needs no restart. Open connections keep the old one. If new files cannot be used, the old
-/// certificates stay in use and an error is logged.
+/// Files are read again for every new connection and every few seconds, so a renewed certificate needs no restart. Open
+/// connections keep the old certificate. If the new files cannot be used, the old certificates stay in use, and an
+/// error is logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MutualTls {
     /// This node's certificate, with intermediate certificates if any.
@@ -189,7 +186,7 @@ pub struct MutualTls {
 /// Data in PEM or DER, at most 1 MiB.
 #[derive(Clone, Display, PartialEq, Eq)]
 pub enum Pem {
-    /// In a file, which is read again.
+    /// The path of a file. The file is read again regularly, so that changes take effect.
     #[display("{}", _0.display())]
     File(PathBuf),
     /// The data itself.
@@ -198,7 +195,7 @@ pub enum Pem {
 }
 
 impl fmt::Debug for Pem {
-    /// As [`Display`](fmt::Display): keys must not end up in logs.
+    /// Prints the same as [`Display`](fmt::Display), because keys must not appear in logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }

@@ -1,4 +1,5 @@
-//! The errors of this crate, sorted by what the caller may conclude from them.
+//! The errors of this crate. Each variant tells the caller what it may conclude, such as whether a proposal was
+//! applied.
 
 use std::fmt::Display;
 use std::io;
@@ -7,7 +8,7 @@ pub(crate) fn corrupt_data(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
-/// Says what an error is about.
+/// Puts `what`, such as the name of a file, before the message of an error.
 pub(crate) fn with_context(what: impl Display, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{what}: {error}"))
 }
@@ -22,7 +23,7 @@ pub enum StartError {
     /// Another process uses the data directory.
     #[error("the data directory {0} is in use by another process; stop that one first")]
     InUse(String),
-    /// The cluster was bootstrapped without this data directory, does not accept it, or removed it.
+    /// This node is no member: the cluster was bootstrapped without it, has rejected it, or has removed it.
     #[error("{0}")]
     NotAMember(String),
     /// A file, the log or a snapshot cannot be used.
@@ -33,7 +34,7 @@ pub enum StartError {
     Raft(String),
 }
 
-/// Why a proposal has no answer.
+/// Why a proposal has no response from the state machine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
@@ -48,8 +49,8 @@ pub enum ProposeError {
         /// The limit.
         limit: usize,
     },
-    /// Not applied: too many proposals of its priority are in flight, here or at the leader; see
-    /// [`Config`](crate::Config). Try again later.
+    /// Not applied: too many proposals are in flight for this priority, on this node or on the leader. Try again later.
+    /// [`Config`](crate::Config) has the limits.
     #[error("too many proposals are in flight; it was not applied, try again later")]
     Overloaded,
     /// Not applied: the leader's disk is nearly full, and so are those of the other voters; see
@@ -59,7 +60,7 @@ pub enum ProposeError {
     /// Not applied: it cannot be encoded.
     #[error("the command cannot be encoded ({0}); it was not applied")]
     Encoding(String),
-    /// A leader accepted it and its outcome is unknown: it may be applied later, or never.
+    /// The outcome is unknown. A leader may have accepted the proposal, so it may be applied now, later or never.
     #[error("the outcome is unknown: the proposal may have been applied, or may yet be")]
     Unknown,
 }
@@ -86,7 +87,7 @@ pub enum ReadError {
     /// No leader confirmed its leadership before the deadline.
     #[error("no leader confirmed its leadership before the deadline")]
     NoLeader,
-    /// This node did not apply far enough before the deadline.
+    /// This node did not apply the necessary entries before the deadline.
     #[error("this node did not catch up with the cluster before the deadline")]
     Behind,
 }

@@ -1,7 +1,6 @@
 //! Inspects a data directory that no node is using: what it contains, and whether it is intact.
 //!
-//! Takes the directory's lock and verifies every checksum. Never creates, changes or removes a
-//! file.
+//! Takes the directory's lock and verifies every checksum. Never creates, changes or removes a file.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -19,7 +18,7 @@ use crate::types::{ClusterId, Entry, LogId, NodeId, StoredMembership};
 /// Term and index of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogPosition {
-    /// The term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: u64,
     /// Its log index.
     pub index: u64,
@@ -43,14 +42,14 @@ pub struct VoteRecord {
     pub node: NodeId,
 }
 
-/// What the synced mark says was durable.
+/// The contents of the synced mark, a file that records how much of the log was synced to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncedMark {
     /// The term of the newest vote.
     pub vote_term: u64,
     /// Every entry below this index was synced.
     pub synced_below: u64,
-    /// One of its two slots is invalid: a write torn by a power cut, or damage.
+    /// Whether one of the mark's two copies is invalid, because a power cut interrupted a write, or because of damage.
     pub one_slot_spoiled: bool,
 }
 
@@ -68,7 +67,7 @@ pub struct SnapshotRecord {
 /// What a data directory holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
-    /// The node that it belongs to.
+    /// The node that the directory belongs to.
     pub node: NodeId,
     /// The node's cluster; `None` before the bootstrap.
     pub cluster: Option<ClusterId>,
@@ -82,24 +81,23 @@ pub struct Inspection {
     pub last: Option<LogPosition>,
     /// The last purged entry. A snapshot covers it.
     pub purged: Option<LogPosition>,
-    /// The last entry that this node knew to be committed. It may be older: it is written lazily.
+    /// The last entry that this node knew to be committed. The value may be out of date, because it is written lazily.
     pub committed: Option<LogPosition>,
-    /// `None` if there is no log yet, or the mark is damaged.
+    /// The synced mark. `None` if there is no log yet, or the mark is damaged.
     pub mark: Option<SyncedMark>,
-    /// `None` if there is none, or it is damaged.
+    /// The newest snapshot. `None` if there is no snapshot, or it is damaged.
     pub snapshot: Option<SnapshotRecord>,
-    /// The write-ahead log ends in a torn record, behind everything that the mark covers. Normal
-    /// after a crash.
+    /// Whether the write-ahead log ends in an incomplete record, after all synced data. This is normal after a crash.
     pub torn_tail: bool,
-    /// Why a node would refuse to start on it, one sentence each. Empty if no problem was found.
+    /// Why a node would refuse to start with this directory, one sentence for each problem. Empty if none was found.
     pub problems: Vec<String>,
 }
 
-/// Reads everything in `directory`, decodes every command, and restores the snapshot into a machine like
-/// `machine`. If it finds no problem, this build can start on the directory. Blocking.
+/// Reads everything in `directory`, decodes every command, and restores the snapshot with `machine.restore`. If the
+/// result lists no problem, this build can start with the directory. Blocking.
 ///
 /// # Errors
-/// [`StartError::InUse`] if a node is running on it. [`StartError::Storage`] if it is not a data
+/// [`StartError::InUse`] if a node is using the directory. [`StartError::Storage`] if the directory is not a data
 /// directory, cannot be read, or has a damaged identity.
 pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspection, StartError> {
     let mut command = |entry: &Entry| match &entry.payload {
@@ -114,11 +112,11 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
     inspect(directory, &mut state, &mut command)
 }
 
-/// Reads the state of the newest snapshot, with the last entry that it covers.
+/// A callback that gets the last entry that the newest snapshot covers, and a reader for the snapshot's state.
 type ReadState<'a> = dyn FnMut(Option<LogPosition>, &mut dyn Read) -> io::Result<()> + 'a;
 
-/// Verifies a data directory. First calls `state` with the newest snapshot, if any, and then `each` with every entry in
-/// the log, also with those that the snapshot covers.
+/// Verifies a data directory. First calls `state` with the newest snapshot, if any. Then calls `each` with every entry
+/// in the log, including the entries that the snapshot covers.
 pub(crate) fn inspect(
     directory: &Path,
     state: &mut ReadState<'_>,

@@ -26,8 +26,8 @@
 //!
 //! `examples/counter.rs` is a complete replicated counter: `cargo run --release --example counter`.
 //!
-//! This is the only crate of Palisade that uses openraft and RocksDB, and neither appears in its
-//! public API. It knows nothing about locks, HTTP or wall clocks.
+//! This is the only crate of Palisade that uses openraft and RocksDB, and neither appears in its public API. This crate
+//! knows nothing about locks, HTTP or wall clocks.
 #![forbid(unsafe_code)]
 
 mod cluster;

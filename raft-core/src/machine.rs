@@ -1,5 +1,4 @@
-//! What a user of this crate implements: the replicated state machine, and optionally a clock for
-//! it.
+//! The traits that a user of this crate implements: the replicated state machine, and optionally a clock for it.
 //!
 //! Nothing here touches a log, a file or a socket.
 
@@ -14,11 +13,11 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::error::corrupt_data;
 use crate::types::{LogId, Proposal, ProposalId};
 
-/// A command's place in the log, and the stamp of its leader.
+/// A command's position in the log, and the stamp that the leader gave to its entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct EntryContext {
-    /// The entry's log index. It rises from entry to entry, with gaps: membership changes and a new
-    /// leader's first entry take indexes too. The commands of one entry share it.
+    /// The entry's log index, which all commands of the entry share. The state machine sees gaps between indexes,
+    /// because membership changes and a new leader's first entry also use indexes.
     pub index: u64,
     /// The command's number in its entry, from 0.
     pub ordinal: u32,
@@ -28,10 +27,9 @@ pub struct EntryContext {
     pub stamp: u64,
 }
 
-/// How much of a node's capacity for proposals in flight a proposal may use. Each priority has a
-/// share, an eighth of the capacity or more, that the ones above it in this list cannot take.
+/// Decides which proposals a node rejects when too many are in flight. It never changes the order of proposals.
 ///
-/// Under overload it decides which proposals are rejected. It never changes their order.
+/// `Normal` can use three quarters of the node's capacity, `High` seven eighths, and `Critical` the whole capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Priority {
     /// Ordinary work. Rejected first.
@@ -45,7 +43,7 @@ pub enum Priority {
 
 /// A deterministic failure of [`StateMachine::apply`]. It stops this node before replicas diverge.
 ///
-/// A refusal that a client should see is a `Response` instead.
+/// To refuse a command in a way that a client should see, return a `Response` instead.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the state machine failed: {0}")]
 pub struct MachineError(pub String);
@@ -74,38 +72,35 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
         command: Self::Command,
     ) -> Result<Self::Response, MachineError>;
 
-    /// The priority of a command. The node that proposes the command asks for it.
-    /// [`Priority::Normal`] by default.
+    /// Returns the priority of a command. Called on the node that proposes the command. [`Priority::Normal`] by
+    /// default.
     fn priority(_command: &Self::Command) -> Priority {
         Priority::Normal
     }
 
-    /// A command that the leader commits before it transfers its leadership, for state that only a
-    /// leader advances, such as a clock. None by default.
+    /// Returns a command that the leader commits before it transfers its leadership. Use it for state that only the
+    /// leader advances, such as a clock. `None` by default.
     fn before_handover(&self) -> Option<Self::Command> {
         None
     }
 
-    /// Takes a consistent view of the state. It must be cheap (persistent data structures, or a
-    /// small state), because no command is applied meanwhile. The returned writer runs later, on
-    /// another thread.
+    /// Captures the current state for a snapshot. This must be fast, because no command is applied meanwhile: use
+    /// persistent data structures, or keep the state small. The returned writer runs later, on another thread.
     fn freeze(&self) -> SnapshotWriter;
 
-    /// Builds the machine that `snapshot` describes. `self` is the machine that will be replaced,
-    /// for side channels that outlive a state. Reads of `self` continue until the new machine takes
-    /// its place. Fails if the bytes are not a snapshot of this machine. The node then stops and
-    /// reports it.
+    /// Builds the machine that `snapshot` describes. `self` is the machine that will be replaced: copy from it whatever
+    /// is not part of the state, such as channels. Reads of `self` continue until the new machine replaces it. Fails if
+    /// the bytes are not a snapshot of this machine. The node then stops and reports the error.
     fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self>;
 }
 
-/// Stamps entries on the leader, in log order. This is how time gets into a log.
+/// Gives each entry a number, its *stamp*, on the leader and in log order. Use it to put the time into the log.
 ///
-/// Only the leader's proposer task calls it. An entry is complete before it is stamped. If the
-/// leadership for which it was stamped has ended, it is stamped again or rejected.
+/// Only the leader's proposer task calls the stamper, after it has collected all commands of an entry. If the node
+/// loses its leadership after that, the commands get a new stamp or are rejected.
 pub trait Stamper: Send + 'static {
-    /// Time has passed that must not count: this node has just become the leader and applied its
-    /// first entry, or nothing was committed for a second. Continue from what the applied state
-    /// says.
+    /// Tells the stamper to continue from the applied state, because time has passed that must not count. Called when
+    /// this node has become the leader and applied its first entry, and when nothing was committed for a second.
     fn rebase(&mut self);
 
     /// Returns the stamp of the next entry.
@@ -157,14 +152,14 @@ pub(crate) fn decode_command<M: StateMachine>(
     })
 }
 
-/// The response of an erased machine. [`Node::propose`](crate::Node::propose) restores its type.
+/// The response of an [`ErasedMachine`]. [`Node::propose`](crate::Node::propose) restores its type.
 pub(crate) type ErasedResponse = Box<dyn Any + Send>;
 
-/// Replaces the machine by a restored one and returns the old one, which may take long to drop.
+/// Replaces the machine by the restored machine. Returns the old machine, because dropping it may take long.
 pub(crate) type Replacement = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 
-/// A [`StateMachine`] without its types. Everything behind [`Node`](crate::Node) uses it, so that
-/// openraft is compiled once, in this crate, and not again in every crate that names a machine.
+/// A [`StateMachine`] without its type parameters. All code inside [`Node`](crate::Node) uses this trait, so that
+/// openraft is compiled only in this crate, and not again in every crate that has a state machine.
 pub(crate) trait ErasedMachine: Send + Sync {
     fn apply(&self, entry: EntryContext, command: &[u8]) -> io::Result<ErasedResponse>;
     fn before_handover(&self) -> postcard::Result<Option<Vec<u8>>>;

@@ -1,4 +1,4 @@
-//! The members of a group: types for the public API and the wire between peers.
+//! Types that describe the members of a group, for the public API and for messages between peers.
 //!
 //! The leader decides about changes in `cluster/membership_rules.rs`.
 
@@ -45,15 +45,15 @@ impl FromStr for MembershipVersion {
     }
 }
 
-/// The members of a group and its voters. Its encoding is a wire format.
+/// The members of a group and its voters. Its encoding is part of the peer protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The entry that holds it; `None` on a node that has not received any.
+    /// The log entry that contains this membership. `None` on a node that has not received a membership yet.
     pub version: Option<MembershipVersion>,
     /// Whether that entry is known to be committed. If not, a change is in progress.
     pub committed: bool,
-    /// The voters: one set, or the old and the new set while the voters are changing. The
-    /// membership is then *joint*: every decision needs a majority of each set.
+    /// The voters. Normally this is one set. While the voters are changing, there are two sets, the old and the new.
+    /// The membership is then *joint*: every decision needs a majority of each set.
     pub voters: Vec<BTreeSet<NodeId>>,
     /// Every member, learners included.
     pub members: BTreeMap<NodeId, Member>,
@@ -81,26 +81,26 @@ impl Membership {
         self.voters.len() > 1
     }
 
-    /// Whether this node is a voter, in either set while joint.
+    /// Whether `node` is a voter. In a joint membership, either set counts.
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.voters.iter().any(|voters| voters.contains(&node))
     }
 
-    /// Whether this node is a member, as a voter or a learner.
+    /// Whether `node` is a member, as a voter or a learner.
     pub fn contains(&self, node: NodeId) -> bool {
         self.members.contains_key(&node)
     }
 
-    /// The voters after the change in progress, or the current ones.
+    /// The voters after the change in progress. Without such a change, the current voters.
     pub(crate) fn goal(&self) -> BTreeSet<NodeId> {
         self.voters.last().cloned().unwrap_or_default()
     }
 }
 
-/// A membership change. Its encoding is a wire format: append-only.
+/// A membership change. Its encoding is part of the peer protocol: add variants only at the end.
 ///
-/// Every change can be repeated. It does nothing if it is already in effect, and finishes the
-/// change if that was interrupted.
+/// Every change can be repeated. If the change is already in effect, the repetition does nothing. If the change was
+/// interrupted, the repetition finishes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipChange {
     /// Add a node as a learner: it receives the log and does not vote.
@@ -123,7 +123,7 @@ pub enum MembershipChange {
     },
     /// Replace a voter by a learner that has caught up, in one joint change.
     Replace {
-        /// The voter; usually one that is dead.
+        /// The voter to remove, usually because it is dead.
         old: NodeId,
         /// The learner.
         new: NodeId,
@@ -153,16 +153,16 @@ pub enum MemberField {
     ServiceAddress,
 }
 
-/// Why the membership or the leader did not change. Its encoding is a wire format: append-only.
+/// Why a membership change or leadership transfer failed. Part of the peer protocol: add variants only at the end.
 ///
-/// All but [`MembershipError::Unknown`] mean that this call changed nothing.
+/// Every error except [`MembershipError::Unknown`] means that this call changed nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MembershipError {
     /// No leader with a quorum accepted the call before its deadline.
     #[error("no leader with a quorum took the call before its deadline; nothing was changed")]
     NoLeader,
-    /// The change may have been made, or may still be.
+    /// The change may have been made, or may still be made later.
     #[error(
         "the outcome is unknown: the change may have been made, or may yet be; read the membership, \
          and repeat the call if it is not as wanted"
@@ -212,7 +212,7 @@ pub enum MembershipError {
     Lagging {
         /// The member.
         node: NodeId,
-        /// Entries in the leader's log that it is not known to have.
+        /// How many entries of the leader's log the member has not confirmed. `None` if it has not answered yet.
         lag_entries: Option<u64>,
         /// The limit.
         limit: u64,
@@ -284,7 +284,7 @@ pub enum MembershipError {
     Raft(String),
 }
 
-/// A request about the membership, from one node to another. A wire format: append-only.
+/// A request about the membership. Its encoding is part of the peer protocol: add variants only at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum MembershipRequest {
     Change {
@@ -292,7 +292,7 @@ pub(crate) enum MembershipRequest {
         /// The version that the caller's decision is based on.
         expected: Option<MembershipVersion>,
     },
-    /// Transfer leadership to this voter, or to the one with the longest log.
+    /// Transfer leadership to `to`, or to the voter with the longest log if `to` is `None`.
     TransferLeadership { to: Option<NodeId> },
     /// Return the newest membership that this node knows to be committed.
     Committed,
@@ -308,7 +308,7 @@ pub(crate) struct ForwardedRequest {
     pub may_forward: bool,
 }
 
-/// The response to a [`MembershipRequest`]. A wire format: append-only.
+/// The response to a [`MembershipRequest`]. Part of the peer protocol: add variants only at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum MembershipReply {
     Membership(Membership),
@@ -318,7 +318,7 @@ pub(crate) enum MembershipReply {
 }
 
 impl MembershipReply {
-    /// The reply to a request for a membership.
+    /// Returns the membership in this reply, or the error.
     pub fn membership(self) -> Result<Membership, MembershipError> {
         match self {
             Self::Membership(membership) => Ok(membership),

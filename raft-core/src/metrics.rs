@@ -1,10 +1,9 @@
 //! The metrics of this crate: names, units and meanings.
 //!
-//! They use the [`metrics`](https://docs.rs/metrics) facade. Install a recorder before the first
-//! [`Node::start`](crate::Node::start), or nothing is recorded. Events are counted where they
-//! happen. One task of each node updates the gauges four times a second. Labels name peers,
-//! outcomes and phases, never the contents of a command. Several nodes in one process share one set
-//! of metrics.
+//! The metrics use the [`metrics`](https://docs.rs/metrics) facade. Install a recorder before the first
+//! [`Node::start`](crate::Node::start), or nothing is recorded. Events are counted where they happen. One task of each
+//! node updates the gauges four times a second. Labels name peers, outcomes and phases, never the contents of a
+//! command. Several nodes in one process share one set of metrics.
 
 use std::time::{Duration, Instant};
 
@@ -113,7 +112,7 @@ pub(crate) fn record_sync(took: Duration, entries: usize, bytes: usize) {
     histogram!(LOG_SYNC_BYTES).record(bytes as f64);
 }
 
-/// Creates the counters of all outcomes, so that the first one of each is seen as an increase.
+/// Creates the counter of each outcome with the value 0, so that monitoring sees the first event as an increase.
 pub(crate) fn register_outcomes() {
     for outcome in [
         "applied",
@@ -140,7 +139,7 @@ pub(crate) fn count_outcome<T>(result: &Result<T, ProposeError>) {
     counter!(PROPOSALS, "outcome" => outcome).increment(1);
 }
 
-/// Rejected proposals, in the order of [`Priority`](crate::Priority).
+/// Returns the counters of rejected proposals, in the order of [`Priority`](crate::Priority).
 pub(crate) fn refusal_counters() -> [Counter; 3] {
     ["normal", "high", "critical"].map(|name| counter!(ADMISSION_REFUSALS, "priority" => name))
 }
@@ -149,8 +148,8 @@ pub(crate) fn count_failed_connection(peer: NodeId) {
     counter!(CONNECTION_FAILURES, "peer_id" => peer.to_string()).increment(1);
 }
 
-/// Progress of one snapshot being built, sent or received. Only a [`finished`](Self::finish) one
-/// counts as the last snapshot.
+/// Reports the progress of a snapshot that is being built, sent or received. The metrics of the last snapshot change
+/// only when [`finish`](Self::finish) is called.
 #[derive(Debug)]
 pub(crate) struct SnapshotProgress {
     phase: &'static str,
@@ -162,7 +161,7 @@ pub(crate) struct SnapshotProgress {
 
 #[expect(clippy::cast_precision_loss, reason = "exact up to 8 PiB")]
 impl SnapshotProgress {
-    /// `phase` is a label of the metrics: build, send or receive. `peer` is who receives it.
+    /// `phase` is a label of the metrics: build, send or receive. `peer` is the receiver of a snapshot that is sent.
     pub fn begin(phase: &'static str, peer: Option<NodeId>, total_bytes: u64) -> Self {
         let mut labels = vec![("phase", phase.to_owned())];
         labels.extend(peer.map(|peer| ("peer_id", peer.to_string())));

@@ -1,5 +1,5 @@
-//! Abstracts what the parts of a node that also run in simulation need: tasks, time, channels and a
-//! place for blocking work.
+//! Lets the same code run in production and in the simulation. A [`Runtime`] provides tasks, time, channels and a place
+//! for blocking work.
 //!
 //! Production uses tokio. The simulation uses one thread and virtual time.
 
@@ -10,7 +10,7 @@ use openraft::{AsyncRuntime, Instant};
 
 use crate::error::StartError;
 
-/// A runtime. It has no data, so that types can carry it as a parameter.
+/// A runtime. It has no data, and is only used as a type parameter.
 pub(crate) trait Runtime: Copy + Default + Debug + Ord + Send + Sync + 'static {
     /// Tasks, timers and channels, as openraft defines them.
     type Async: AsyncRuntime;
@@ -26,8 +26,8 @@ pub(crate) type InstantOf<R> = <<R as Runtime>::Async as AsyncRuntime>::Instant;
 
 /// Returns the output of `future`, or `None` at `deadline`.
 ///
-/// openraft's own timeouts are types that name the future. The compiler cannot prove that such a
-/// type is `Send` if the future borrows something.
+/// openraft's own timeout is not used, because its type contains the type of the future. If the future borrows
+/// something, the compiler cannot prove that such a type is `Send`.
 pub(crate) async fn timeout_at<R: Runtime, F: Future>(
     deadline: InstantOf<R>,
     future: F,
@@ -39,7 +39,7 @@ pub(crate) async fn timeout_at<R: Runtime, F: Future>(
     }
 }
 
-/// Production.
+/// The runtime of production.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Tokio;
 

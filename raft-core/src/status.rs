@@ -13,10 +13,11 @@ pub(crate) type Metrics<R = Tokio> = openraft::RaftMetrics<TypeConfig<R>>;
 pub(crate) type MetricsReceiver<R = Tokio> =
     openraft::type_config::alias::WatchReceiverOf<TypeConfig<R>, Metrics<R>>;
 
-/// A node that has not been heard for this long may be gone. A leader without a quorum of others names no leader.
+/// A node that sends nothing for this long may be gone. A leader that no quorum answers for this long reports no
+/// leader.
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 
-/// A node's role in the group. Its encoding is a wire format: append-only.
+/// A node's role in the group. Its encoding is part of the peer protocol: add variants only at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// The leader of its term.
@@ -54,15 +55,14 @@ impl Role {
     }
 }
 
-/// The progress of one node, as it reports it. Its encoding is a wire format.
+/// The progress of one node, as the node itself reports it. Its encoding is part of the peer protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeProgress {
     /// Its role.
     pub role: Role,
     /// The newest term it knows.
     pub term: u64,
-    /// The leader of that term, as far as it knows. A leader that has not heard from a quorum for a
-    /// second names nobody.
+    /// The leader of that term, as far as the node knows. `None` on a leader that no quorum has answered for a second.
     pub leader: Option<NodeId>,
     /// The last index in its log; `None` while the log is empty.
     pub last_log_index: Option<u64>,
@@ -79,8 +79,8 @@ pub struct NodeProgress {
     // Nodes of older builds do not send it.
     #[serde(deserialize_with = "default_if_absent")]
     pub low_on_space: bool,
-    /// The members to which it cannot open connections. If they can open connections to it, it reaches them through
-    /// those.
+    /// The members to which the node cannot open connections. The node may still reach such a member through a
+    /// connection that the member has opened.
     // Nodes of older builds do not send it.
     #[serde(deserialize_with = "default_if_absent")]
     pub cannot_connect_to: Vec<NodeId>,
@@ -99,12 +99,11 @@ pub struct MemberStatus {
     pub node: NodeId,
     /// Name and addresses.
     pub member: Member,
-    /// Whether it is a voter or a learner.
+    /// `true` for a voter, `false` for a learner.
     pub voter: bool,
-    /// How far it lags behind the leader's log, in entries. Only the leader knows, once the member
-    /// has answered.
+    /// By how many entries the member lags behind the leader. Known only on the leader, after the member has answered.
     pub lag_entries: Option<u64>,
-    /// Whether the leader has heard from it within a second. Only the leader knows.
+    /// Whether the leader has heard from the member within the last second. Known only on the leader.
     pub heard: Option<bool>,
 }
 
@@ -123,8 +122,8 @@ pub struct Status {
     pub failure: Option<String>,
 }
 
-/// The leader, as far as the node knows. A leader without recent answers of a quorum may be deposed, and
-/// names nobody.
+/// Returns the leader, as far as the node knows. Returns `None` on a leader that no quorum has answered recently,
+/// because the other nodes may have elected a new leader.
 pub(crate) fn leader<R: Runtime>(metrics: &Metrics<R>) -> Option<NodeId> {
     let is_alone = || metrics.membership_config.membership().voter_ids().count() == 1;
     let lost_quorum = metrics.state.is_leader()

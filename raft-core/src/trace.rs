@@ -1,8 +1,8 @@
 //! Records how long each step of a proposal took, as spans of `tracing`.
 //!
-//! The node that makes a proposal has the spans `wait for a leader` and `propose`, which belong to the caller's span.
-//! The leader has `leader: queue`, `leader: replicate` and `leader: apply`. If the proposal has a [`TraceContext`],
-//! these name it in their field `traceparent`, because the caller's span may be on another node.
+//! The node that makes a proposal records the spans `wait for a leader` and `propose`, under the caller's span. The
+//! leader records `leader: queue`, `leader: replicate` and `leader: apply`. The caller's span may be on another node.
+//! So if the proposal has a [`TraceContext`], the leader's spans contain that context in their field `traceparent`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tracing::{Span, info_span};
 
 /// Which trace a proposal belongs to. Part of the peer protocol.
 ///
-/// Its text is the W3C header `traceparent` of a trace that is recorded.
+/// It is displayed like the W3C header `traceparent`, with the flag that says that the trace is recorded.
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, Serialize, Deserialize)]
 #[display("00-{trace_id:032x}-{span_id:016x}-01")]
 pub struct TraceContext {
@@ -38,9 +38,9 @@ pub struct TracedStep {
     pub index: Option<u64>,
 }
 
-/// Receives the steps of proposals that have a [`TraceContext`], at their end. It must not block.
+/// Receives each step of a proposal with a [`TraceContext`] when the step ends. A tracer must not block.
 ///
-/// For programs that do not subscribe to the spans, which contain the same information.
+/// Use it in programs that do not subscribe to the spans. The spans contain the same information.
 pub trait Tracer: fmt::Debug + Send + Sync + 'static {
     /// Records a step that ends now.
     fn record(&self, step: TracedStep);
@@ -53,7 +53,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Tells the [`Tracer`], if there is one, about a step that ends when the result is dropped.
+    /// Begins a step. When the result is dropped, the step ends and is reported to the [`Tracer`], if there is one.
     pub fn report(&self, name: &'static str) -> Option<Report> {
         let step = TracedStep {
             context: self.context?,
@@ -66,7 +66,7 @@ impl Trace {
     }
 }
 
-/// Tells a [`Tracer`] about a step.
+/// Reports a step to a [`Tracer`] when it is dropped.
 pub(crate) struct Report {
     tracer: Arc<dyn Tracer>,
     step: TracedStep,
@@ -78,7 +78,7 @@ impl Drop for Report {
     }
 }
 
-/// The current step of a proposal on the leader. It ends when this is dropped.
+/// The current step of a proposal on the leader. The step ends when this value is dropped.
 pub(crate) struct LeaderStep {
     trace: Trace,
     /// The caller's span, if the proposal has no context.

@@ -1,5 +1,4 @@
-//! Types that the whole crate shares: ids, members, proposals, and the type configuration of
-//! openraft.
+//! Types that the whole crate shares: ids, members, proposals, and the type configuration of openraft.
 //!
 //! Proposals carry commands as bytes, so that the log, the network and openraft are not generic
 //! over the state machine.
@@ -18,8 +17,8 @@ use crate::trace::LeaderStep;
 
 /// Identifies one node for the life of its data directory: 48 random bits.
 ///
-/// A wiped directory gets a new id, so a node that lost its vote and log cannot vote as the old
-/// one. People see the member's `name`.
+/// An erased directory gets a new id, so a node that has lost its vote and log cannot vote under its old id. People see
+/// the member's `name` instead of the id.
 #[derive(
     Clone,
     Copy,
@@ -100,14 +99,14 @@ pub(crate) struct NodeIdentity {
     pub cluster: ClusterId,
 }
 
-/// Keys and frames include the group, so that several Raft groups can share a log and a connection
-/// later. There is only one now.
+/// The id of the Raft group, of which there is only one. Log keys and frames include the id, so that several groups can
+/// later share a log and a connection.
 pub(crate) const GROUP: u32 = 0;
 
 /// Identifies a proposal: the node that received it, and a number unique within that process.
 ///
-/// The node recognises its own proposals in its own apply. So it learns the outcome even if the
-/// leader has died.
+/// When the node applies an entry, it recognises its own proposals by this id. So the node learns their outcome even if
+/// the leader has died.
 #[derive(Clone, Copy, Debug, Default, Display, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[display("{node}/{sequence}")]
 pub(crate) struct ProposalId {
@@ -117,8 +116,8 @@ pub(crate) struct ProposalId {
 
 /// The application data of one log entry: one command, or several with the same stamp.
 ///
-/// Its encoding is a disk format and part of the peer protocol. Several commands are packed into
-/// `command` under an id that no proposal has.
+/// Its encoding is a disk format and part of the peer protocol. If there are several commands, `command` contains all
+/// of them, `id.node` is [`SEVERAL`], and `id.sequence` is their number.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub id: ProposalId,
@@ -127,7 +126,7 @@ pub(crate) struct Proposal {
     pub command: Bytes,
 }
 
-/// Marks an entry with several commands. Node ids have 48 bits.
+/// Marks an entry with several commands. No node has this id, because node ids have 48 bits.
 const SEVERAL: NodeId = NodeId(u64::MAX);
 
 impl Proposal {
@@ -203,7 +202,7 @@ impl fmt::Display for Proposal {
 ///
 /// If it is dropped without a call, the outcome is unknown.
 pub(crate) struct Callback<T> {
-    /// The steps of the proposals in the entry that are traced.
+    /// The current step of each traced proposal in the entry.
     pub traced: Vec<LeaderStep>,
     pub call: Box<dyn FnOnce(T) + Send>,
 }
@@ -230,7 +229,7 @@ pub(crate) struct TypeConfig<R = Tokio>(PhantomData<R>);
 
 impl<R: Runtime> openraft::RaftTypeConfig for TypeConfig<R> {
     type D = Proposal;
-    // `apply` sends responses to the proposals (see `consensus::pending`), not openraft.
+    // openraft carries no responses: `apply` delivers them itself, through `consensus::pending`.
     type R = ();
     type NodeId = NodeId;
     type Node = Member;

@@ -1,7 +1,6 @@
-//! Checks that the public API of this crate names no type of openraft or RocksDB, so that either
-//! can be replaced.
+//! Checks that the public API of this crate names no type of openraft or RocksDB, so that either can be replaced.
 
-/// What is public, with types as the compiler resolves them. `scripts/interfaces` fails if something is missing here.
+/// The list of public items, with their types as the compiler resolves them. `scripts/interfaces` keeps it complete.
 const PUBLIC: &str = include_str!("../../tests/interfaces/rust.txt");
 
 #[test]

@@ -7,13 +7,13 @@ use rustls::server::ParsedCertificate;
 /// Why a file has no usable certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidCertificates {
-    /// Binary, but no certificate.
+    /// The file is binary, but is not a certificate.
     #[error("is neither PEM nor a certificate in DER; convert it with openssl")]
     Binary,
-    /// PKCS#7.
+    /// The file is in the format PKCS#7.
     #[error("is PKCS#7 and not PEM; convert it with `openssl pkcs7 -print_certs`")]
     Pkcs7,
-    /// Text without a certificate.
+    /// The file is text without a certificate.
     #[error("holds no PEM certificate")]
     Missing,
     /// At least one certificate cannot be read.
@@ -21,10 +21,10 @@ pub enum InvalidCertificates {
     Damaged,
 }
 
-/// Reads the certificates in a file's content: PEM, or one in DER.
+/// Reads the certificates in a file's content: any number in PEM, or one certificate in DER.
 ///
 /// # Errors
-/// If there is none, or one is damaged.
+/// Fails if there is no certificate, or if a certificate is damaged.
 pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, InvalidCertificates> {
     if is_der(content) {
         let certificate = CertificateDer::from(content.to_vec());
@@ -40,7 +40,7 @@ pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Inva
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) if pem.contains("BEGIN PKCS7") => Err(InvalidCertificates::Pkcs7),
         Ok(_) => Err(InvalidCertificates::Missing),
-        // The parser's errors quote the file.
+        // The parser's error is dropped, because it quotes the file, which could be secret.
         Err(_) => Err(InvalidCertificates::Damaged),
     }
 }
@@ -53,8 +53,8 @@ pub fn is_der(content: &[u8]) -> bool {
     content.first() == Some(&SEQUENCE) && !has_begin()
 }
 
-/// Puts the begin and the end of each section on lines of their own, also where line breaks were lost or are written as
-/// `\n`, and removes what is not ASCII: byte-order marks, and half of each character in UTF-16.
+/// Repairs PEM text. Puts each `BEGIN` and `END` marker on its own line, even if line breaks were lost or are written
+/// as `\n`. Removes zero bytes and bytes that are not ASCII, which drops byte-order marks and turns UTF-16 into ASCII.
 pub fn tidy_pem(content: &[u8]) -> String {
     let ascii = content.iter().filter(|byte| (1..=127).contains(*byte));
     let text: String = ascii.map(|byte| char::from(*byte)).collect();

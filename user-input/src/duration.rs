@@ -5,26 +5,26 @@ use std::time::Duration;
 use crate::unquote;
 
 /// The longest allowed duration, a year, so that sums of durations cannot overflow.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 3_600);
+const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// Reads a duration. A number without a unit is in seconds, as for flock(1) and sleep(1).
 ///
 /// # Errors
-/// Says what was expected.
+/// Returns a message that says what was expected.
 pub fn duration(text: &str) -> Result<Duration, &'static str> {
     let text = unquote(text);
     let is_number = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.'));
     // `.5` is 0.5.
     let zero = if text.starts_with('.') { "0" } else { "" };
     let unit = if is_number { "s" } else { "" };
-    // The library takes `M` for a month, and people for a minute.
+    // Reject `M`: humantime reads it as a month, but people mean a minute.
     let duration = if text.contains('M') {
         None
     } else {
         humantime::parse_duration(&format!("{zero}{text}{unit}")).ok()
     };
     match duration {
-        Some(duration) if duration > LONGEST => Err("too long: at most a year"),
+        Some(duration) if duration > MAX_DURATION => Err("too long: at most a year"),
         Some(duration) => Ok(duration),
         None => Err(
             "expected a number and a unit (ms, s, m, h, d), such as 500ms, 15s or 2m; without a unit, it is in seconds",

@@ -1,8 +1,8 @@
-//! Reads text, paths, lists, durations and certificates as people type and save them: with quotes, byte-order marks, in
-//! UTF-16, or with line ends of another system. [`printable`] shows users' text on a terminal. `tests/inputs/README.md`
-//! says which forms all programs and clients accept.
+//! Reads text, paths, lists, durations and certificates as people type and save them: with quotes, with byte-order
+//! marks, in UTF-16, or with line ends of another system. [`printable`] makes text from users safe to show on a
+//! terminal. `tests/inputs/README.md` says which forms all programs and clients accept.
 //!
-//! No error quotes a file, because it could be a secret.
+//! Error messages never quote a file, because the file could contain a secret.
 
 mod certificates;
 mod duration;

@@ -1,9 +1,9 @@
-//! Users' text on a terminal.
+//! Makes text from users safe to show on a terminal.
 
 use std::borrow::Cow;
 
-/// Whether a terminal obeys a character, hides it, or changes the direction of writing. With the latter two, a name can look
-/// like another.
+/// Whether a character controls the terminal, is invisible, or changes the direction of writing. With the last two
+/// kinds, a name can look like a different name.
 pub fn is_hidden(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
@@ -15,7 +15,7 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     printable_except(text, |_| false)
 }
 
-/// As [`printable`], without those for which `is_kept` is true.
+/// Like [`printable`], but does not escape the characters for which `is_kept` returns `true`.
 pub fn printable_except(text: &str, is_kept: impl Fn(char) -> bool) -> Cow<'_, str> {
     let is_escaped = |c: char| is_hidden(c) && !matches!(c, '\n' | '\t') && !is_kept(c);
     if !text.contains(is_escaped) {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// A file in an encoding that cannot be told from others.
+/// The error for a file that is neither UTF-8 nor UTF-16 with a byte-order mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is not in UTF-8; save it in this encoding")]
 pub struct NotText;
@@ -14,10 +14,10 @@ pub struct NotText;
 /// Decodes UTF-8 or UTF-16, and removes the byte-order mark.
 ///
 /// # Errors
-/// If the content is neither.
+/// Fails if the content is neither UTF-8 nor UTF-16 with a byte-order mark.
 pub fn decode_text(content: &[u8]) -> Result<Cow<'_, str>, NotText> {
     let from_utf_16 = |units: &[u8], decode: fn([u8; 2]) -> u16| {
-        // Who reads only the first line of a stream may get half of its line break.
+        // Ignore an odd last byte: a caller that reads only the first line may get half of the line break.
         let units = units.as_chunks().0.iter().copied().map(decode);
         let text: Result<String, _> = char::decode_utf16(units).collect();
         text.map(Cow::Owned).map_err(|_| NotText)
@@ -32,8 +32,8 @@ pub fn decode_text(content: &[u8]) -> Result<Cow<'_, str>, NotText> {
     }
 }
 
-/// Removes spaces, a byte-order mark and one pair of quotes around a value. `docker --env-file` keeps quotes, and files from
-/// Windows have carriage returns.
+/// Removes white space, a byte-order mark and one pair of quotes around a value. This is needed because `docker
+/// --env-file` keeps quotes, and files from Windows have carriage returns.
 pub fn unquote(text: &str) -> &str {
     let text = trim_spaces(text);
     let inside = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
@@ -51,10 +51,10 @@ pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(is_separator).filter(|part| !part.is_empty())
 }
 
-/// Removes the quotes around a path, unless a file has them in its name.
+/// Removes the quotes around a path, unless a file exists whose name includes the quotes.
 ///
 /// # Errors
-/// If the path begins with `~`, which only shells replace, and there is no such folder.
+/// Fails if the path begins with `~` and does not exist. Only shells replace `~` by the home directory.
 pub fn path(path: &Path) -> Result<PathBuf, String> {
     let unquoted = match path.to_str().map(unquote) {
         Some(unquoted) if !unquoted.is_empty() && !path.exists() => Path::new(unquoted),

@@ -1,4 +1,4 @@
-//! Reads durations and files with CAs as `tests/inputs/` has them for all programs.
+//! Tests the reading of durations and CA files with the tables in `tests/inputs/`, which all programs share.
 
 #![allow(clippy::unwrap_used, reason = "a test may crash: that is how it fails")]
 

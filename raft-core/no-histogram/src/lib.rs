@@ -1,14 +1,14 @@
-//! Replaces the crate `base2histogram` for openraft, which measures itself with it.
+//! Replaces the crate `base2histogram`, in which openraft records its own statistics.
 //!
-//! Nothing reads these measurements here. The original prepares tables for them that take 30 MB in every process, more
-//! than half of an idle node. `[patch.crates-io]` in the workspace's `Cargo.toml` chooses this crate.
+//! Palisade never reads these statistics. The original crate prepares tables that take 30 MB in every process, more
+//! than half the memory of an idle node. `[patch.crates-io]` in the workspace's `Cargo.toml` chooses this crate.
 
 #![forbid(unsafe_code)]
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Forgets what it records.
+/// A histogram that stores nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
@@ -27,7 +27,7 @@ impl<T> Histogram<T> {
     }
 }
 
-/// Only zeros.
+/// Statistics whose values are always zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "they are zeros")]
 pub struct PercentileStats {

@@ -1,4 +1,4 @@
-//! Replaces the crate `chrono-tz`, which `display-more` depends on for openraft, and never uses.
+//! Replaces the crate `chrono-tz`. openraft depends on it through `display-more`, which never uses it.
 //!
 //! The original compiles 11 more crates to make tables of all time zones. `[patch.crates-io]` in the workspace's
 //! `Cargo.toml` chooses this crate.

@@ -1,9 +1,8 @@
 //! Writes backups of a whole group, and makes new clusters from them.
 //!
-//! A backup is a checksummed file with a consistent state and its origin. Any node can write one
-//! while the group runs ([`Node::backup`](crate::Node::backup)). A restore always creates a **new**
-//! cluster: the old one may still be running somewhere, and the backup lacks what it acknowledged
-//! later.
+//! A backup is a checksummed file with a consistent state and its origin. Any node can write a backup while the group
+//! runs ([`Node::backup`](crate::Node::backup)). A restore always creates a **new** cluster, for two reasons: the old
+//! cluster may still be running somewhere, and the backup lacks what the old cluster acknowledged later.
 //!
 //! A restore works offline. It creates an ordinary data directory with the state as a snapshot.
 
@@ -25,30 +24,29 @@ use crate::types::{ClusterId, LogId, Member, NodeId, SnapshotMeta, StoredMembers
 
 const BACKUP: &checksummed_file::Magic = b"PALIBACK";
 
-/// The origin of a backup. Its encoding is a disk format: append-only.
+/// The origin of a backup. Its encoding is a disk format: add fields only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupInfo {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The node that wrote it.
+    /// The node that wrote the backup.
     pub node: NodeId,
-    /// The term of the last entry in its state.
+    /// The term of the last entry that the backup includes.
     pub term: u64,
-    /// The log index of the last entry in its state. Everything acknowledged before the backup
-    /// began is at or below it.
+    /// The log index of that entry. The backup includes everything that was acknowledged before it began.
     pub index: u64,
-    /// The members at that time, for information. A restored cluster has its own.
+    /// The members at the time of the backup, only for information. A restored cluster has new members.
     pub members: Vec<(NodeId, Member)>,
-    /// When it was written, in milliseconds since 1970, according to the caller.
+    /// When the backup was written, in milliseconds since 1970, according to the caller.
     pub taken_unix_ms: u64,
 }
 
-/// A restored directory.
+/// The result of [`restore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
     /// The new cluster. The node that starts in the directory is its only member.
     pub cluster: ClusterId,
-    /// The backup.
+    /// The origin of the backup that was restored.
     pub backup: BackupInfo,
 }
 
@@ -82,15 +80,15 @@ pub(super) fn read_backup<M: StateMachine>(
     Ok(read().map_err(|error| with_context(what, error))?)
 }
 
-/// Creates a data directory from a backup. The node that starts there is the only member of a
-/// **new** cluster, which others can join. Blocking.
+/// Creates a data directory from a backup. The node that starts there is the only member of a **new** cluster, which
+/// other nodes can join. Blocking.
 ///
-/// `prepare` changes the state first, like a command in the entry after the backup's last one. Use
-/// it to keep promises of the old cluster, or to reject the backup.
+/// `prepare` can change the state before it is written, as if a command followed the backup's last entry. Use it to
+/// keep guarantees that the old cluster has given, or to reject the backup.
 ///
 /// # Errors
-/// [`StartError::Storage`] if the backup is damaged. [`StartError::Configuration`] if `prepare`
-/// fails or the directory is not empty. Remains of an interrupted restore do not count.
+/// [`StartError::Storage`] if the backup is damaged. [`StartError::Configuration`] if `prepare` fails or the directory
+/// is not empty. Files that an interrupted restore has left in the directory are no error.
 pub fn restore<M: StateMachine>(
     backup: &Path,
     directory: &Path,
@@ -99,8 +97,8 @@ pub fn restore<M: StateMachine>(
 ) -> Result<Restored, StartError> {
     let (info, mut state) = read_backup(backup, machine)?;
     let cluster = ClusterId(rand::random());
-    // The index continues, because clients remember positions of the old cluster. Terms start
-    // again, because the new cluster has not voted yet.
+    // The log index continues, because clients remember indexes of the old cluster. Terms start again at 0, because the
+    // new cluster has had no election yet.
     let entry = EntryContext {
         ordinal: 0,
         index: info.index + 1,

@@ -1,12 +1,12 @@
 //! Brings a node into a cluster for the first time: with its initial peers, alone, or by joining.
 //!
-//! The first of the initial peers learns the node ids of all, chooses a cluster id and proposes
-//! both. Each node makes its agreement durable before it answers, and agrees only once in its life.
-//! When all have agreed, the first node initialises the group. Repeating the command is harmless.
+//! The first of the initial peers collects the node ids of all initial peers, and chooses a cluster id. It proposes
+//! these ids to the other peers. Each node writes its agreement to disk before it answers, and agrees only once in its
+//! life. When all nodes have agreed, the first node initialises the group. Starting a node again is harmless.
 //!
-//! If an empty node finds that its initial peers have a cluster already, it asks to join it as a new
-//! member: it must not vote in place of the member that it used to be. If they are empty too, they
-//! begin a cluster only if each of them [may](super::bootstrap_permission).
+//! If an empty node finds that its initial peers already have a cluster, the node asks to join as a new member. It may
+//! have been a member before it lost its data, and it must not vote as that member. If the peers are empty too, they
+//! begin a cluster only if each of them has [permission](super::bootstrap_permission).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ pub(crate) struct BootstrapState {
     permission: BootstrapPermission,
     me: InitialMember,
     config: Config,
-    /// What this node has agreed to. The initial members of a cluster that it has joined are unknown.
+    /// The bootstrap that this node has agreed to. If the node joined later, the list of initial members is empty.
     agreed: watch::Sender<Option<Bootstrap>>,
     dialer: Dialer,
     waits: LogThrottle,
@@ -69,7 +69,6 @@ impl BootstrapState {
         }
     }
 
-    /// The contents of the identity file.
     pub fn identity(&self) -> Identity {
         self.directory.lock().identity().clone()
     }
@@ -87,8 +86,8 @@ impl BootstrapState {
         self.directory.lock().release_lock();
     }
 
-    /// Returns the cluster that this node belongs to. If it belongs to none, it bootstraps or joins
-    /// one as [`Config::start`] says, which may take until its peers have started.
+    /// Returns the cluster that this node belongs to. A node without a cluster first begins or joins one, as
+    /// [`Config::start`] says. For this, it may have to wait until its peers have started.
     pub async fn run(self: &Arc<Self>, acceptor: &Acceptor) -> Result<ClusterId, StartError> {
         let identity = self.identity();
         refuse_removed(&identity)?;
@@ -105,24 +104,23 @@ impl BootstrapState {
         cluster.ok_or_else(|| StartError::Raft("the bootstrap ended without a cluster".to_owned()))
     }
 
-    /// Fails if this node is the only member of a new cluster, and a peer that its settings name is in another one.
-    /// This happens if a backup is restored on every node, or while others still have the old data.
+    /// Fails if this node is the only member of a new cluster, and a peer from its settings is in a different cluster.
+    /// This happens if a backup is restored on every node, or while other nodes still have the old data.
     pub async fn refuse_second_cluster(
         self: &Arc<Self>,
         acceptor: &Acceptor,
     ) -> Result<(), StartError> {
         let found = tokio::select! {
             found = self.find_second_cluster() => found,
-            // If the peers start at the same time, each must hear of the others.
+            // Answer questions meanwhile, so that peers that start at the same time find each other.
             () = serve_bootstrap(acceptor, self.me.node, self.clone()) => None,
         };
         found.map_or(Ok(()), |why| Err(StartError::Configuration(why)))
     }
 
-    /// Looks for a peer that the settings name and that is in another cluster. Both clusters would
-    /// grant the same locks. Returns a message that says so, and what to do. Only the only member
-    /// of a cluster may call this. `None` if the node has joined its cluster or began it with
-    /// others.
+    /// Checks whether a peer from the settings is in a different cluster. Both clusters would grant the same locks. If
+    /// so, returns a message that explains what to do. Call this only if this node is the only member of its cluster.
+    /// Returns `None` without a check if this node joined its cluster, or began it together with other nodes.
     pub async fn find_second_cluster(&self) -> Option<String> {
         let began = self.identity().bootstrap?;
         let (Start::InitialPeers(named) | Start::Join(named)) = &self.config.start else {
@@ -148,7 +146,7 @@ impl BootstrapState {
         ))
     }
 
-    /// Remembers that this node is a member of its cluster, so that it begins no other one if its data is missing.
+    /// Records the cluster outside the data directory, so that this node begins no new cluster if its data is missing.
     pub async fn remember_cluster(self: &Arc<Self>, cluster: ClusterId) -> Result<(), StartError> {
         let state = self.clone();
         run_blocking(move || {
@@ -174,8 +172,8 @@ impl BootstrapState {
         }
     }
 
-    /// Waits until all initial peers answer. Then the first of them proposes the bootstrap. If one of them
-    /// has a cluster, joins that instead.
+    /// Waits until all initial peers answer. Then the first of them proposes the bootstrap. If a peer already has a
+    /// cluster, this node joins that cluster instead.
     async fn bootstrap(self: &Arc<Self>, peers: &[String]) -> Result<(), StartError> {
         let own_address = &self.me.peer_address;
         loop {
@@ -191,7 +189,8 @@ impl BootstrapState {
                     Err(why) => silent.push(why),
                 }
             }
-            // No peer has a cluster. Begin one if this is allowed, all have answered, and this node is the first.
+            // No peer has a cluster. Begin a cluster if this is allowed, all peers have answered, and this node is the
+            // first.
             let silent = silent.join("; ");
             if let Some(why) = self.permission.refusal(now()) {
                 if self.waits.should_log(&silent) {
@@ -201,7 +200,7 @@ impl BootstrapState {
                     }
                 }
                 sleep(ROUND_PAUSE).await;
-                // Only a new start can use a disk that was mounted meanwhile.
+                // Stop if a disk was mounted meanwhile: the node must restart to use that disk.
                 self.check_directory().await?;
             } else if !silent.is_empty() {
                 self.wait_for(&silent).await;
@@ -222,14 +221,15 @@ impl BootstrapState {
         sleep(ROUND_PAUSE).await;
     }
 
-    /// Fails if another directory has taken the place of this node's, as when a disk is mounted.
+    /// Fails if the path of the data directory now leads to a different directory, for example after a disk was
+    /// mounted.
     pub async fn check_directory(self: &Arc<Self>) -> Result<(), StartError> {
         let state = self.clone();
         run_blocking(move || Ok(state.directory.lock().check_in_place()?)).await
     }
 
-    /// Accepts the agreement of a peer if it includes this very directory. Otherwise joins the peer's
-    /// cluster: the directory is new or was erased, so this node is a new one.
+    /// Agrees to a peer's bootstrap if it includes the id of this node. Otherwise the data directory is new or was
+    /// erased, so this node joins the peer's cluster as a new member.
     async fn accept(
         self: &Arc<Self>,
         bootstrap: Bootstrap,
@@ -298,7 +298,7 @@ impl BootstrapState {
         .await
     }
 
-    /// Asks these members for their cluster and records it. Waits until one of them answers.
+    /// Asks these members for their cluster id, and records it. Waits until one of the members answers.
     async fn join(self: &Arc<Self>, given: &[String]) -> Result<(), StartError> {
         let via = others_to_join(given, &self.me.peer_address)?;
         loop {
@@ -330,8 +330,8 @@ impl BootstrapState {
         }
     }
 
-    /// On the first of the initial members, waits until the others have agreed too, and writes the
-    /// first membership. Does nothing on other nodes or if the cluster is initialised.
+    /// Waits until the other initial members have agreed too, and writes the first membership. Does nothing unless this
+    /// node is the first initial member and the cluster is not initialised yet.
     pub async fn initialise(&self, raft: &Raft<TypeConfig, Applier>) -> Result<(), StartError> {
         let stopped = |error: &dyn std::fmt::Display| StartError::Raft(error.to_string());
         let initialised = raft.is_initialized().await;
@@ -410,7 +410,7 @@ impl BootstrapState {
             return Reply::Failed(why.to_owned());
         }
         if agreed.is_none() && initial_peers != self.initial_peers() {
-            // The node that asked logs this: "here" is that node.
+            // The node that asked will log this text, so "here" means that node, and "there" means this node.
             return Reply::Failed(format!(
                 "the initial peers differ: `{}` there, `{}` here; give every node the same list",
                 self.initial_peers().join(","),
@@ -446,7 +446,7 @@ fn with_random_cluster_id(members: Vec<InitialMember>) -> Bootstrap {
     }
 }
 
-/// A new cluster of one.
+/// A new cluster with one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bootstrapped {
     /// Its only member.
@@ -455,9 +455,8 @@ pub struct Bootstrapped {
     pub cluster: ClusterId,
 }
 
-/// Bootstraps a cluster of one in an empty data directory, without starting the node. Start it with
-/// [`Node::start`](crate::Node::start) and [`Start::Existing`](crate::Start::Existing). Other nodes
-/// can join it.
+/// Creates a cluster with one node in an empty data directory, but does not start the node. Start the node with
+/// [`Node::start`](crate::Node::start) and [`Start::Existing`](crate::Start::Existing). Other nodes can then join.
 ///
 /// # Errors
 /// [`StartError::Configuration`] if the directory belongs to a cluster.
@@ -487,8 +486,8 @@ pub async fn bootstrap_alone(
     .await
 }
 
-/// Checks whether a node could start with these settings, as far as this machine knows. Changes nothing. Returns what
-/// the node would wait for although its peers are up, if anything. Blocking. Fails like
+/// Checks whether a node could start with these settings, without asking its peers and without changing anything.
+/// Returns `Some(reason)` if the node would wait because it may not begin a new cluster. Blocking. Fails like
 /// [`Node::start`](crate::Node::start).
 pub fn check_start(config: &Config) -> Result<Option<String>, StartError> {
     Admission::new(config).map_err(StartError::Configuration)?;
@@ -539,7 +538,7 @@ fn refuse_removed(identity: &Identity) -> Result<(), StartError> {
     )))
 }
 
-/// What a node that joined answers about the bootstrap: its members are unknown.
+/// The bootstrap as a node that joined later reports it. Such a node does not know the initial members.
 fn joined_bootstrap(cluster: ClusterId) -> Bootstrap {
     Bootstrap {
         cluster,
@@ -571,8 +570,7 @@ fn check_initial_peers(peers: &[String], own: &str) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The members to join through: the given ones without this node, so that all nodes can use the
-/// same list.
+/// Returns the given addresses without this node's own address, so that all nodes can use the same list.
 fn others_to_join(given: &[String], own: &str) -> Result<Vec<String>, StartError> {
     let others: Vec<String> = given.iter().filter(|peer| *peer != own).cloned().collect();
     if others.is_empty() {

@@ -1,12 +1,12 @@
 //! Decides whether empty nodes may begin a new cluster.
 //!
-//! Empty data directories look the same before the first start of a cluster and after the loss of all its disks.
-//! A new cluster in the second case would grant locks that are still held. So the initial peers begin one only if
-//! each of them may:
+//! Empty data directories look the same before the first start of a cluster and after the loss of all its disks. In the
+//! second case, a new cluster would grant locks that are still held. So the initial peers begin a cluster only if each
+//! of them has permission:
 //!
-//! - until [`Config::bootstrap_until`], if that is set: somebody wants a new cluster now;
-//! - otherwise once: a node remembers its cluster beside its data directory, where it outlives a disk that is
-//!   missing, replaced or erased.
+//! - If [`Config::bootstrap_until`] is set, a node has permission until that time.
+//! - Otherwise a node has permission only if it has never belonged to a cluster. The node records its cluster in a
+//!   folder beside its data directory, so that the record remains if the data disk is missing, replaced or erased.
 
 use std::fs;
 use std::io;
@@ -19,24 +19,24 @@ use crate::config::{Config, Start};
 use crate::storage::durable_fs;
 use crate::types::ClusterId;
 
-/// What follows the name of a data directory in the name of the folder beside it.
+/// The folder beside a data directory has the name of that directory, with this suffix.
 const SUFFIX: &str = ".cluster";
-/// The file in that folder. It has the id of the cluster.
+/// The file in that folder, which contains the cluster id.
 const CLUSTER_ID: &str = "cluster_id";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Clone, Debug)]
 pub(crate) struct BootstrapPermission {
     config: Config,
-    /// The cluster that the node remembers.
+    /// The cluster to which this node has belonged, according to the file.
     earlier_cluster: Option<String>,
 }
 
 impl BootstrapPermission {
-    /// Reads what the node remembers. Blocking.
+    /// Reads the file with the node's earlier cluster. Blocking.
     pub fn read(config: &Config) -> Self {
         let file = note_folder(&config.data_directory).map(|folder| folder.join(CLUSTER_ID));
-        // If the file exists but is not readable, there was a cluster all the same.
+        // A file that exists but cannot be read also shows that there was a cluster.
         let earlier_cluster = file.and_then(|file| match fs::read_to_string(file) {
             Ok(cluster) => Some(cluster.trim().to_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -58,7 +58,7 @@ impl BootstrapPermission {
             (None, Some(cluster)) => format!("it belonged to cluster {cluster}"),
             _ => return None,
         };
-        // The whole day, so that the message is the same until then.
+        // Use only the date, so that the message stays the same all day.
         let tomorrow = format_rfc3339_seconds(now + DAY).to_string();
         let tomorrow = tomorrow.split('T').next().unwrap_or_default();
         Some(format!(
@@ -70,7 +70,7 @@ impl BootstrapPermission {
         ))
     }
 
-    /// Remembers the cluster of this node, if its settings would let it begin another one. Blocking.
+    /// Records the cluster of this node, if its settings would otherwise let it begin a new cluster. Blocking.
     pub fn remember(&self, cluster: ClusterId) {
         let cluster = cluster.to_string();
         let has_initial_peers = matches!(self.config.start, Start::InitialPeers(_));
@@ -99,7 +99,7 @@ fn write(folder: &Path, cluster: &str) -> io::Result<()> {
     durable_fs::sync(folder)
 }
 
-/// The folder beside a data directory. The root of a file system has none.
+/// Returns the folder beside a data directory, or `None` if the data directory is `/`.
 fn note_folder(data_directory: &Path) -> Option<PathBuf> {
     let absolute = std::path::absolute(data_directory).ok()?;
     let mut name = absolute.file_name()?.to_owned();

@@ -1,4 +1,4 @@
-//! Detects a second process with the same identity, which a copied data directory has. Both processes would vote.
+//! Detects a second process with the id of this node, as after a data directory was copied. Both processes would vote.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,20 +11,19 @@ use crate::error::StartError;
 use crate::network::Dialer;
 use crate::types::{Member, NodeId, StoredMembership};
 
-/// How long to look for the machine that this one was copied from. It may be that nobody answers,
-/// for example if a router forwards this node's address to the node itself.
-const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for an answer at this node's own address, from a machine of which this machine may be a copy.
+/// Possibly nobody answers, for example if a router forwards the address to this node itself.
+const OWN_ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the other members may take to say where they know this node.
+/// How long the other members may take to report the address that they have for this node.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Looks for another process with the id of this node. It asks at each address that the memberships on disk or the
-/// other members know for this node, except the current one. Only the other members know of a copy that was started
-/// while this node was stopped.
+/// Fails if another process with the id of this node answers. Tries each other address of this node that the
+/// memberships on disk or the other members know. The members are asked because only they know of a copy that was
+/// started while this node was stopped.
 ///
-/// It also asks at this node's own address if that address belongs to another machine, because a copied machine has the
-/// same settings. Fails if a node with the same id answers. An address where nobody answers is ignored: this node may
-/// have moved.
+/// Also tries this node's own address if that address belongs to another machine, because a copied machine has the same
+/// settings. An address where nobody answers is ignored: this node may have moved.
 pub(crate) async fn refuse_duplicate(
     dialer: &Dialer,
     me: NodeId,
@@ -50,10 +49,10 @@ pub(crate) async fn refuse_duplicate(
             )));
         }
     }
-    // This node does not answer yet, so whoever does is another process.
+    // This node does not answer yet, so any answer comes from another process.
     let own = &member.peer_address;
     let found = async { is_elsewhere(own).await && dialer.open(own, Some(me)).await.is_ok() };
-    if timeout(ORIGINAL_TIMEOUT, found).await == Ok(true) {
+    if timeout(OWN_ADDRESS_TIMEOUT, found).await == Ok(true) {
         return Err(StartError::Configuration(format!(
             "node {me} already runs at {own}, which is another machine: this machine is a copy of it, with its \
              data and settings. A node must not vote twice. To add this machine as a new node, empty the data \
@@ -63,14 +62,14 @@ pub(crate) async fn refuse_duplicate(
     Ok(())
 }
 
-/// Whether the address resolves, and none of its IP addresses is one of this machine.
+/// Whether the address resolves, and none of its IP addresses belongs to this machine.
 async fn is_elsewhere(address: &str) -> bool {
     let Ok(found) = lookup_host(address).await else {
         return false;
     };
     let mut is_elsewhere = false;
     for address in found {
-        // Only the machine that has an address can use it.
+        // Binding succeeds only for an address of this machine.
         if UdpSocket::bind((address.ip(), 0)).await.is_ok() {
             return false;
         }
@@ -85,7 +84,7 @@ mod tests {
 
     #[tokio::test]
     async fn is_elsewhere_knows_the_addresses_of_this_machine() {
-        // The second one is for documentation: no machine has it.
+        // The second address is reserved for documentation, so no machine has it.
         for (address, expected) in [("127.0.0.1:7201", false), ("192.0.2.1:7201", true)] {
             assert_eq!(is_elsewhere(address).await, expected, "{address}");
         }

@@ -1,8 +1,8 @@
 //! Watches the free space of the data directory.
 //!
-//! A node stops when its disk is full. Below a configured floor, a leader transfers its leadership
-//! to a voter with more space. If there is none, it rejects ordinary proposals. Reads and proposals
-//! of higher priority continue. A follower below the floor keeps appending.
+//! A node stops when its disk is full. To prevent this, the settings have a minimum of free space, the *floor*. Below
+//! the floor, a leader transfers its leadership to a voter with enough space. If there is no such voter, the leader
+//! rejects ordinary proposals, but still serves reads and proposals of higher priority. A follower keeps appending.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ async fn free_bytes(directory: PathBuf) -> Option<u64> {
         .ok()
 }
 
-/// Space counts as low below the floor, and then until a quarter more than the floor is free.
+/// Space becomes low below the floor. It stays low until 1.25 times the floor is free.
 fn is_low(was_low: bool, free_bytes: u64, floor_bytes: u64) -> bool {
     if was_low {
         free_bytes < floor_bytes.saturating_add(floor_bytes / 4)

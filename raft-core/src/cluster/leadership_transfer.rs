@@ -1,7 +1,8 @@
 //! Transfers leadership to another voter.
 //!
-//! openraft cannot cancel a transfer. Once it has begun, the old leader proposes nothing more until there is a new
-//! leader. So the successor must answer first, and is checked again immediately before the transfer.
+//! openraft cannot cancel a transfer. After a transfer has begun, the old leader proposes nothing until there is a new
+//! leader. So the leader first checks that the successor answers, and checks the successor again just before the
+//! transfer.
 
 use std::time::Duration;
 
@@ -19,12 +20,11 @@ use crate::types::NodeId;
 
 /// A member that does not answer within this time counts as silent.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// The last command must commit within this time, or the transfer is given up.
+/// The command of `StateMachine::before_handover` must commit within this time, or the transfer does not begin.
 const LAST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MembershipCoordinator {
-    /// On the leader, transfers leadership to `to` or to the voter with the longest log. Returns
-    /// the new leader.
+    /// Transfers leadership to `to`, or to the voter with the longest log. Returns the new leader. Only for the leader.
     pub(super) async fn transfer(
         &self,
         to: Option<NodeId>,
@@ -60,8 +60,8 @@ impl MembershipCoordinator {
         self.wait_for_leader_after(term, deadline).await
     }
 
-    /// Asks the members that the leader has heard lately, and forgets those that do not answer. The
-    /// leader itself notices silence only after a while.
+    /// Sends a request to each member in `group.heard`, and removes the members that do not answer from that set.
+    /// Without this request, the leader would notice a silent member only after a while.
     pub(super) async fn remove_unresponsive(&self, group: &mut LeaderView, deadline: Instant) {
         let limit = deadline.saturating_duration_since(Instant::now());
         let me = self.identity.node;
@@ -88,7 +88,7 @@ impl MembershipCoordinator {
             Trace::default(),
         );
         match proposed.await {
-            // If so many proposals are in flight, one more would not help.
+            // An overloaded leader has many other proposals in flight, so this command is not needed.
             Ok(_) | Err(ProposeError::Overloaded) => Ok(()),
             Err(_) => Err(MembershipError::NoLeader),
         }
@@ -107,7 +107,7 @@ impl MembershipCoordinator {
         leader.ok_or(MembershipError::Unknown)
     }
 
-    /// Before this node stops: transfers leadership if it can, within `limit`.
+    /// Tries to transfer leadership within `limit`, because this node is about to stop.
     pub(crate) async fn transfer_before_stop(&self, limit: Duration) {
         match self.transfer(None, Instant::now() + limit).await {
             Ok(leader) => tracing::info!(%leader, "handed the leadership over before the stop"),

@@ -1,8 +1,8 @@
 //! Begins an election as soon as the leader's process has ended or its machine is silent.
 //!
-//! A leader that merely misses heartbeats may be busy, so openraft waits until it must have noticed that it lost its
-//! followers. But if its process ends, the kernel closes its connections and refuses new ones, and if its machine or
-//! network fails, not even the kernel answers. Then there is nothing to wait for.
+//! A leader that sends no heartbeats may only be busy. So openraft delays the election until that leader must have
+//! noticed that it has lost its followers. In two cases, this delay is useless. If the leader's process has ended, its
+//! kernel refuses new connections. If its machine or network has failed, not even the kernel answers.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -17,38 +17,37 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::membership_coordinator::MembershipCoordinator;
 use crate::types::NodeId;
 
-/// How often to look for a listener. The kernel closes the connections of a process one after the other, so the first
-/// attempt may still succeed.
+/// How many times to try to connect. The kernel closes the sockets of an ended process one after the other, so the
+/// first attempt may still succeed.
 const ATTEMPTS: u32 = 5;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(10);
-/// All followers notice at about the same time. They take turns, so that they do not split the votes.
+/// The time between the elections of two followers. Without it, all would begin together and split the votes.
 const ELECTION_STAGGER: Duration = Duration::from_millis(60);
 
 impl MembershipCoordinator {
-    /// Whenever the leader falls silent, checks whether its process or machine is gone. Never
-    /// returns.
+    /// Whenever the leader becomes silent, checks whether its process or machine is gone. Never returns.
     pub async fn watch_for_silence(self: Arc<Self>) {
         loop {
             let heard_at = *self.leader_heard_at.lock();
-            if heard_at.elapsed() < self.patience {
-                sleep_until(heard_at + self.patience).await;
+            if heard_at.elapsed() < self.max_silence {
+                sleep_until(heard_at + self.max_silence).await;
                 continue;
             }
             let leader = self.router.metrics.borrow_watched().current_leader;
             if let Some(leader) = leader.filter(|leader| *leader != self.identity.node) {
                 self.replace_if_gone(leader).await;
             }
-            // Looks only once for each silence: waits until a leader is heard again.
+            // Check only once for each silence: wait until a leader sends something again.
             while *self.leader_heard_at.lock() == heard_at {
-                sleep(self.patience).await;
+                sleep(self.max_silence).await;
             }
         }
     }
 
-    /// If `member` leads, and its process has ended or its machine is silent, begins an election.
+    /// Begins an election if `member` is the leader, and its process has ended or its machine is silent.
     pub(super) async fn replace_if_gone(&self, member: NodeId) {
-        // One search at a time is enough, although a leader has several connections to each follower.
-        let Ok(_looking) = self.looking_for_leader.try_lock() else {
+        // A leader has several connections to each follower, and each may end in this call. One check is enough.
+        let Ok(_probing) = self.probing_leader.try_lock() else {
             return;
         };
         let metrics = &self.router.metrics;
@@ -67,18 +66,18 @@ impl MembershipCoordinator {
         };
         let heard_at = *self.leader_heard_at.lock();
         let is_gone = leads()
-            && match look_for(&address, self.patience).await {
-                Found::Listener | Found::Unknown => false,
-                Found::NoListener => true,
-                // If only the question was lost, the leader is alive, and this node has heard it since.
-                Found::Silence => *self.leader_heard_at.lock() == heard_at,
+            && match probe(&address, self.max_silence).await {
+                Probe::Listener | Probe::Unknown => false,
+                Probe::NoListener => true,
+                // Perhaps only the probe was lost. Then the leader has sent something in the meantime.
+                Probe::Silence => *self.leader_heard_at.lock() == heard_at,
             };
         if !is_gone {
             return;
         }
         tracing::info!(leader = %member, "the leader's process or machine is gone; this node no longer waits for it");
-        // Releases this node from the old leader. Otherwise, it would reject candidates for a while after the last
-        // heartbeat.
+        // Tell openraft that the old leader has given up its leadership. Otherwise this node would reject candidates
+        // for a while after the last heartbeat.
         let released = TransferLeaderRequest::new(vote, member, None);
         if self.raft.handle_transfer_leader(released).await.is_err() {
             return;
@@ -91,38 +90,40 @@ impl MembershipCoordinator {
     }
 }
 
+/// The result of [`probe`]. If a host has several IP addresses, the result that is listed last here counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Found {
-    /// The machine answers that no process listens there.
+enum Probe {
+    /// The machine answers that no process listens on the port.
     NoListener,
     /// The machine does not answer.
     Silence,
-    /// This node cannot tell, for example without its name service.
+    /// This node cannot tell, for example because the host name does not resolve.
     Unknown,
     Listener,
 }
 
-/// Looks whether a process listens at `address`. Takes up to `patience` for the name, and again for the answer.
-async fn look_for(address: &str, patience: Duration) -> Found {
-    let Ok(Ok(addresses)) = timeout(patience, lookup_host(address)).await else {
-        return Found::Unknown;
+/// Checks whether a process listens at `address`. `limit` applies to resolving the name, and to each attempt to
+/// connect.
+async fn probe(address: &str, limit: Duration) -> Probe {
+    let Ok(Ok(addresses)) = timeout(limit, lookup_host(address)).await else {
+        return Probe::Unknown;
     };
     let addresses: Vec<_> = addresses.collect();
-    let mut found = Found::Unknown;
+    let mut found = Probe::Unknown;
     for _ in 0..ATTEMPTS {
         let connects = addresses.iter().map(TcpStream::connect);
-        let answers = join_all(connects.map(|connect| timeout(patience, connect))).await;
+        let answers = join_all(connects.map(|connect| timeout(limit, connect))).await;
         let answers = answers.into_iter().map(|answer| match answer {
-            Ok(Ok(_)) => Found::Listener,
-            Err(_) => Found::Silence,
+            Ok(Ok(_)) => Probe::Listener,
+            Err(_) => Probe::Silence,
             Ok(Err(error)) => match error.kind() {
-                ErrorKind::ConnectionRefused => Found::NoListener,
-                ErrorKind::HostUnreachable => Found::Silence,
-                _ => Found::Unknown,
+                ErrorKind::ConnectionRefused => Probe::NoListener,
+                ErrorKind::HostUnreachable => Probe::Silence,
+                _ => Probe::Unknown,
             },
         });
-        found = answers.max().unwrap_or(Found::Unknown);
-        if found != Found::Listener {
+        found = answers.max().unwrap_or(Probe::Unknown);
+        if found != Probe::Listener {
             break;
         }
         sleep(ATTEMPT_PAUSE).await;
@@ -137,23 +138,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn look_for_distinguishes_listener_refusal_and_silence() {
-        let patience = Duration::from_millis(500);
+    async fn probe_distinguishes_listener_refusal_and_silence() {
+        let limit = Duration::from_millis(500);
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
         let text = address.to_string();
-        assert_eq!(look_for(&text, patience).await, Found::NoListener);
+        assert_eq!(probe(&text, limit).await, Probe::NoListener);
 
-        // It never accepts, so its queue fills up. Then the kernel does not answer.
+        // This listener never accepts, so its queue fills up. Then the kernel does not answer.
         let _busy = socket.listen(16).unwrap();
-        assert_eq!(look_for(&text, patience).await, Found::Listener);
+        assert_eq!(probe(&text, limit).await, Probe::Listener);
         let mut waiting = Vec::new();
-        while let Ok(connected) = timeout(patience, TcpStream::connect(address)).await {
+        while let Ok(connected) = timeout(limit, TcpStream::connect(address)).await {
             waiting.push(connected.unwrap());
         }
-        assert_eq!(look_for(&text, patience).await, Found::Silence);
+        assert_eq!(probe(&text, limit).await, Probe::Silence);
 
-        assert_eq!(look_for("nobody.invalid:1", patience).await, Found::Unknown);
+        assert_eq!(probe("nobody.invalid:1", limit).await, Probe::Unknown);
     }
 }

@@ -1,8 +1,7 @@
-//! Carries out membership changes and leadership transfers on the leader, and forwards them to it
-//! from other nodes.
+//! Carries out membership changes and leadership transfers on the leader. Other nodes forward them to the leader.
 //!
-//! `membership_rules` decides whether a change is allowed. One change or transfer runs at a time.
-//! Once begun, it continues even if its caller gives up.
+//! `membership_rules` decides whether a change is allowed. Only one change or transfer runs at a time. A change that
+//! has begun continues even if its caller stops waiting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,11 +41,11 @@ pub(crate) struct MembershipCoordinator {
     /// Locked while the membership or the leader is being changed.
     pub changing: Arc<Mutex<()>>,
     /// Locked while this node finds out whether the leader is gone.
-    pub looking_for_leader: Mutex<()>,
+    pub probing_leader: Mutex<()>,
     /// When a leader last sent something.
     pub leader_heard_at: parking_lot::Mutex<Instant>,
-    /// How long a leader may be silent before this node looks for it.
-    pub patience: Duration,
+    /// How long a leader may be silent before this node checks whether the leader is gone.
+    pub max_silence: Duration,
 }
 
 impl MembershipCoordinator {
@@ -72,7 +71,7 @@ impl MembershipCoordinator {
         self.send_to_leader(what, deadline).await?.membership()
     }
 
-    /// Sends a request to the leader, wherever it is, until the deadline.
+    /// Sends a request to the leader, which may be this node. Searches for the leader until the deadline.
     pub async fn send_to_leader(
         self: &Arc<Self>,
         what: MembershipRequest,
@@ -81,7 +80,7 @@ impl MembershipCoordinator {
         let mut pause = MIN_RETRY_PAUSE;
         let mut metrics = self.router.metrics.clone();
         for turn in 0.. {
-            // Marked as seen, so that a change of leadership during the attempt ends the pause.
+            // Mark the metrics as seen, so that a change of leader during the attempt ends the pause below.
             metrics.borrow_and_update();
             match self.ask_a_member(&what, turn, deadline).await {
                 MembershipReply::Refused(MembershipError::NoLeader) => {}
@@ -100,7 +99,7 @@ impl MembershipCoordinator {
         Err(MembershipError::NoLeader)
     }
 
-    /// Asks the leader, and in the next turns the other members, which may know a newer leader.
+    /// Asks one member. Turn 0 asks the known leader. Later turns ask the other members, which may know a newer leader.
     async fn ask_a_member(
         self: &Arc<Self>,
         what: &MembershipRequest,
@@ -123,8 +122,8 @@ impl MembershipCoordinator {
             .await
     }
 
-    /// Sends a request to the node at `address`. It uses its own connection, because the request may
-    /// take longer than a shared connection may be silent.
+    /// Sends a request to the node at `address`, on a new connection. A shared connection would be replaced if the
+    /// reply took long, and a membership change can take long.
     pub(super) async fn call(
         &self,
         to: Option<NodeId>,
@@ -189,7 +188,7 @@ impl MembershipCoordinator {
         done.unwrap_or_else(MembershipReply::Refused)
     }
 
-    /// The term, if this node leads with a quorum and has applied its own first entry.
+    /// Returns the current term if this node leads with a quorum, and has applied the first entry of this term.
     pub(super) fn leading_term(&self) -> Result<u64, MembershipError> {
         let metrics = self.router.metrics.borrow_watched();
         let term = metrics.current_term;
@@ -207,7 +206,6 @@ impl MembershipCoordinator {
         free.map_err(|_| MembershipError::InProgress)
     }
 
-    /// What this node knows as the leader.
     pub(super) fn leader_view(&self) -> LeaderView {
         let me = self.identity.node;
         let status = self.status();
@@ -300,8 +298,8 @@ impl MembershipCoordinator {
     }
 }
 
-/// Asks these nodes, at their addresses, for the newest membership that each knows to be committed. Leaves out those that
-/// do not answer within `limit`.
+/// Asks each of these nodes for the newest membership that it knows to be committed. The result leaves out the nodes
+/// that do not answer within `limit`.
 pub(super) async fn ask_for_memberships(
     dialer: &Dialer,
     nodes: impl IntoIterator<Item = (Option<NodeId>, String)>,
@@ -330,7 +328,7 @@ fn translate_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -
         }
     };
     match write {
-        // The first of two entries may have been written.
+        // A change of voters takes two entries, and the first entry may have been written.
         ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_) => {
             MembershipError::Unknown
         }

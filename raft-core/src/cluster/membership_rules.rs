@@ -1,7 +1,7 @@
-//! Decides what a membership change means in the current situation, or why it is rejected. Pure.
+//! Turns a requested membership change into a step for openraft, or rejects it. This module does no I/O.
 //!
-//! The rules protect the quorum: after the change, and while the membership is joint, a majority of
-//! the voters must be alive and up to date.
+//! The rules protect the quorum: a majority of the voters must be alive and up to date after the change. This also
+//! holds during the change, while the membership is *joint* (has both the old and the new voters).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,7 @@ use crate::membership::{
 };
 use crate::types::{Member, NodeId};
 
-/// A member has caught up if it lags by no more entries than this. Under load, some are always in
-/// transit.
+/// A member has caught up if it lags by at most this many entries. Under load, some entries are always in transit.
 const CAUGHT_UP_ENTRIES: u64 = 1_000;
 
 /// What the leader knows.
@@ -37,7 +36,7 @@ impl LeaderView {
             return Err(MembershipError::InProgress);
         }
         if membership.is_joint() {
-            return if self.leads_to(change) {
+            return if self.resumes_change(change) {
                 self.finish()
             } else {
                 Err(MembershipError::Interrupted)
@@ -102,7 +101,7 @@ impl LeaderView {
         }
     }
 
-    /// The voter that may become the leader.
+    /// Chooses the next leader: `to`, or else the voter with the longest log. Fails if that node cannot lead now.
     pub fn successor(&self, to: Option<NodeId>) -> Result<NodeId, MembershipError> {
         if !self.membership.committed {
             return Err(MembershipError::InProgress);
@@ -124,8 +123,8 @@ impl LeaderView {
             .ok_or(MembershipError::NoSuccessor)
     }
 
-    /// Whether the interrupted change is the requested one.
-    fn leads_to(&self, change: &MembershipChange) -> bool {
+    /// Whether `change` asks for the same result as the change that was interrupted.
+    fn resumes_change(&self, change: &MembershipChange) -> bool {
         let goal = self.membership.goal();
         match change {
             MembershipChange::Finish => true,
@@ -243,9 +242,9 @@ mod tests {
     use super::*;
     use crate::membership::MembershipVersion;
 
-    /// What changes lead to. A group is its voters and, behind `|`, its learners; a joint one has both sets of voters
-    /// around `>`. Node 1 leads. `x` marks a dead node, `~` one that lags, `-` one that lags a little, `?` one that has
-    /// not answered yet, and `!` a membership that is not committed.
+    /// Each line has a group, a change, and the expected plan. In a group, the learners follow `|`. A joint group has
+    /// `>` between the old and the new voters. Node 1 leads. After a node, `x` means dead, `~` lags, `-` lags a little,
+    /// and `?` has not answered yet. `!` marks a membership that is not committed.
     const PLANS: &str = "
         # A learner that has caught up gets a vote.
         1 2 3 | 4         : promote 4   : ReplaceAllVoters 1 2 3 4

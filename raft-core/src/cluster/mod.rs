@@ -4,14 +4,15 @@
 //!
 //! - **Before a node serves:** `bootstrap` begins a cluster or joins one, if `bootstrap_permission` allows that.
 //!   `duplicate_node` looks for a second process with the same identity.
-//! - **As long as a node runs:** `self_membership` has the node added and keeps its addresses up to date. `lost_leader`
-//!   begins an election if the leader has gone. `free_space` watches the disk. `peer_requests` serves the other
-//!   members.
+//! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
+//!   `lost_leader` begins an election if the leader has gone. `free_space` watches the disk. `peer_requests` serves the
+//!   other members.
 //!
-//! Only the leader changes the membership. Other nodes forward such requests to it. There, `membership_coordinator`
-//! carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership to another voter.
+//! Only the leader changes the membership, so other nodes forward such requests. On the leader,
+//! `membership_coordinator` carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership
+//! to another voter.
 //!
-//! `backup` writes and restores backups. `survivor` writes one from the data directory of a stopped node.
+//! `backup` writes and restores backups. `survivor` writes a backup from the data directory of a stopped node.
 
 pub(crate) mod backup;
 pub(crate) mod bootstrap;

@@ -22,7 +22,7 @@ use crate::storage::snapshots::{PartialSnapshot, SnapshotData, SnapshotStore};
 use crate::trace::{LeaderStep, Trace, Tracer};
 use crate::types::TypeConfig;
 
-/// The most appends of one pipeline that wait for openraft.
+/// The maximum number of appends in one pipeline that wait for openraft.
 const APPEND_QUEUE: usize = 64;
 
 pub(crate) struct PeerRequests {
@@ -34,7 +34,7 @@ pub(crate) struct PeerRequests {
 struct Connection {
     node: Arc<PeerRequests>,
     replies: Replies,
-    /// Requests that are being handled. They end with the connection.
+    /// The tasks that handle requests. They are aborted when the connection ends.
     tasks: JoinSet<()>,
     /// The newest pipeline of appends, if the member has sent any.
     appends: Option<Pipeline>,
@@ -106,7 +106,7 @@ impl PeerRequests {
 }
 
 impl Connection {
-    /// Handles appends and snapshots in their order, and other requests at the same time.
+    /// Handles appends and snapshots in the order of their arrival, and all other requests concurrently.
     async fn handle_request(
         &mut self,
         received: Received<Request>,
@@ -118,14 +118,13 @@ impl Connection {
             Request::Append { session, request } => {
                 *self.node.coordinator.leader_heard_at.lock() = Instant::now();
                 let append = (number, request, memory);
-                // The pipeline may have ended with a conflict. The caller expects that the remaining
-                // appends are dropped.
+                // The pipeline may have ended with a conflict. The sender expects that later appends are then dropped.
                 let _ = self.pipeline_of(session).send(append).await;
             }
             Request::SnapshotBegin { .. }
             | Request::SnapshotChunk { .. }
             | Request::SnapshotEnd { .. } => {
-                // In line, so that chunks keep their order and a slow disk slows the sender.
+                // No task is spawned, so that chunks keep their order and a slow disk slows the sender.
                 let reply = self.receive_snapshot(received.body).await;
                 let reply = reply.unwrap_or_else(|error| Reply::Failed(error.to_string()));
                 self.replies.send(number, &reply).await?;
@@ -158,7 +157,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The queue of a pipeline. A new session replaces the previous one.
+    /// Returns the queue for the appends of `session`. A new session replaces the pipeline of the previous session.
     fn pipeline_of(&mut self, session: u64) -> &mpsc::Sender<QueuedAppend> {
         let current = self.appends.take();
         let current = current.filter(|current| current.session == session);
@@ -171,7 +170,7 @@ impl Connection {
         &self.appends.insert(pipeline).requests
     }
 
-    /// Takes the next part of a snapshot. After an error, it must begin again.
+    /// Stores the next part of a snapshot. After an error, the sender must begin the snapshot again.
     async fn receive_snapshot(&mut self, part: Request) -> io::Result<Reply> {
         let partial = match (part, self.snapshot.take()) {
             (Request::SnapshotBegin { bytes }, _) => {

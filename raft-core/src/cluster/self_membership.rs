@@ -1,7 +1,7 @@
-//! Keeps this node's own membership up to date: asks to be added and promoted, updates its
-//! addresses, and notices its removal.
+//! Keeps this node's own membership up to date: asks the leader to add and promote the node, updates the node's
+//! addresses, and notices when the node is removed.
 //!
-//! The leader decides. All requests can be repeated.
+//! The leader decides about each request. Repeating a request is harmless.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +24,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The same interval while the node is joining.
 const JOINING_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node that has not heard from a leader for this long asks other members whether it still
-/// belongs to the cluster.
-const SILENCE: Duration = Duration::from_secs(2);
-const BELONGING_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the only member of a new cluster checks that its peers have no other one.
+/// After this time without a message from a leader, a node asks the other members whether it was removed.
+const MAX_LEADER_SILENCE: Duration = Duration::from_secs(2);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the only member of a new cluster checks that its peers are not in a different cluster.
 const SECOND_CLUSTER_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,9 +35,9 @@ pub(crate) enum State {
     /// Not added yet.
     Joining,
     Member,
-    /// Rejected. Asking again would not help.
+    /// The node cannot join, for this reason. Asking again would not help.
     Refused(String),
-    /// Removed, permanently.
+    /// The node must stop, for this reason: it was removed, or it has found a second cluster.
     Removed(String),
 }
 
@@ -51,13 +50,13 @@ pub(crate) struct SelfMembership {
     /// The newest membership that included this node.
     last_member_at: Option<MembershipVersion>,
     problems: LogThrottle,
-    /// The membership has had this node's configured addresses since the start. A later difference
-    /// is an operator's decision.
+    /// Whether the membership has had this node's configured addresses at some time since the start. If they differ
+    /// later, an operator has changed them, and this node does not change them back.
     addresses_known: bool,
-    /// Whether it is noted outside of the data directory that this node has a cluster.
+    /// Whether the node has recorded its cluster outside the data directory: see `bootstrap_permission`.
     is_remembered: bool,
-    /// When the only member of a cluster last looked for a second one.
-    looked_for_second_cluster: Instant,
+    /// When this node, as the only member, last checked for a second cluster.
+    second_cluster_checked_at: Instant,
 }
 
 impl SelfMembership {
@@ -81,7 +80,7 @@ impl SelfMembership {
             problems: LogThrottle::default(),
             addresses_known: false,
             is_remembered: false,
-            looked_for_second_cluster: Instant::now(),
+            second_cluster_checked_at: Instant::now(),
         }
     }
 
@@ -101,10 +100,10 @@ impl SelfMembership {
         }
     }
 
-    /// Takes the next step. Returns when to check again.
+    /// Makes the request that is needed now, if any. Returns how long to wait before the next step.
     async fn take_next_step(&mut self) -> Result<Duration, StartError> {
         let me = self.coordinator.identity.node;
-        // An uncommitted membership may be lost with its leader, so it does not count.
+        // An uncommitted membership may be lost if its leader fails, so only the committed membership counts.
         let committed = self.coordinator.committed_membership();
         if committed.contains(me) {
             self.last_member_at = self.last_member_at.max(committed.version);
@@ -121,13 +120,13 @@ impl SelfMembership {
             return self.ask_to_be_added().await;
         }
         if committed.members.len() == 1
-            && self.looked_for_second_cluster.elapsed() > SECOND_CLUSTER_INTERVAL
+            && self.second_cluster_checked_at.elapsed() > SECOND_CLUSTER_INTERVAL
         {
             if let Some(why) = self.bootstrap.find_second_cluster().await {
                 self.state.send_replace(State::Removed(why));
                 return Ok(CHECK_INTERVAL);
             }
-            self.looked_for_second_cluster = Instant::now();
+            self.second_cluster_checked_at = Instant::now();
         }
         let membership = self.coordinator.status().membership;
         if let Some(version) = self.find_removal(&membership).await {
@@ -135,7 +134,7 @@ impl SelfMembership {
             return Ok(CHECK_INTERVAL);
         }
         let Some(known) = membership.members.get(&me) else {
-            // Added, but the log has not arrived yet.
+            // This node was added, but the entry that says so has not arrived yet.
             return Ok(JOINING_CHECK_INTERVAL);
         };
         if *known == self.member {
@@ -157,11 +156,11 @@ impl SelfMembership {
                 )),
             }
         }
-        self.ask_for_a_vote(&membership).await
+        self.ask_to_promote(&membership).await
     }
 
     async fn ask_to_be_added(&mut self) -> Result<Duration, StartError> {
-        // Only a new start can use a disk that was mounted meanwhile.
+        // Stop if a disk was mounted meanwhile: the node must restart to use that disk.
         if let Err(error) = self.bootstrap.check_directory().await {
             self.state.send_replace(State::Refused(error.to_string()));
             return Ok(CHECK_INTERVAL);
@@ -187,8 +186,8 @@ impl SelfMembership {
         Ok(CHECK_INTERVAL)
     }
 
-    /// Makes this node a voter once it has caught up, unless it is to stay a learner.
-    async fn ask_for_a_vote(&mut self, membership: &Membership) -> Result<Duration, StartError> {
+    /// Asks the leader to make this node a voter, unless the node is configured to stay a learner.
+    async fn ask_to_promote(&mut self, membership: &Membership) -> Result<Duration, StartError> {
         let me = self.coordinator.identity.node;
         match self.bootstrap.identity().joined {
             Some(joined) if !joined.learner && !joined.promoted => {}
@@ -235,7 +234,7 @@ impl SelfMembership {
         asked.await
     }
 
-    /// Asks the members that were given at the start. This node knows no others yet.
+    /// Sends a change to the members that were given at the start. This node knows no other members yet.
     async fn ask_initial_contacts(
         &self,
         change: MembershipChange,
@@ -264,12 +263,12 @@ impl SelfMembership {
         joined.map_or(Vec::new(), |joined| joined.via)
     }
 
-    /// Returns the committed membership that no longer includes this node, from its own log or from
-    /// another member. Memberships older than `last_member_at` prove nothing.
+    /// Returns the version of a committed membership from which this node was removed. Checks this node's log, and asks
+    /// other members if the leader is silent. Memberships older than `last_member_at` are ignored.
     async fn find_removal(&self, membership: &Membership) -> Option<MembershipVersion> {
         let me = self.coordinator.identity.node;
         if self.coordinator.raft.is_leader() {
-            // As the leader, it must commit its own removal and transfer leadership first.
+            // A leader must first commit its own removal and transfer its leadership.
             return None;
         }
         let removal_in = |theirs: &Membership| {
@@ -279,14 +278,14 @@ impl SelfMembership {
         if let Some(version) = removal_in(&self.coordinator.committed_membership()) {
             return Some(version);
         }
-        if self.coordinator.leader_heard_at.lock().elapsed() < SILENCE {
+        if self.coordinator.leader_heard_at.lock().elapsed() < MAX_LEADER_SILENCE {
             return None;
         }
         let given = self.initial_contacts().into_iter();
         let members = membership.members.iter().filter(|(node, _)| **node != me);
         let members = members.map(|(node, member)| (Some(*node), member.peer_address.clone()));
         let asked = members.chain(given.map(|address| (None, address)));
-        let answers = ask_for_memberships(&self.coordinator.dialer, asked, BELONGING_TIMEOUT);
+        let answers = ask_for_memberships(&self.coordinator.dialer, asked, REMOVAL_TIMEOUT);
         answers
             .await
             .iter()

@@ -1,8 +1,7 @@
-//! Writes a backup from the data directory of a stopped node, for a cluster that has lost its majority for good.
+//! Writes a backup from the data directory of a stopped node, for a cluster that has permanently lost its majority.
 //!
-//! The backup has everything that this node stored. That includes entries that may not be
-//! committed, because a leader may have acknowledged them. What only the lost nodes stored is
-//! missing.
+//! The backup has everything that this node stored. It includes entries that this node does not know to be committed,
+//! because a leader may have acknowledged them. Entries that only the lost nodes stored are missing.
 
 use std::cell::Cell;
 use std::io::{Read, Write};
@@ -19,12 +18,12 @@ use crate::machine::{ErasedMachine, StateMachine, for_each_command};
 use crate::types::Entry;
 
 /// Writes a backup from the data directory of a stopped node, without changing the directory.
-/// [`restore`](crate::restore) makes a new cluster of it. Use it only if the cluster has lost its
-/// majority for good, because it lacks what only other nodes have stored. `machine` is in its initial
-/// state. `out` is flushed but not synced. Blocking.
+/// [`restore`](crate::restore) makes a new cluster from the backup. Use this function only if the cluster has
+/// permanently lost its majority, because the backup lacks what only other nodes have stored. `machine` must be in its
+/// initial state. `out` is flushed but not synced. Blocking.
 ///
 /// # Errors
-/// As [`verify`](crate::verify). [`StartError::Storage`] also if the directory is damaged, and
+/// Fails like [`verify`](crate::verify). Also returns [`StartError::Storage`] if the directory is damaged, and
 /// [`StartError::Configuration`] if its node has stored nothing yet.
 pub fn back_up_directory<M: StateMachine>(
     directory: &Path,

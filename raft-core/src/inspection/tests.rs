@@ -11,14 +11,14 @@ async fn verify_describes_a_data_directory() {
         config.keep_entries = 5;
     })
     .await;
-    // Purging comes in batches.
+    // The log is purged in batches, so many entries are needed.
     while group.node(0).status().progress.purged_index.is_none() {
         group.node(0).propose(&7, deadline()).await.unwrap();
     }
     group.stop(0).await;
     let folder = group.folder(0);
-    let look = async || verify(&folder, &Register::default());
-    let seen = retry_while_in_use(look).await.unwrap();
+    let inspect_folder = async || verify(&folder, &Register::default());
+    let seen = retry_while_in_use(inspect_folder).await.unwrap();
     assert_eq!(seen.problems, Vec::<String>::new());
     assert!(!seen.torn_tail);
     let (first, last) = (seen.first.unwrap(), seen.last.unwrap());
@@ -31,7 +31,7 @@ async fn verify_describes_a_data_directory() {
     assert!(seen.cluster.is_some());
 
     fs::remove_dir_all(folder.join("snapshots")).unwrap();
-    let seen = retry_while_in_use(look).await.unwrap();
+    let seen = retry_while_in_use(inspect_folder).await.unwrap();
     let gone = "that snapshot is gone";
     assert!(seen.problems[0].contains(gone), "{seen:?}");
     let error = retry_while_in_use(async || group.restart(0).await).await;
@@ -39,6 +39,6 @@ async fn verify_describes_a_data_directory() {
     assert!(error.contains(gone) && error.contains("--join"), "{error}");
 
     fs::remove_dir_all(folder.join("log")).unwrap();
-    let seen = retry_while_in_use(look).await.unwrap();
+    let seen = retry_while_in_use(inspect_folder).await.unwrap();
     assert!(seen.problems[0].contains("its log is missing"), "{seen:?}");
 }

@@ -1,5 +1,4 @@
-//! Decides where a stream of append requests, or of their replies, must end. The real network and the simulated one
-//! both use this.
+//! Decides where a stream of append requests or replies must end. Used by the real and the simulated network.
 
 use std::future::ready;
 
@@ -10,14 +9,14 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use crate::runtime::Runtime;
 use crate::types::TypeConfig;
 
-/// The most appends in flight to one follower, of about 1 MB each at most. With only one, one client does
-/// 0.7 times as many lock cycles.
+/// The maximum number of appends in flight to one follower. Each append has at most about 1 MB. With a window of 1, a
+/// single client does 0.7 times as many lock cycles (an acquire and a release).
 pub(crate) const APPEND_WINDOW: usize = 8;
 
 type AppendReply<R> = Result<StreamAppendResult<TypeConfig<R>>, RPCError<TypeConfig<R>>>;
 
-/// Ends the stream before a request that must not be sent: openraft 0.10.0-alpha.37 can give the last request of an
-/// earlier term the commit index of a later one.
+/// Ends the stream before a request whose commit index is from a later term than the request itself. Such a request
+/// must not be sent, but openraft 0.10.0-alpha.37 can create it as the last request of a term.
 pub(crate) fn stop_before_late_commit<R: Runtime>(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig<R>>>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig<R>>> {

@@ -1,6 +1,6 @@
 //! Reads the certificates and private keys of nodes, in PEM or DER.
 //!
-//! No error contains any part of a file, because it could be a private key.
+//! Error messages never quote a file, because the file could contain a private key.
 
 use std::fs::File;
 use std::io::Read;
@@ -16,7 +16,7 @@ use user_input::{is_der, tidy_pem};
 const MAX_BYTES: u64 = 1 << 20;
 const P_521_OID: [u8; 7] = [0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
 
-/// Reads a file of at most 1 MiB. Blocking. `what` names the file in errors, here and below.
+/// Reads a file of at most 1 MiB. Blocking. `what` is the name of the file in error messages.
 pub fn read_certificate_file(what: &str, path: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
     File::open(path)
@@ -29,13 +29,13 @@ pub fn read_certificate_file(what: &str, path: &Path) -> Result<Vec<u8>, String>
     }
 }
 
-/// Finds the certificates in a file's content. Fails if there is none, or one is damaged.
+/// Finds the certificates in a file's content. Fails if there is no certificate, or if a certificate is damaged.
 pub fn certificates(what: &str, content: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     user_input::certificates(content).map_err(|error| format!("{what} {error}"))
 }
 
-/// Finds the certificates and the private key in the contents of two files. The certificate that belongs to the key
-/// comes first. Fails if the two do not belong together.
+/// Finds the certificates and the private key in two files. Each argument is a file's name for error messages, and its
+/// content. The certificate that belongs to the key is returned first. Fails if no certificate belongs to the key.
 pub fn certificates_with_key(
     (certificate, chain): (&str, &[u8]),
     (key, private): (&str, &[u8]),
@@ -96,7 +96,7 @@ mod tests {
     use super::super::tests::Authority;
     use super::*;
 
-    /// The PEM of a CA, and of a certificate that it issued with its key.
+    /// Returns three PEM texts: a CA, a certificate that the CA has issued, and the key of that certificate.
     fn issue() -> (String, String, String) {
         let ca = Authority::new("ca");
         let (own, key) = ca.issue("localhost", |_| {});

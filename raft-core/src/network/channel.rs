@@ -20,7 +20,7 @@ use crate::error::StartError;
 
 /// The first byte of a TLS client. A plaintext handshake begins with a zero.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// How much of a rejected caller's data is read, so that it receives the rejection.
+/// How many bytes are read from a rejected caller before the connection is closed: see [`close_gently`].
 const DRAINED_BYTES: u64 = 64 << 10;
 /// How often the kernel probes idle connections. From the probes, a firewall that has just been
 /// started learns which connections exist, and then does not block them.
@@ -31,7 +31,7 @@ const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) type ReadHalf = BufReader<Box<dyn AsyncRead + Send + Unpin>>;
 pub(super) type WriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// An open connection, before its handshake or between two.
+/// An open connection before a handshake. A spare connection is also kept in this form until its second handshake.
 pub(super) struct Stream {
     pub read: ReadHalf,
     pub write: WriteHalf,
@@ -54,8 +54,8 @@ impl Stream {
         }
     }
 
-    /// Checks that the peer's certificate is valid for the host in `address`. TLS does so only if this node has opened
-    /// the connection.
+    /// Checks that the peer's certificate is valid for the host in `address`. TLS makes this check only on connections
+    /// that this node has opened.
     pub fn check_host(&self, address: &str) -> io::Result<()> {
         let Some(certificate) = &self.certificate else {
             return Ok(());
@@ -67,7 +67,7 @@ impl Stream {
     }
 }
 
-/// Opens both ends of peer connections.
+/// Opens and accepts connections, either all in plaintext or all with TLS.
 #[derive(Clone)]
 pub(crate) enum Channel {
     Plaintext,
@@ -85,7 +85,7 @@ impl Channel {
         }
     }
 
-    /// Connects to `host:port`, after resolving the name again.
+    /// Connects to `host:port`. The host name is resolved for each connection.
     pub(super) async fn connect(&self, address: &str) -> io::Result<Stream> {
         let stream = TcpStream::connect(address).await?;
         set_options(&stream)?;
@@ -99,15 +99,14 @@ impl Channel {
         }
     }
 
-    /// Accepts a connection. If only one side uses TLS, or the caller speaks HTTP, tells the caller
-    /// so in plaintext.
+    /// Accepts a connection. If only one side uses TLS, or the caller speaks HTTP, sends a refusal in plaintext.
     pub(super) async fn accept(&self, mut stream: TcpStream) -> io::Result<Stream> {
         set_options(&stream)?;
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // A handshake begins with its length, which is small.
+        // HTTP begins with a capital letter. Our handshake begins with its length, whose first byte is zero.
         if first[0].is_ascii_uppercase() {
             return refuse_http(&mut stream).await;
         }
@@ -137,7 +136,7 @@ impl Channel {
     }
 }
 
-/// Sends small frames immediately, and detects peers that vanished.
+/// Makes the kernel send small frames immediately, and detect peers that have disappeared.
 fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
@@ -164,7 +163,7 @@ async fn send_refusal<T>(stream: &mut TcpStream, why: &str) -> io::Result<T> {
     Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
 }
 
-/// Rejects a program for clients that was given the address for peers, and tells it so.
+/// Tells an HTTP client that it has connected to the port for peers, and closes the connection.
 async fn refuse_http<T>(stream: &mut TcpStream) -> io::Result<T> {
     let why = "this port is for the other nodes of the cluster; HTTP is on another port\n";
     let length = why.len();
@@ -179,9 +178,8 @@ async fn refuse_http<T>(stream: &mut TcpStream) -> io::Result<T> {
     ))
 }
 
-/// Closes this side and reads the remaining data of the caller. Closing with unread data would
-/// reset the connection, and the caller could miss the last message. The handshake's deadline
-/// limits it.
+/// Closes this side and reads the caller's remaining data. Closing with unread data would reset the connection, and the
+/// caller could miss the last message. The deadline of the handshake also ends this function.
 async fn close_gently(stream: &mut TcpStream) {
     if stream.shutdown().await.is_ok() {
         // There is nothing more to report.

@@ -1,7 +1,10 @@
 //! Opens connections to peers, and sends requests on them.
 //!
-//! Calls are multiplexed by number. If the connection is lost, all its calls fail, and their effect
-//! is unknown.
+//! A [`Dialer`] opens a [`Connection`]. Many calls share one connection: each request has a number, and its reply has
+//! the same number. If the connection is lost, all its calls fail, and their effect is unknown.
+//!
+//! A *spare connection* is a connection that one node opens so that the other node can send requests on it. This helps
+//! if a firewall lets connections through in only one direction: see `spare_connections`.
 
 use std::collections::HashMap;
 use std::io;
@@ -26,17 +29,16 @@ use crate::metrics::count_failed_connection;
 use crate::trace::TraceContext;
 use crate::types::{ClusterId, NodeId};
 
-/// A connection is closed if the peer owes a reply for longer than this. It limits stalls, not
-/// elections: heartbeats have a shorter deadline.
+/// A connection is replaced if a request is unanswered and the peer sends no reply for this long. This timeout detects
+/// connections that hang. It does not delay elections, because heartbeats have a shorter deadline.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Frames waiting to be written to one peer.
+/// The maximum number of frames that wait to be written to one connection.
 const WRITE_QUEUE: usize = 1024;
-/// Time limit for a connection with its handshake.
+/// The time limit for opening a connection, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long this node tries to open a connection before it also tries one that the peer has opened.
-const HEAD_START: Duration = Duration::from_millis(200);
-/// How long to wait for an answer on a connection that the peer has opened. After that, its next
-/// connection is tried.
+/// How long this node tries to open its own connection before it also tries the peer's spare connection.
+const SPARE_DELAY: Duration = Duration::from_millis(200);
+/// The time limit for the handshake on a spare connection. After this time, the next spare connection is tried.
 const SPARE_TIMEOUT: Duration = Duration::from_millis(800);
 
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +53,7 @@ pub(crate) enum CallError {
     TimedOut(Duration),
 }
 
+/// Opens connections to other nodes, in the name of this node.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(super) me: NodeId,
@@ -61,7 +64,7 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// For node `me` of `cluster`; `None` during the bootstrap.
+    /// Creates the dialer of node `me`. `cluster` is `None` during the bootstrap.
     pub fn new(me: NodeId, cluster: Option<ClusterId>, channel: Channel) -> Self {
         Self {
             me,
@@ -72,10 +75,10 @@ impl Dialer {
         }
     }
 
-    /// Connects to node `to` at `address`. If that fails or takes long, uses a connection that `to` has opened.
+    /// Connects to node `to` at `address`. If opening a connection fails or is slow, uses a spare connection from `to`.
     pub async fn connect(&self, address: &str, to: NodeId) -> io::Result<Connection> {
         let use_spares = async {
-            sleep(HEAD_START).await;
+            sleep(SPARE_DELAY).await;
             loop {
                 if let Ok(connection) = self.use_spare(address, to).await {
                     return connection;
@@ -86,7 +89,7 @@ impl Dialer {
             biased;
             opened = self.open(address, Some(to)) => match opened {
                 Err(error) if self.spares.has_connection(to) => {
-                    self.use_next_spare(address, to).await.map_err(|_| error)
+                    self.try_spare(address, to).await.map_err(|_| error)
                 }
                 opened => opened,
             },
@@ -94,11 +97,12 @@ impl Dialer {
         }
     }
 
-    /// Opens a connection to `address`, after resolving the name again. Fails if the node there is not `to`.
+    /// Resolves the host name in `address` and opens a connection. If `to` is set, the node there must have this id.
     pub async fn open(&self, address: &str, to: Option<NodeId>) -> io::Result<Connection> {
         let opened = self.open_stream(address, to, false).await;
         if let Err(error) = &opened
-            // Logged only if the peer rejects the connection, not if it is down.
+            // Only errors with an explanation are logged, such as a rejection. A peer that is down causes no such
+            // error.
             && error.get_ref().is_some()
             && self.refusals.should_log(&format!("{address} {error}"))
         {
@@ -108,7 +112,7 @@ impl Dialer {
         Ok(Connection::start(node, stream))
     }
 
-    /// Calls the node at `address` on a connection of its own, and closes it. Without `to`, any node may be there.
+    /// Opens a new connection, makes one call on it, and closes it. If `to` is `None`, any node may be at `address`.
     pub async fn call(
         &self,
         address: &str,
@@ -128,7 +132,7 @@ impl Dialer {
         called.unwrap_or(Err(CallError::TimedOut(limit)))
     }
 
-    /// Opens a connection for requests of node `to`.
+    /// Opens a spare connection, on which node `to` can send requests to this node.
     pub(super) async fn open_spare(&self, address: &str, to: NodeId) -> io::Result<Stream> {
         let (_, stream) = self.open_stream(address, Some(to), true).await?;
         Ok(stream)
@@ -142,7 +146,7 @@ impl Dialer {
     ) -> io::Result<(NodeId, Stream)> {
         let open = async {
             let stream = self.channel.connect(address).await?;
-            self.greet(stream, address, to, is_spare).await
+            self.handshake(stream, address, to, is_spare).await
         };
         let opened = timeout(CONNECT_TIMEOUT, open).await;
         let opened = opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -152,23 +156,25 @@ impl Dialer {
         opened.map_err(tls::with_explanation)
     }
 
-    /// Like [`use_spare`](Self::use_spare), within a short time.
-    pub(super) async fn use_next_spare(&self, address: &str, to: NodeId) -> io::Result<Connection> {
+    /// Like [`use_spare`](Self::use_spare), but fails after [`SPARE_TIMEOUT`].
+    pub(super) async fn try_spare(&self, address: &str, to: NodeId) -> io::Result<Connection> {
         timeout(SPARE_TIMEOUT, self.use_spare(address, to)).await?
     }
 
-    /// Waits for a connection that node `to` has opened, and uses it as if this node had. Each is tried once.
+    /// Waits for a spare connection from node `to`, and prepares it for the requests of this node. If that fails, the
+    /// spare connection is closed.
     async fn use_spare(&self, address: &str, to: NodeId) -> io::Result<Connection> {
         let stream = self.spares.take_connection(to).await;
         stream.check_host(address)?;
-        let greeted = timeout(SPARE_TIMEOUT, self.greet(stream, address, Some(to), false));
-        let (node, stream) = greeted.await??;
+        let handshake = self.handshake(stream, address, Some(to), false);
+        let (node, stream) = timeout(SPARE_TIMEOUT, handshake).await??;
         tracing::debug!(peer = %node, "uses a connection that the peer has opened");
         Ok(Connection::start(node, stream))
     }
 
-    /// Does the handshake as the node that will send requests, or with `is_spare` as the one that will answer them.
-    async fn greet(
+    /// Sends the [`Hello`] and checks the reply. Returns the peer's id and the stream. `is_spare` tells the peer that
+    /// this node will answer requests on the connection, and will send none.
+    async fn handshake(
         &self,
         mut stream: Stream,
         address: &str,
@@ -200,35 +206,37 @@ type Waiting = HashMap<u64, oneshot::Sender<Reply>>;
 
 #[derive(Default)]
 struct Calls {
-    /// `None` once the connection is lost.
+    /// The callers that wait for a reply, by request number. `None` after the connection is lost.
     waiting: Option<Waiting>,
-    /// Replies that the peer owes, also for calls that were given up. Proposals do not count.
-    owed: usize,
-    /// Since when the peer has owed a reply.
-    owed_since: Option<Instant>,
+    /// The number of unanswered requests, even if their callers no longer wait. Proposals do not count, because the
+    /// peer answers a proposal only to reject it.
+    unanswered: usize,
+    /// Since when this node has waited for the next reply. `None` if no request is unanswered.
+    waiting_since: Option<Instant>,
 }
 
 impl Calls {
+    /// Counts a reply that has arrived, and returns the channel to the caller that waits for it, if any.
     fn take_waiter(&mut self, number: u64, reply: &Reply) -> Option<oneshot::Sender<Reply>> {
-        let refuses = matches!(
+        let rejects_proposal = matches!(
             reply,
             Reply::NotProposed | Reply::Overloaded | Reply::DiskFull
         );
-        if !refuses {
-            self.owed = self.owed.saturating_sub(1);
-            self.owed_since = (self.owed > 0).then(Instant::now);
+        if !rejects_proposal {
+            self.unanswered = self.unanswered.saturating_sub(1);
+            self.waiting_since = (self.unanswered > 0).then(Instant::now);
         }
         self.waiting.as_mut()?.remove(&number)
     }
 }
 
-/// A frame and a value to drop with it.
-struct Holding<H> {
+/// A frame, together with a value that must live as long as the frame is in memory.
+struct GuardedFrame<H> {
     frame: Bytes,
     _held: H,
 }
 
-impl<H> AsRef<[u8]> for Holding<H> {
+impl<H> AsRef<[u8]> for GuardedFrame<H> {
     fn as_ref(&self) -> &[u8] {
         &self.frame
     }
@@ -242,21 +250,21 @@ pub(crate) struct Connection {
     _task: AbortOnDropHandle<()>,
 }
 
-/// The reply to one call. Dropping it forgets the call.
-pub(crate) struct Answer {
+/// The future reply to one request. If this value is dropped, the reply is discarded when it arrives.
+pub(crate) struct PendingReply {
     number: u64,
     calls: Arc<Mutex<Calls>>,
     reply: oneshot::Receiver<Reply>,
 }
 
-impl Answer {
+impl PendingReply {
     /// Waits for the reply; `None` if the connection is lost. Cancellation safe.
     pub async fn wait(&mut self) -> Option<Reply> {
         (&mut self.reply).await.ok()
     }
 }
 
-impl Drop for Answer {
+impl Drop for PendingReply {
     fn drop(&mut self) {
         if let Some(waiting) = &mut self.calls.lock().waiting {
             waiting.remove(&self.number);
@@ -265,6 +273,7 @@ impl Drop for Answer {
 }
 
 impl Connection {
+    /// Starts the task that writes requests to `stream`, and passes each reply to its caller.
     fn start(node: NodeId, stream: Stream) -> Self {
         let Stream {
             mut read, write, ..
@@ -303,45 +312,45 @@ impl Connection {
         }
     }
 
-    /// Whether it can be used: not lost, and no reply overdue by `limit`.
+    /// Returns `false` if the connection is lost, or if this node has waited `limit` or longer for the next reply.
     pub fn is_usable(&self, limit: Duration) -> bool {
         let calls = self.calls.lock();
-        calls.waiting.is_some() && calls.owed_since.is_none_or(|since| since.elapsed() < limit)
+        let is_recent = |since: Instant| since.elapsed() < limit;
+        calls.waiting.is_some() && calls.waiting_since.is_none_or(is_recent)
     }
 
-    /// Sends a request that the peer always answers. Requests are sent in the order of the calls.
-    pub async fn send(&self, request: &Request) -> Result<Answer, CallError> {
+    /// Sends a request that the peer always answers. Requests are written in the order in which they are queued here.
+    pub async fn send(&self, request: &Request) -> Result<PendingReply, CallError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let frame = frame::encode(number, request).map_err(CallError::NotSent)?;
         self.send_frame(number, frame, true).await
     }
 
-    /// Like [`send`](Self::send) for a proposal. `held` is dropped when the frame has left this
-    /// node's memory.
+    /// Sends a proposal, which the peer answers only to reject it. `held` is dropped together with the encoded frame.
     pub async fn send_proposal<H: Send + 'static>(
         &self,
         request: &Request,
         trace: Option<TraceContext>,
         held: H,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<PendingReply, CallError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let frame = match trace {
             None => frame::encode(number, request),
-            // Follows the request, where peers that do not know it ignore it.
+            // The trace context comes after the request, so that peers that do not expect it ignore it.
             Some(trace) => frame::encode(number, &(request, trace)),
         };
         let frame = frame.map_err(CallError::NotSent)?;
-        let frame = Bytes::from_owner(Holding { frame, _held: held });
+        let frame = Bytes::from_owner(GuardedFrame { frame, _held: held });
         self.send_frame(number, frame, false).await
     }
 
-    /// `owes_reply`: the peer always answers.
+    /// Queues a frame for writing. `expects_reply` is `true` if the peer always answers this kind of request.
     async fn send_frame(
         &self,
         number: u64,
         frame: Bytes,
-        owes_reply: bool,
-    ) -> Result<Answer, CallError> {
+        expects_reply: bool,
+    ) -> Result<PendingReply, CallError> {
         let lost = || CallError::NotSent(io::ErrorKind::ConnectionAborted.into());
         let permit = self.frames.reserve().await.map_err(|_| lost())?;
         let (done, reply) = oneshot::channel();
@@ -349,13 +358,13 @@ impl Connection {
             let mut calls = self.calls.lock();
             let waiting = calls.waiting.as_mut().ok_or_else(lost)?;
             waiting.insert(number, done);
-            if owes_reply {
-                calls.owed += 1;
-                calls.owed_since.get_or_insert_with(Instant::now);
+            if expects_reply {
+                calls.unanswered += 1;
+                calls.waiting_since.get_or_insert_with(Instant::now);
             }
         }
         permit.send(frame);
-        Ok(Answer {
+        Ok(PendingReply {
             number,
             calls: self.calls.clone(),
             reply,

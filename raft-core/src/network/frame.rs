@@ -10,13 +10,13 @@ use crate::error::corrupt_data;
 use crate::trace::TraceContext;
 use crate::types::GROUP;
 
-/// The largest frame accepted. Appends are cut to about 1 MiB of entries plus one entry.
+/// The maximum size of a frame. An append needs less: about 1 MiB of entries, plus one more entry.
 pub(crate) const MAX_FRAME_BYTES: usize = 16 << 20;
 pub(super) const MAX_HANDSHAKE_BYTES: usize = 4 << 10;
 /// The largest frame of a caller that belongs to no cluster.
 pub(super) const MAX_NON_MEMBER_BYTES: usize = 64 << 10;
 const HEADER_BYTES: usize = 12;
-/// A buffer that has grown beyond this is freed after the frame.
+/// A read buffer that has grown beyond this size is freed after the frame is decoded.
 const KEPT_BUFFER_BYTES: usize = 2 << 20;
 
 /// Encodes one frame: u32 length of what follows, u32 group, u64 number, postcard body.
@@ -40,13 +40,13 @@ pub(super) fn encode<T: Serialize>(number: u64, body: &T) -> io::Result<Bytes> {
 pub(crate) struct Received<T> {
     pub number: u64,
     pub body: T,
-    /// Follows the body of a traced proposal.
+    /// The trace context, which comes after the body of a traced proposal.
     pub trace: Option<TraceContext>,
     pub bytes: usize,
 }
 
-/// Reads one frame of up to `limit` bytes. Memory grows with the received data, not with the
-/// announced length. Not cancellation safe.
+/// Reads one frame of up to `limit` bytes. Allocates memory only for data that has arrived, whatever length the peer
+/// announces. Not cancellation safe.
 pub(super) async fn read<T: DeserializeOwned>(
     input: &mut (impl AsyncRead + Unpin),
     buffer: &mut Vec<u8>,

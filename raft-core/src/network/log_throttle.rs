@@ -7,26 +7,26 @@ use parking_lot::Mutex;
 
 /// The same text is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The most texts remembered. Strangers can cause some of them.
-const REMEMBERED: usize = 64;
+/// The maximum number of texts to remember. A limit is needed because unknown callers can cause new texts.
+const MAX_TEXTS: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct LogThrottle {
-    said: Mutex<BTreeMap<String, Instant>>,
+    logged: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl LogThrottle {
     pub fn should_log(&self, what: &str) -> bool {
-        let mut said = self.said.lock();
-        said.retain(|_, at| at.elapsed() < LOG_INTERVAL);
-        let is_new = !said.contains_key(what) && said.len() < REMEMBERED;
+        let mut logged = self.logged.lock();
+        logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
+        let is_new = !logged.contains_key(what) && logged.len() < MAX_TEXTS;
         if is_new {
-            said.insert(what.to_owned(), Instant::now());
+            logged.insert(what.to_owned(), Instant::now());
         }
         is_new
     }
 
-    /// Logs a warning, but not too often.
+    /// Logs a warning, unless the same text or too many other texts were logged within [`LOG_INTERVAL`].
     pub fn warn(&self, what: &str) {
         if self.should_log(what) {
             tracing::warn!("{what}");
@@ -43,7 +43,7 @@ mod tests {
         let throttle = LogThrottle::default();
         assert!(throttle.should_log("one"));
         assert!(!throttle.should_log("one"));
-        let said = (0..1000).filter(|number| throttle.should_log(&number.to_string()));
-        assert_eq!(said.count(), REMEMBERED - 1);
+        let logged = (0..1000).filter(|number| throttle.should_log(&number.to_string()));
+        assert_eq!(logged.count(), MAX_TEXTS - 1);
     }
 }

@@ -1,4 +1,4 @@
-//! The messages between peers. The wire format is postcard: append variants only.
+//! The messages between peers. They are encoded with postcard, so add new variants only at the end of an enum.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -12,7 +12,7 @@ use crate::status::{NodeProgress, default_if_absent};
 use crate::storage::data_directory::{Bootstrap, InitialMember};
 use crate::types::{ClusterId, NodeId, ProposalId, TypeConfig, Vote};
 
-/// The first frame in each direction. Its layout only grows at the end. `version` defines the rest.
+/// The first frame from the caller. Add new fields only at the end. `version` defines the format of all later frames.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub magic: [u8; 8],
@@ -22,8 +22,8 @@ pub(super) struct Hello {
     pub from: NodeId,
     /// The node that the caller wants to reach; `None` during the bootstrap.
     pub to: Option<NodeId>,
-    /// Whether the caller will send no requests, and instead answers those of the node that it has called.
-    // Older builds neither send nor read it. They leave such a connection idle.
+    /// Whether this is a spare connection: the caller sends no requests, and answers the requests of the called node.
+    // Older builds neither send nor read this field. They leave a spare connection idle.
     #[serde(deserialize_with = "default_if_absent")]
     pub is_spare: bool,
 }
@@ -49,7 +49,7 @@ pub(crate) struct ForwardedProposal {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// One of a pipeline of appends. A new `session` discards the rest of the previous one.
+    /// An append in a pipeline. A new `session` discards the remaining appends of the previous session.
     Append {
         session: u64,
         request: AppendEntriesRequest<TypeConfig>,
@@ -66,9 +66,9 @@ pub(crate) enum Request {
     SnapshotEnd {
         vote: Vote,
     },
-    /// Propose this command if you lead in its term. Only a rejection is answered: the caller learns
-    /// the outcome from its own apply. If the proposal is traced, its
-    /// [`TraceContext`](crate::TraceContext) follows in the same frame.
+    /// Asks the receiver to propose a command, if the receiver leads in the proposal's term. The receiver answers only
+    /// to reject the proposal. Otherwise the caller learns the outcome when it applies the entry. If the proposal is
+    /// traced, its [`TraceContext`](crate::TraceContext) follows in the same frame.
     Propose(ForwardedProposal),
     ReadIndex,
     Status,
@@ -79,7 +79,7 @@ pub(crate) enum Request {
     Agree(Bootstrap),
     /// Reads or changes the membership, or transfers leadership.
     Membership(ForwardedRequest),
-    /// Asks whether the node has enough disk space to lead. Only nodes of older builds ask: `Status` says it too.
+    /// Asks whether the node has enough disk space to lead. Only older builds send this. Newer builds use `Status`.
     HasSpace,
 }
 

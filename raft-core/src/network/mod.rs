@@ -1,9 +1,9 @@
 //! Connections between peers over TCP or mutual TLS.
 //!
-//! A connection starts with a handshake that checks magic, protocol version, cluster id and both
-//! node ids. After it, each frame is a numbered request or a reply. Appends and snapshot chunks are
-//! handled in order, other requests concurrently. Every call has a deadline, and the memory of a
-//! connection is bounded; before the handshake, to a few kilobytes.
+//! A connection starts with a handshake that checks the magic bytes, the protocol version, the cluster id and both node
+//! ids. After the handshake, each frame is a numbered request or a reply. Appends and snapshot chunks are handled in
+//! order, other requests concurrently. Every call has a deadline. The memory of a connection is limited: before the
+//! handshake, the limit is a few kilobytes.
 //!
 //! Two members can talk as long as one of them can open connections to the other: see `spare_connections`.
 

@@ -1,4 +1,4 @@
-//! Shares one connection to each peer among proposals, reads and status. Replication has its own.
+//! Keeps one connection to each peer, shared by proposals, reads and status requests. Replication uses separate links.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,10 +18,13 @@ use crate::status::{MetricsReceiver, NodeProgress};
 use crate::trace::TraceContext;
 use crate::types::{Member, NodeId};
 
+/// Forwards proposals to the leader, over the real or the simulated network.
 pub(crate) trait Forward: Sync {
-    /// Sends a proposal to `leader`, and drops `held` when it has left this node's memory. Returns `None` if it
-    /// certainly was not sent; the same holds if this future is dropped. The returned future completes only if the leader rejects the
-    /// proposal, which is then in no log and never will be. Otherwise the outcome is known from the apply.
+    /// Sends a proposal to `leader`. Drops `held` when the proposal has left this node's memory.
+    ///
+    /// If the result is `None`, or the outer future is dropped, the proposal was certainly not sent. The inner future
+    /// completes only if the leader rejects the proposal, which is then in no log and never will be. Otherwise this
+    /// node learns the outcome when it applies the entry.
     fn forward(
         &self,
         leader: NodeId,
@@ -60,12 +63,12 @@ impl Forward for Arc<PeerLinks> {
     }
 }
 
-/// A connection to one member, opened when needed and again when lost.
+/// A connection to one member. It is opened when it is first needed, and opened again after it is lost.
 pub(crate) struct PeerLink {
     dialer: Dialer,
     addresses: AddressResolver,
     to: NodeId,
-    /// For a node that the newest known membership does not include.
+    /// The address to use if the newest known membership does not include the node.
     address: String,
     state: tokio::sync::Mutex<LinkState>,
 }
@@ -73,7 +76,7 @@ pub(crate) struct PeerLink {
 #[derive(Default)]
 struct LinkState {
     open: Option<Arc<Connection>>,
-    /// A task, because a call may be given up before the connection is open. If every call began
+    /// Connecting is a task of its own, so that it continues when a call times out. If every call began to connect
     /// again, calls with a short deadline would never reach a distant peer.
     connecting: Option<JoinHandle<io::Result<Connection>>>,
 }
@@ -141,7 +144,7 @@ impl PeerLinks {
         }
     }
 
-    /// The link to a node that was last known at `address`.
+    /// Returns the shared link to a node. `address` is used if the membership does not include the node.
     pub fn shared_link(&self, node: NodeId, address: &str) -> Arc<PeerLink> {
         let mut links = self.links.lock();
         let link = links.entry(node);
@@ -149,7 +152,7 @@ impl PeerLinks {
             .clone()
     }
 
-    /// A link that nobody shares.
+    /// Creates a link that is not shared with other callers.
     pub fn new_link(&self, node: NodeId, address: &str) -> PeerLink {
         PeerLink {
             dialer: self.dialer.clone(),
@@ -164,13 +167,13 @@ impl PeerLinks {
 /// Looks up the current address of a member in the newest known membership.
 #[derive(Clone, Default)]
 pub(crate) struct AddressResolver {
-    /// Set once raft runs.
+    /// Empty until openraft has started.
     metrics: Arc<OnceLock<MetricsReceiver>>,
 }
 
 impl AddressResolver {
     pub fn follow(&self, metrics: MetricsReceiver) {
-        // Called once, by the start of the node.
+        // This cannot fail, because the node calls it only once, at its start.
         let _ = self.metrics.set(metrics);
     }
 

@@ -1,6 +1,6 @@
-//! Checks the certificates of peers. Each must be issued by a CA of this node's settings, or be one of these CAs
-//! itself. So people can use one self-signed certificate for all nodes, as with other TLS libraries. rustls alone would
-//! reject it.
+//! Checks the certificates of peers. A certificate must be issued by a CA in this node's settings, or be one of these
+//! CAs. The second rule lets all nodes use one self-signed certificate. Other TLS libraries allow that, but rustls
+//! alone would reject the certificate.
 
 use std::sync::Arc;
 
@@ -44,16 +44,15 @@ impl PeerVerifier {
         })
     }
 
-    /// Whether this node trusts the certificate itself, and the verifier has rejected it only because it is a CA. There
-    /// is no special error for this reason, only `Other`. The verifier returns it after it has checked that the
-    /// certificate is valid now.
+    /// Whether the certificate is one of the trusted CAs, and rustls has rejected it only for being a CA. rustls
+    /// reports this reason as `Other`, and only after it has checked that the certificate is valid at the current time.
     fn is_trusted_itself(&self, certificate: &CertificateDer<'_>, error: &Error) -> bool {
         matches!(error, Error::InvalidCertificate(CertificateError::Other(_)))
             && self.authorities.contains(certificate)
     }
 }
 
-/// Both traits demand the same checks of signatures.
+/// The signature checks, which are the same for `ClientCertVerifier` and `ServerCertVerifier`.
 macro_rules! check_signatures {
     () => {
         fn verify_tls12_signature(
@@ -90,12 +89,12 @@ impl ClientCertVerifier for PeerVerifier {
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self
             .client_verifier
-            .verify_client_cert(certificate, between, now);
+            .verify_client_cert(certificate, intermediates, now);
         match verified {
             Err(error) if self.is_trusted_itself(certificate, &error) => {
                 Ok(ClientCertVerified::assertion())
@@ -111,14 +110,14 @@ impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified =
             self.server_verifier
-                .verify_server_cert(certificate, between, name, ocsp, now);
+                .verify_server_cert(certificate, intermediates, name, ocsp, now);
         match verified {
             Err(error) if self.is_trusted_itself(certificate, &error) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;

@@ -1,4 +1,4 @@
-//! Sends openraft's requests to the other members, by its network traits. Each target has one connection per purpose.
+//! Implements openraft's network traits. Votes use the shared connection to a member, and replication uses its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use openraft::raft::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::append_stream::{APPEND_WINDOW, stop_after_refusal, stop_before_late_commit};
-use super::connection::{Answer, CallError, Connection, REPLY_TIMEOUT};
+use super::connection::{CallError, Connection, PendingReply, REPLY_TIMEOUT};
 use super::log_throttle::LogThrottle;
 use super::messages::{Reply, Request};
 use super::peer_links::{PeerLink, PeerLinks};
@@ -70,7 +70,7 @@ pub(crate) struct Network {
     session: u64,
 }
 
-/// Logs a request for a vote that openraft gives up before it is answered.
+/// Logs a warning if openraft cancels a request for a vote before the reply has arrived.
 struct UnansweredVote<'a> {
     network: &'a Network,
     begun: Instant,
@@ -228,7 +228,7 @@ impl RaftNetworkV2<C> for Network {
     }
 }
 
-async fn append_reply(mut answer: Answer) -> RpcResult<StreamAppendResult<C>> {
+async fn append_reply(mut answer: PendingReply) -> RpcResult<StreamAppendResult<C>> {
     match timeout(REPLY_TIMEOUT, answer.wait()).await {
         Ok(Some(Reply::Append(result))) => Ok(result),
         Ok(Some(other)) => Err(unexpected_reply(other)),
@@ -274,10 +274,10 @@ async fn send_snapshot(
             Ok(SnapshotResponse::new(vote))
         }
         Ok(other) => {
-            // If the file is damaged, it would be sent and rejected forever.
+            // Check the file. Without this check, a damaged file would be sent and rejected forever.
             if let Err(error) = Tokio::blocking(move || file.verify()).await {
                 tracing::error!("{error}; a new one is taken. Check this node's disk");
-                transfers.found_damage();
+                transfers.report_damage();
             }
             Err(unexpected_reply(other))
         }

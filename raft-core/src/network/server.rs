@@ -1,6 +1,6 @@
 //! Accepts connections of peers, and receives their requests.
 //!
-//! Nothing is served before the handshake has confirmed magic, version, cluster and node ids.
+//! No request is served before the handshake has checked the magic bytes, the version, the cluster and the node ids.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,16 +27,15 @@ use crate::types::{ClusterId, NodeId, NodeIdentity};
 
 /// Time limit of a handshake, including TLS.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bounds for the number of connections that members may have open, and for that of all other
-/// callers. Within them, it is a 16th of the files that the process can open, because storage and
-/// clients need the rest. A member uses five connections.
+/// The lowest and highest value of the connection limit. Within this range, the limit is 1/16 of the files that the
+/// process can open, because storage and clients need the rest. A member uses five connections.
 const MAX_CONNECTIONS: RangeInclusive<u64> = 32..=512;
 /// The time until the next attempt if a connection cannot be accepted.
 const ACCEPT_FAILED_PAUSE: Duration = Duration::from_millis(100);
 const WRITE_QUEUE: usize = 1024;
-/// The memory that the requests of one connection may use together. The connection is not read while it is exceeded.
+/// The total memory for the requests of one connection. While it is used up, no more requests are read.
 const MAX_MEMORY_BYTES: usize = 2 * MAX_FRAME_BYTES;
-/// The least that a request counts for.
+/// A smaller request is counted as if it had this size.
 const MIN_REQUEST_BYTES: usize = 16 << 10;
 /// A caller that belongs to no cluster is disconnected after this idle time.
 const NON_MEMBER_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,7 +48,7 @@ pub(crate) trait BootstrapHandler: Send + Sync + 'static {
 pub(crate) struct Acceptor {
     listener: TcpListener,
     channel: Channel,
-    /// The most of members, and the most of all others.
+    /// The connection limit. It applies to the members together, and separately to all other callers together.
     pub(super) max_connections: usize,
     log_throttle: Arc<LogThrottle>,
 }
@@ -64,7 +63,7 @@ impl Acceptor {
         }
     }
 
-    /// The handshake of node `node`, a member of `cluster`; `None` during the bootstrap.
+    /// Creates the handshaker with which `node` accepts callers. `cluster` is `None` during the bootstrap.
     pub(super) fn handshaker(&self, node: NodeId, cluster: Option<ClusterId>) -> Handshaker {
         Handshaker {
             node,
@@ -89,13 +88,13 @@ impl Acceptor {
     }
 }
 
-/// `open_files`: how many files the process can open; `None` if there is no limit.
+/// Returns the connection limit. `open_files` is how many files the process can open, or `None` for any number.
 pub(super) fn max_connections(open_files: Option<u64>) -> usize {
     let share = open_files.map_or(u64::MAX, |files| files / 16);
     share.clamp(*MAX_CONNECTIONS.start(), *MAX_CONNECTIONS.end()) as usize
 }
 
-/// The callers that are not known to be members: they are in their handshake, or ask bootstrap questions.
+/// The callers that are not known to be members. They are still in their handshake, or they ask bootstrap questions.
 pub(super) struct UnverifiedConnections {
     handshaker: Handshaker,
     bootstrap: Arc<dyn BootstrapHandler>,
@@ -114,7 +113,7 @@ impl UnverifiedConnections {
         }
     }
 
-    /// Accepts connections until one proves to be of a member of the cluster.
+    /// Accepts connections until a handshake shows that the caller is a member of the cluster. Returns that caller.
     pub async fn next_member(&mut self, acceptor: &Acceptor) -> Caller {
         loop {
             let stream = tokio::select! {
@@ -127,7 +126,7 @@ impl UnverifiedConnections {
             };
             self.oldest_first.retain(|task| !task.is_finished());
             let max = acceptor.max_connections;
-            // Silent callers must not keep members out.
+            // Callers that send nothing must not use up the limit, or members could not connect.
             if self.oldest_first.len() >= max
                 && let Some(oldest) = self.oldest_first.pop_front()
             {
@@ -151,7 +150,7 @@ impl UnverifiedConnections {
     }
 }
 
-/// Answers bootstrap questions until dropped.
+/// Answers bootstrap questions until this future is dropped.
 pub(crate) async fn serve_bootstrap(
     acceptor: &Acceptor,
     node: NodeId,
@@ -164,8 +163,8 @@ pub(crate) async fn serve_bootstrap(
     }
 }
 
-/// Accepts the members of one cluster until dropped. `users` are members that send requests through
-/// this node's spare connections. `serve` answers one member until its connection ends.
+/// Accepts connections from the members of one cluster, until this future is dropped. `users` delivers the members that
+/// begin to use a spare connection of this node. `serve` answers one member until its connection ends.
 pub(crate) async fn serve_peers<F: Future<Output = io::Result<()>> + Send + 'static>(
     acceptor: Acceptor,
     identity: NodeIdentity,
@@ -206,21 +205,21 @@ pub(crate) async fn serve_peers<F: Future<Output = io::Result<()>> + Send + 'sta
 /// A caller after its handshake.
 pub(crate) struct Caller {
     pub from: NodeId,
-    /// Whether it belongs to the cluster. Otherwise it may only ask bootstrap questions.
+    /// Whether the caller belongs to the cluster. If not, it may only ask bootstrap questions.
     pub(super) is_member: bool,
-    /// Whether it waits for requests of this node, and sends none.
+    /// Whether this is a spare connection: the caller waits for requests from this node, and sends none.
     pub(super) is_spare: bool,
     pub(super) stream: Stream,
 }
 
 impl Caller {
-    /// The connection's requests and replies. The future writes the replies until the connection ends.
+    /// Splits the connection into its requests, its replies, and a future that writes the replies until the end.
     pub fn open(self) -> (Requests, Replies, impl Future<Output = io::Result<()>>) {
         let (replies, queue) = mpsc::channel(WRITE_QUEUE);
         let requests = Requests {
             read: self.stream.read,
             buffer: Vec::new(),
-            largest: if self.is_member {
+            max_frame_bytes: if self.is_member {
                 MAX_FRAME_BYTES
             } else {
                 MAX_NON_MEMBER_BYTES
@@ -238,15 +237,15 @@ impl Caller {
 pub(crate) struct Requests {
     read: ReadHalf,
     buffer: Vec<u8>,
-    largest: usize,
+    max_frame_bytes: usize,
     memory: Arc<Semaphore>,
 }
 
 impl Requests {
-    /// Waits for the next request, and until the connection has memory for it. The permit is its share of that memory,
-    /// to be dropped when the request no longer needs it. Not cancellation safe.
+    /// Reads the next request, and waits until it fits into the connection's memory limit. Drop the returned permit
+    /// when the request no longer uses memory. Not cancellation safe.
     pub async fn next(&mut self) -> io::Result<(Received<Request>, OwnedSemaphorePermit)> {
-        let received = frame::read(&mut self.read, &mut self.buffer, self.largest).await?;
+        let received = frame::read(&mut self.read, &mut self.buffer, self.max_frame_bytes).await?;
         let bytes = received.bytes.max(MIN_REQUEST_BYTES) as u32;
         let memory = self.memory.clone().acquire_many_owned(bytes).await;
         Ok((received, memory.map_err(io::Error::other)?))
@@ -263,7 +262,7 @@ impl Replies {
         sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
-    /// Tells a caller that its proposal is in no log and never will be, if the connection still takes it.
+    /// Tells a caller that its proposal is in no log and never will be. Sends nothing if the queue is full or closed.
     pub fn send_not_proposed(&self, number: u64) {
         let Ok(frame) = frame::encode(number, &Reply::NotProposed) else {
             return;
@@ -274,7 +273,6 @@ impl Replies {
     }
 }
 
-/// Answers only bootstrap questions on this connection.
 async fn serve_bootstrap_questions(
     caller: Caller,
     bootstrap: Arc<dyn BootstrapHandler>,
@@ -303,17 +301,17 @@ pub(super) struct Handshaker {
 }
 
 impl Handshaker {
-    /// Does the handshake within its time limit, and logs failures. If this node belongs to a cluster,
-    /// the caller must belong to it too, or may only ask bootstrap questions.
+    /// Does the handshake within its time limit, and logs failures. A caller from another cluster is rejected. A caller
+    /// without a cluster may only ask bootstrap questions.
     pub(super) async fn handshake(&self, stream: TcpStream) -> io::Result<Caller> {
         let from = stream.peer_addr()?.ip();
         let greeted = with_time_limit(async {
             let stream = self.channel.accept(stream).await?;
-            self.shake_hands(stream).await
+            self.answer_hello(stream).await
         });
         let greeted = greeted.await;
         if let Err(error) = &greeted
-            // A connection that just ends is a port check or a restarted peer.
+            // Do not log a connection that simply ends: it comes from a port check or from a peer that has restarted.
             && error.get_ref().is_some()
             && self.log_throttle.should_log(&format!("{from} {error}"))
         {
@@ -323,11 +321,11 @@ impl Handshaker {
     }
 
     /// Does the handshake with a member that begins to use a spare connection of this node.
-    pub(super) async fn greet(&self, stream: Stream) -> io::Result<Caller> {
-        with_time_limit(self.shake_hands(stream)).await
+    pub(super) async fn handshake_on_spare(&self, stream: Stream) -> io::Result<Caller> {
+        with_time_limit(self.answer_hello(stream)).await
     }
 
-    async fn shake_hands(&self, mut stream: Stream) -> io::Result<Caller> {
+    async fn answer_hello(&self, mut stream: Stream) -> io::Result<Caller> {
         let hello = frame::read::<Hello>(&mut stream.read, &mut Vec::new(), MAX_HANDSHAKE_BYTES)
             .await?
             .body;
@@ -360,6 +358,7 @@ async fn with_time_limit<T>(handshake: impl Future<Output = io::Result<T>>) -> i
     ended.unwrap_or_else(|_| Err(late()))
 }
 
+/// Returns why a caller is rejected, or `None` if it is accepted.
 fn refusal(hello: &Hello, node: NodeId, cluster: Option<ClusterId>) -> Option<String> {
     if hello.magic != MAGIC {
         return Some("this is not a peer's handshake".to_owned());

@@ -1,17 +1,17 @@
-//! Tracks the snapshots that are being sent, so that the log behind them is kept.
+//! Tracks the snapshots that are being sent, so that the log entries after these snapshots are not purged.
 //!
-//! openraft keeps entries that it is streaming to a follower, but not those that the follower needs
-//! after it has installed a snapshot. If they were purged, the follower would need another
-//! snapshot, and under load another one after that.
+//! openraft keeps the entries that it is sending to a follower. It does not keep the entries that the follower will
+//! need after it has installed a snapshot. Without these, the follower would need a new snapshot, under load again and
+//! again.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// How long the log is kept after a transfer. By then, the follower has requested entries, which
-/// openraft keeps, or a failed transfer has been restarted.
-const KEPT_AFTER: Duration = Duration::from_secs(10);
+/// How long the log is kept after a transfer. After this time, either openraft is sending entries to the follower and
+/// keeps them itself, or a failed transfer has been restarted.
+const KEEP_LOG_FOR: Duration = Duration::from_secs(10);
 
 /// The snapshots that this node is sending or has just sent.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ struct Transfer {
     ended: OnceLock<Instant>,
 }
 
-/// One transfer. Dropping it ends it.
+/// A transfer in progress. The transfer ends when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Sending(Arc<Transfer>);
 
@@ -52,16 +52,16 @@ impl SnapshotTransfers {
         Sending(transfer)
     }
 
-    /// The lowest index behind which the log must be kept.
+    /// The last index of the oldest snapshot that is being sent or was just sent. Later entries must not be purged.
     pub fn oldest_index(&self) -> Option<u64> {
         let transfers = &mut self.state.lock().transfers;
-        let is_recent = |ended: &Instant| ended.elapsed() < KEPT_AFTER;
+        let is_recent = |ended: &Instant| ended.elapsed() < KEEP_LOG_FOR;
         transfers.retain(|transfer| transfer.ended.get().is_none_or(is_recent));
         transfers.iter().map(|transfer| transfer.index).min()
     }
 
     /// Reports that the newest snapshot file is damaged.
-    pub fn found_damage(&self) {
+    pub fn report_damage(&self) {
         self.state.lock().damaged = true;
     }
 
@@ -84,7 +84,7 @@ mod tests {
         assert_eq!(transfers.oldest_index(), Some(20));
         drop(old);
         assert_eq!(transfers.oldest_index(), Some(20));
-        let long_ago = Instant::now().checked_sub(KEPT_AFTER).unwrap();
+        let long_ago = Instant::now().checked_sub(KEEP_LOG_FOR).unwrap();
         let older = transfers.begin_transfer(10);
         older.0.ended.set(long_ago).unwrap();
         assert_eq!(transfers.oldest_index(), Some(20));

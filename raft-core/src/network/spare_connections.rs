@@ -1,8 +1,8 @@
 //! Lets two members talk if only one of them can open connections to the other, as behind a firewall.
 //!
-//! Each node keeps a spare connection open to each other member, and sends nothing on it: see `spare_keeper`. If
-//! the member cannot open connections to the node, it does its own handshake on the spare connection, and sends its
-//! requests through it. The node then opens a new spare connection.
+//! Each node keeps a spare connection open to each other member, and sends nothing on it: see `spare_keeper`. Suppose
+//! that A has opened a spare connection to B, and B cannot open connections to A. Then B does a second handshake on the
+//! spare connection, and sends its requests through it. A opens a new spare connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,13 @@ use tokio::sync::Notify;
 use super::channel::Stream;
 use crate::types::NodeId;
 
-/// The most connections held. Without a limit, a caller could name a new id each time.
+/// The maximum number of spare connections. Without it, a caller could add any number by using a new id each time.
 const MAX_HELD: usize = 64;
 
-/// The spare connections of the other members to this node.
+/// The spare connections that other members have opened to this node.
 #[derive(Default)]
 pub(crate) struct SpareConnections {
-    /// The newest of each member. It may have ended.
+    /// The newest spare connection of each member. The member may have closed it already.
     held: Mutex<BTreeMap<NodeId, Stream>>,
     arrived: Notify,
     /// Members to which this node cannot open connections.
@@ -38,7 +38,7 @@ impl SpareConnections {
     /// Waits for a spare connection of `member` and takes it. Cancellation safe.
     pub(super) async fn take_connection(&self, member: NodeId) -> Stream {
         loop {
-            // Notices what arrives from here on.
+            // Subscribe first, so that a connection that arrives after the check is noticed.
             let arrived = self.arrived.notified();
             if let Some(stream) = self.held.lock().remove(&member) {
                 return stream;
@@ -51,7 +51,7 @@ impl SpareConnections {
         self.held.lock().contains_key(&member)
     }
 
-    pub(super) fn set_connects(&self, member: NodeId, connects: bool) {
+    pub(super) fn set_can_connect(&self, member: NodeId, connects: bool) {
         let mut cannot_connect_to = self.cannot_connect_to.lock();
         if connects {
             cannot_connect_to.remove(&member);
@@ -60,9 +60,9 @@ impl SpareConnections {
         }
     }
 
-    /// `member` has left the cluster.
+    /// Forgets a member that has left the cluster.
     pub(super) fn forget_member(&self, member: NodeId) {
-        self.set_connects(member, true);
+        self.set_can_connect(member, true);
         self.held.lock().remove(&member);
     }
 

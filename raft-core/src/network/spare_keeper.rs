@@ -1,5 +1,5 @@
-//! Keeps a spare connection open to each other member, for [`spare_connections`](super::spare_connections). Opening
-//! them again and again also shows which members this node can connect to. Changes are logged.
+//! Keeps a spare connection open to each other member: see [`spare_connections`](super::spare_connections). The
+//! connections are replaced regularly, which shows to which members this node can connect. Changes of this are logged.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,16 +16,16 @@ use super::peer_links::AddressResolver;
 use super::server::{Acceptor, Caller, Handshaker};
 use crate::types::{Member, NodeId, NodeIdentity};
 
-/// How often a spare connection is replaced. That shows whether new ones still get through, and firewalls forget
-/// connections that stay silent.
+/// How often a spare connection is replaced. Replacing shows whether new connections can still be opened. It is also
+/// needed because firewalls forget idle connections.
 const REPLACE_INTERVAL: Duration = Duration::from_secs(3);
 /// The time until the next attempt if a connection could not be opened, or ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Faults that end within this time are not logged. A node that restarts takes less.
+/// Faults that end within this time are not logged. The restart of a node takes less time.
 const LOG_AFTER: Duration = Duration::from_secs(2);
 /// How often this node looks for new members.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
-/// Members that begin to use spare connections at the same time.
+/// How many members can wait to be served after they have begun to use a spare connection.
 const USERS_QUEUE: usize = 16;
 
 #[derive(Clone)]
@@ -37,7 +37,7 @@ pub(crate) struct SpareKeeper {
 }
 
 impl SpareKeeper {
-    /// Also returns the members that begin to send requests through spare connections.
+    /// Creates the keeper, and a channel that delivers each member that begins to use a spare connection.
     pub fn new(
         acceptor: &Acceptor,
         identity: NodeIdentity,
@@ -70,7 +70,7 @@ impl SpareKeeper {
         }
     }
 
-    /// Keeps a connection open to `to` while it is a member.
+    /// Keeps a spare connection open to `to`. Returns `to` when that node or this node is no longer a member.
     async fn keep_connection(self, to: NodeId) -> NodeId {
         let mut reach = LoggedReach::default();
         let mut spare = None;
@@ -82,27 +82,27 @@ impl SpareKeeper {
             let opened = self.dialer.open_spare(address, to).await;
             let found = if opened.is_ok() {
                 Reach::Connects
-            } else if self.dialer.use_next_spare(address, to).await.is_ok() {
+            } else if self.dialer.try_spare(address, to).await.is_ok() {
                 Reach::OneWay
             } else {
                 Reach::None
             };
             reach.log_change(found, opened.as_ref().err(), &me, &member);
             let connects = reach.logged == Reach::Connects;
-            self.dialer.spares.set_connects(to, connects);
+            self.dialer.spares.set_can_connect(to, connects);
             let pause = if opened.is_ok() {
                 REPLACE_INTERVAL
             } else {
                 RETRY_PAUSE
             };
-            // If none could be opened, an older one may still work.
+            // If no new connection could be opened, keep the old connection, which may still work.
             spare = opened.ok().or(spare);
-            match timeout(pause, is_used(&mut spare)).await {
-                // Nobody used it, so a new one replaces it.
+            match timeout(pause, wait_until_used(&mut spare)).await {
+                // The connection was not used. The next round replaces it.
                 Err(_) => {}
                 Ok(true) => {
                     if let Some(used) = spare.take() {
-                        tokio::spawn(self.clone().serve_user(used, to));
+                        tokio::spawn(self.clone().accept_requests(used, to));
                     }
                 }
                 Ok(false) => {
@@ -115,11 +115,10 @@ impl SpareKeeper {
         to
     }
 
-    /// Hands a member that sends requests through a spare connection to the node, which answers
-    /// them.
-    async fn serve_user(self, stream: Stream, member: NodeId) {
-        match self.handshaker.greet(stream).await {
-            // If it is closed, the node has stopped.
+    /// Does the handshake on a spare connection that `member` has begun to use, and passes it to `serve_peers`.
+    async fn accept_requests(self, stream: Stream, member: NodeId) {
+        match self.handshaker.handshake_on_spare(stream).await {
+            // Sending fails only if this node has stopped.
             Ok(caller) if caller.from == member => drop(self.users.send(caller).await),
             Ok(caller) => {
                 tracing::warn!(%member, "the user of a spare connection called itself {}", caller.from)
@@ -130,7 +129,7 @@ impl SpareKeeper {
 }
 
 /// Waits until the peer sends something. Returns `false` if the connection ends instead.
-async fn is_used(spare: &mut Option<Stream>) -> bool {
+async fn wait_until_used(spare: &mut Option<Stream>) -> bool {
     match spare {
         Some(stream) => {
             let received = stream.read.fill_buf().await;
@@ -143,10 +142,10 @@ async fn is_used(spare: &mut Option<Stream>) -> bool {
 /// Which of two members can open connections to the other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Reach {
-    /// This node can.
+    /// This node can open connections to the other member.
     #[default]
     Connects,
-    /// Only the other one can.
+    /// Only the other member can open connections.
     OneWay,
     None,
 }
@@ -160,7 +159,7 @@ struct LoggedReach {
 }
 
 impl LoggedReach {
-    /// Logs a change that has lasted.
+    /// Logs a failure after it has lasted for [`LOG_AFTER`], and a recovery at once.
     fn log_change(
         &mut self,
         reach: Reach,
@@ -205,7 +204,7 @@ mod tests {
         for (found, waited, expected) in [
             (Reach::OneWay, LOG_AFTER, Reach::Connects),
             (Reach::OneWay, LOG_AFTER, Reach::OneWay),
-            // What has changed must last, too.
+            // A change from one failure to another must also last before it is logged.
             (Reach::None, LOG_AFTER / 2, Reach::OneWay),
             (Reach::None, LOG_AFTER / 2, Reach::OneWay),
             (Reach::None, LOG_AFTER, Reach::None),

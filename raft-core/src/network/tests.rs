@@ -1,4 +1,4 @@
-//! Tests handshakes over real sockets, with certificates of their own.
+//! Tests handshakes over real sockets. The tests create their own certificates.
 
 use std::io;
 use std::net::SocketAddr;
@@ -125,7 +125,7 @@ async fn handshake_explains_a_refusal_on_both_sides() {
     let (tls, plain) = (open(ours.settings(HOST)), Channel::Plaintext);
     let elsewhere = open(ours.settings("db1.example"));
     let stranger = open(theirs.settings(HOST));
-    // It trusts the server's CA, so the server must reject it.
+    // This caller accepts the server's certificate, so the rejection must come from the server.
     let mut half = theirs.settings(HOST);
     half.ca = Pem::Text([&ours.certificate[..], &theirs.certificate].concat().into());
     let other_ca = "not issued by the CA";
@@ -158,7 +158,7 @@ async fn handshake_accepts_one_self_signed_certificate_for_all() {
     let server = Server::new(node()).await;
     let (here, there) = server.called_by(&dialer(node())).await;
     assert!(here.is_ok() && there.is_ok());
-    // A node with another certificate is a stranger, even if it trusts this one.
+    // A node with another certificate is rejected, even if that node trusts the shared certificate.
     let stranger = Authority::new(HOST);
     let both = [&*stranger.certificate, &shared.certificate].concat();
     server
@@ -196,7 +196,7 @@ fn start_explains_a_certificate_that_peers_would_refuse() {
     }
 }
 
-/// Reads from the server until it closes the connection, which it must.
+/// Waits until the server closes the connection. Panics if that takes too long.
 async fn wait_until_closed(stream: &mut (impl AsyncRead + Unpin)) {
     // A reset counts as closed.
     let _ = timeout(LONG, stream.read_to_end(&mut Vec::new()))
@@ -283,7 +283,8 @@ async fn unverified_connections_do_not_keep_members_out() {
     timeout(soon, closed).await.expect("newcomers are closed");
 }
 
-/// Node [`HERE`] calls [`CALLER`], which listens nowhere and has opened a spare connection with this certificate.
+/// Node [`HERE`] calls [`CALLER`], which is unreachable but has opened a spare connection with a certificate for
+/// `host`.
 async fn call_through_spare(ca: &Authority, host: &str) -> io::Result<Connection> {
     const NOWHERE: &str = "127.0.0.1:1";
     let server = Server::new(open(ca.settings(HOST))).await;
@@ -297,7 +298,7 @@ async fn call_through_spare(ca: &Authority, host: &str) -> io::Result<Connection
     tasks.spawn(async move {
         let there = Acceptor::new(TcpListener::bind("127.0.0.1:0").await?, Channel::Plaintext);
         let there = there.handshaker(CALLER, Some(CLUSTER));
-        let user = there.greet(opened?).await?;
+        let user = there.handshake_on_spare(opened?).await?;
         assert!(user.from == HERE && user.is_member && !user.is_spare);
         std::future::pending().await
     });

@@ -1,8 +1,7 @@
-//! Mutual TLS between peers: loads certificates, reloads them when they change, and explains
-//! errors.
+//! Mutual TLS between peers: loads certificates, reloads them when they change, and explains errors.
 //!
-//! TLS 1.3 only, without session resumption, so that every connection checks both certificates.
-//! Keys are never logged.
+//! Only TLS 1.3 is used. Sessions are never resumed, so every connection checks both certificates. Keys are never
+//! logged.
 
 use std::io;
 use std::ops::Range;
@@ -28,7 +27,7 @@ use crate::config::{MutualTls, Pem};
 use crate::metrics::CERTIFICATE_EXPIRY;
 use crate::runtime::{Runtime, Tokio};
 
-/// How often the files are read again without a new connection.
+/// How often the files are read again, in addition to the reading for each new connection.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Tls {
@@ -73,8 +72,8 @@ impl Tls {
         Tokio::blocking(move || Ok(tls.reload_if_changed())).await
     }
 
-    /// Reloads changed files also while no connection is opened, so that the metrics and the log show what the next
-    /// one will use. Never returns.
+    /// Reloads changed files regularly, so that the metrics and the log show which certificates the next connection
+    /// will use. Never returns.
     pub(crate) async fn watch_files(self: Arc<Self>) {
         loop {
             sleep(RELOAD_INTERVAL).await;
@@ -84,7 +83,7 @@ impl Tls {
         }
     }
 
-    /// Reloads changed files, or keeps the loaded ones. Blocking.
+    /// Reloads the files if they have changed. If the new files are unusable, keeps the old configuration. Blocking.
     fn reload_if_changed(&self) -> TlsConfigs {
         let mut current = self.current.lock();
         let reloaded = read(&self.settings).and_then(|texts| {
@@ -106,7 +105,7 @@ impl Tls {
     }
 }
 
-/// Checks the certificates for peers in the same way as the start of the node at `own_address`. Blocking.
+/// Checks the certificates for peers, as a node with the address `own_address` does when it starts. Blocking.
 pub fn check_peer_certificates(settings: &MutualTls, own_address: &str) -> Result<(), String> {
     Tls::open(settings.clone(), own_address).map(drop)
 }
@@ -160,7 +159,7 @@ fn load(
         .map_err(config_error)?;
     client.resumption = Resumption::disabled();
 
-    check_own(&chain, &verifier, own_address).map_err(unusable)?;
+    check_own_certificate(&chain, &verifier, own_address).map_err(unusable)?;
     if let Some(validity) = chain.first().and_then(|own| certificate_validity(own)) {
         gauge!(CERTIFICATE_EXPIRY).set(validity.end);
     }
@@ -170,7 +169,7 @@ fn load(
     })
 }
 
-/// From when to when a certificate in DER is valid, in Unix time. `None` if it is malformed.
+/// Returns the period in which a DER certificate is valid, in Unix time. `None` if the certificate is malformed.
 pub fn certificate_validity(certificate: &[u8]) -> Option<Range<Duration>> {
     let certificate = CertificateDer::from(certificate);
     let mut roots = RootCertStore::empty();
@@ -181,8 +180,8 @@ pub fn certificate_validity(certificate: &[u8]) -> Option<Range<Duration>> {
             .build()
             .ok()?;
     let any_name = ServerName::try_from("localhost").ok()?;
-    // Verifies the certificate at the first or at the last possible time. No certificate is valid at both, and the
-    // verifier's errors say when it is valid.
+    // Verify the certificate at the earliest and at the latest possible time. The verifier's errors then contain the
+    // start and the end of the period. If there is no such error at the earliest time, the period starts there.
     let at = |time| {
         let time = UnixTime::since_unix_epoch(time);
         match verifier.verify_server_cert(&certificate, &[], &any_name, &[], time) {
@@ -199,7 +198,7 @@ pub fn certificate_validity(certificate: &[u8]) -> Option<Range<Duration>> {
 }
 
 /// Checks this node's certificate like a peer would, so that a problem is reported here.
-fn check_own(
+fn check_own_certificate(
     chain: &[CertificateDer<'static>],
     verifier: &PeerVerifier,
     own_address: &str,
@@ -215,8 +214,7 @@ fn check_own(
     match verifier.verify_server_cert(own, between, &name, &[], now) {
         Ok(_) => Ok(()),
         Err(error) if is_wrong_host(&error) => {
-            // The others connect to the address in the membership, which may differ from the
-            // settings.
+            // This is only a warning, because peers connect to the address in the membership, which may be different.
             tracing::warn!(
                 "peers that dial this node at {own_address} will refuse its certificate, which is \
                  valid for another host: {}",
@@ -237,8 +235,8 @@ fn is_wrong_host(error: &rustls::Error) -> bool {
     )
 }
 
-/// The name for which a certificate must be valid, given the `host:port` of the connection. Fails
-/// if the host is neither a name nor an IP address.
+/// Returns the name for which the certificate of `host:port` must be valid. Fails if the host is neither a name nor an
+/// IP address.
 pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');

@@ -1,7 +1,7 @@
-//! A running member of a group: start, propose, read, watch, change, stop.
+//! A running member of a group. Use it to propose commands, read the state, and change the membership.
 //!
-//! [`Node`] is a thin generic wrapper around [`RaftNode`], which does the work and is not generic, so that openraft is
-//! compiled only once.
+//! [`Node`] is a thin generic wrapper around [`RaftNode`], which does the work. `RaftNode` is not generic, so that
+//! openraft is compiled only once.
 
 mod start;
 #[cfg(test)]
@@ -48,15 +48,14 @@ use crate::types::{ClusterId, NodeId, TypeConfig};
 
 /// The largest encoded command. It must fit into a frame with other commands.
 pub const MAX_COMMAND_BYTES: usize = 4 << 20;
-const FAILURE_CHECK: Duration = Duration::from_millis(100);
-/// A leader that stops has this long to hand its leadership over.
+const FAILURE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The time limit for transferring the leadership before a leader stops.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait until openraft has dropped the log of a stopped node.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A running node with a state machine of type `M`. Dropping it stops it at once;
-/// [`stop`](RaftNode::stop) also hands leadership over and flushes. What does not depend on `M` is in
-/// [`RaftNode`].
+/// A running node with a state machine of type `M`. Dropping the node stops it at once. [`stop`](RaftNode::stop) first
+/// transfers the leadership and syncs the log. The methods that do not depend on `M` are in [`RaftNode`].
 pub struct Node<M: StateMachine> {
     machine: Arc<RwLock<M>>,
     node: RaftNode,
@@ -70,10 +69,10 @@ impl<M: StateMachine> Deref for Node<M> {
     }
 }
 
-/// A running node, whatever its state machine. Reached through [`Node`].
+/// The part of a running node that does not depend on the state machine. [`Node`] dereferences to it.
 ///
-/// Its futures are boxed: an async function is compiled where it is awaited, and openraft should be
-/// compiled here and not in every crate that uses this one.
+/// Its futures are boxed, because an async function is compiled where it is awaited. Without the boxes, every crate
+/// that uses this crate would compile openraft again.
 pub struct RaftNode {
     raft: Raft<TypeConfig, Applier>,
     router: Arc<ProposalRouter<Arc<PeerLinks>>>,
@@ -88,10 +87,9 @@ pub struct RaftNode {
 }
 
 impl<M: StateMachine> Node<M> {
-    /// Starts a node: opens the data directory, bootstraps or joins a cluster if necessary, and
-    /// serves peers on `listener`. Returns once this node is a member of a cluster. That can take
-    /// as long as its peers are missing. To give up, drop the future; a later start continues where
-    /// this one stopped.
+    /// Starts a node: opens the data directory, bootstraps or joins a cluster if necessary, and serves peers on
+    /// `listener`. Returns when this node is a member of a cluster. A new node waits for its peers without a time
+    /// limit. To stop waiting, drop the future. A later start continues from the same point.
     pub async fn start(
         config: Config,
         listener: TcpListener,
@@ -103,15 +101,14 @@ impl<M: StateMachine> Node<M> {
         Ok(Self { machine, node })
     }
 
-    /// Proposes a command and waits until this node has applied it. Works on any node: a follower
-    /// forwards to the leader, and tries the next leader only when the command provably never entered a
-    /// log. The command is therefore applied at most once.
+    /// Proposes a command and waits until this node has applied it. Works on any node: a follower forwards the command
+    /// to the leader. The command is sent to a second leader only if it has certainly not entered a log. So it is
+    /// applied at most once.
     ///
     /// # Errors
-    /// [`ProposeError::Unknown`] if the deadline passes after the command may have entered a log.
-    /// After every other error the command is not applied and never will be.
-    /// [`ProposeError::Overloaded`] is returned immediately if too many proposals are in flight,
-    /// here or at the leader, for the command's [`Priority`].
+    /// [`ProposeError::Unknown`] if the deadline passes after the command may have entered a log. After every other
+    /// error, the command is not applied and never will be. [`ProposeError::Overloaded`] is returned immediately if too
+    /// many proposals are in flight for the command's [`Priority`], on this node or on the leader.
     ///
     /// # Cancellation
     /// A dropped call leaves the outcome unknown. The proposal counts as in flight until it has
@@ -124,8 +121,8 @@ impl<M: StateMachine> Node<M> {
         self.propose_traced(command, deadline, None)
     }
 
-    /// Like [`propose`](Self::propose), with the trace to which the leader's spans of the proposal belong. Those
-    /// of this node belong to the current span.
+    /// Like [`propose`](Self::propose). The spans that the leader records for the proposal belong to `trace`. The spans
+    /// that this node records belong to the current span.
     pub fn propose_traced(
         &self,
         command: &M::Command,
@@ -141,7 +138,7 @@ impl<M: StateMachine> Node<M> {
     }
 
     /// Reads this node's machine in its current state. The read is linearizable only after a
-    /// [`read_barrier`](RaftNode::read_barrier). No command is applied meanwhile: keep it short.
+    /// [`read_barrier`](RaftNode::read_barrier). Keep `read` short, because no command is applied while it runs.
     pub fn read<T>(&self, read: impl FnOnce(&M) -> T) -> T {
         read(&self.machine.read())
     }
@@ -181,21 +178,19 @@ impl RaftNode {
         }
     }
 
-    /// Waits until this node has failed for good (a storage error, a failed `apply`, or its removal
-    /// from the cluster) and returns the reason. A stopped node has failed too. Cancellation safe.
+    /// Waits until this node has failed permanently, and returns the reason: a storage error, a failed `apply`, or the
+    /// node's removal from the cluster. Also returns if the node was stopped. Cancellation safe.
     pub async fn failed(&self) -> String {
         loop {
             if let Some(failure) = self.status().failure {
                 return failure;
             }
-            // Polled: the metrics change with every entry, and waking a task for each would cost
-            // more.
-            tokio::time::sleep(FAILURE_CHECK).await;
+            // Polling is cheaper than waiting for a change of the metrics, because they change with every entry.
+            tokio::time::sleep(FAILURE_CHECK_INTERVAL).await;
         }
     }
 
-    /// Asks a member for its own progress. `None` if it does not answer within `limit`.
-    /// Cancellation safe.
+    /// Asks a member for its progress. `None` if the member does not answer within `limit`. Cancellation safe.
     pub async fn progress_of(&self, member: NodeId, limit: Duration) -> Option<NodeProgress> {
         if member == self.coordinator.identity.node {
             return Some(self.status().progress);
@@ -259,8 +254,7 @@ impl RaftNode {
         }
     }
 
-    /// The newest membership that this node knows, including a change in progress. Also part of
-    /// [`RaftNode::status`].
+    /// The newest membership that this node knows, including a change in progress. Also part of [`RaftNode::status`].
     pub fn membership(&self) -> Membership {
         self.coordinator.status().membership
     }
@@ -269,12 +263,12 @@ impl RaftNode {
     /// call to the leader. One change runs at a time. A change of voters takes two log entries. If
     /// the leader dies between them, repeat the change or call [`MembershipChange::Finish`].
     ///
-    /// With `expected`, the call fails unless the membership has that version.
+    /// If `expected` is set, the call fails unless the membership has that version.
     ///
     /// # Errors
-    /// [`MembershipError::Unknown`] if the deadline passes after the change may have begun; it then
-    /// continues and may succeed. After every other error nothing has changed. A change is rejected
-    /// if the living voters would not be a majority afterwards.
+    /// [`MembershipError::Unknown`] if the deadline passes after the change may have begun. The change then continues
+    /// and may succeed. After every other error, nothing has changed. A change is rejected if the voters that are alive
+    /// would not be a majority afterwards.
     ///
     /// # Cancellation
     /// A dropped call leaves the outcome unknown.
@@ -288,14 +282,14 @@ impl RaftNode {
         Box::pin(coordinator.request_change(change, expected, deadline.into()))
     }
 
-    /// Makes another voter the leader, `to` or the one with the longest log, and returns the new
+    /// Transfers the leadership to `to`, or to the voter with the longest log if `to` is `None`. Returns the new
     /// leader. Works on any node. The old leader first commits the command of
     /// [`StateMachine::before_handover`](crate::StateMachine::before_handover).
     ///
     /// # Errors
-    /// Nothing happens unless the leader has heard from the successor within a second and the
-    /// successor is a voter that has caught up. [`MembershipError::Unknown`] if there is no known
-    /// leader at the deadline; the others then elect one.
+    /// The successor must be a voter that has caught up, and the leader must have heard from it within the last second.
+    /// Otherwise nothing changes. [`MembershipError::Unknown`] if no new leader is known at the deadline. The voters
+    /// then elect a leader.
     ///
     /// # Cancellation
     /// A dropped call leaves the outcome unknown.
@@ -314,17 +308,16 @@ impl RaftNode {
         })
     }
 
-    /// Transfers leadership if this node is the leader and another voter can take over. For a
-    /// service that is about to stop and still has requests to answer. [`RaftNode::stop`] does it
-    /// too. Takes a few seconds at most. A dropped call may still transfer leadership.
+    /// Transfers leadership if this node is the leader and another voter can take over. Use it in a service that is
+    /// about to stop and still has requests to answer. [`RaftNode::stop`] also calls it. Takes a few seconds at most. A
+    /// dropped call may still transfer leadership.
     pub fn resign(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.coordinator.transfer_before_stop(LEAVE_TIMEOUT))
     }
 
-    /// Writes a backup of the whole group to `out`: a consistent state that includes everything
-    /// acknowledged before this call. Works on any node, while the group continues to work. `out`
-    /// is written on its own thread, at its own speed, and is flushed but not synced.
-    /// `taken_unix_ms` is stored in it.
+    /// Writes a backup of the whole group to `out`: a consistent state that includes everything acknowledged before
+    /// this call. Works on any node, while the group continues to work. A separate thread writes to `out`, so `out` may
+    /// be slow. `out` is flushed but not synced. `taken_unix_ms` is stored in the backup.
     ///
     /// # Errors
     /// [`BackupError::Read`] if the end of the log cannot be confirmed before the deadline.
@@ -386,12 +379,12 @@ impl RaftNode {
         })
     }
 
-    /// Stops the node. A leader first transfers its leadership if it can, within a few seconds.
-    /// Then raft ends, and the log is synced and closed. Later proposals are rejected. Once the
-    /// node is dropped too, its data directory and address can be reused.
+    /// Stops the node. A leader first tries to transfer its leadership, for a few seconds at most. Then openraft stops,
+    /// and the log is synced and closed. Later proposals are rejected. After the node is also dropped, its data
+    /// directory and address can be reused.
     ///
     /// # Errors
-    /// If the last sync fails. Everything acknowledged was durable before.
+    /// Fails if the last sync fails. No acknowledged write is lost by this, because those writes were synced earlier.
     ///
     /// # Cancellation
     /// A dropped call leaves the node half stopped. Call it again, or drop the node.

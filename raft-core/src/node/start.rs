@@ -44,7 +44,7 @@ const READ_QUEUE: usize = 4096;
 /// After this many missed heartbeats, a follower checks whether the leader is gone.
 const MISSED_HEARTBEATS: u32 = 3;
 /// How often a restored node checks whether the membership has its addresses.
-const ADDRESS_CHECK: Duration = Duration::from_millis(10);
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl RaftNode {
     pub(super) fn start(
@@ -72,12 +72,12 @@ impl RaftNode {
             let settled = state.wait_for(|state| *state != State::Joining).await;
             match settled.map(|state| state.clone()) {
                 Ok(State::Refused(why)) => Err(StartError::NotAMember(why)),
-                // Also if this node was removed: `failed` reports that immediately afterwards.
+                // A removed node also starts successfully. `failed` reports the removal immediately afterwards.
                 Ok(_) => {
                     self.wait_for_own_address().await;
                     Ok(())
                 }
-                // The task never ends while the node joins. If it has ended, `failed` below says why.
+                // The `SelfMembership` task has ended too early. `failed` below returns the reason.
                 Err(_) => std::future::pending().await,
             }
         };
@@ -87,13 +87,13 @@ impl RaftNode {
         }
     }
 
-    /// Waits until the membership has an address for this node. Only a restored cluster begins
-    /// without one: a backup cannot know where the new node will run.
+    /// Waits until the membership has an address for this node. The address is missing only in a restored cluster,
+    /// because a backup cannot know where the new node will run.
     async fn wait_for_own_address(&self) {
         let lacks_address = |member: &Member| member.peer_address.is_empty();
         let member = || self.membership().members.remove(&self.id());
         while member().as_ref().is_some_and(lacks_address) {
-            tokio::time::sleep(ADDRESS_CHECK).await;
+            tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
         }
     }
 }
@@ -165,9 +165,9 @@ async fn start_parts(
         identity,
         machine,
         changing: Arc::default(),
-        looking_for_leader: Mutex::default(),
+        probing_leader: Mutex::default(),
         leader_heard_at: parking_lot::Mutex::new(Instant::now()),
-        patience: MISSED_HEARTBEATS * config.heartbeat_interval,
+        max_silence: MISSED_HEARTBEATS * config.heartbeat_interval,
     });
 
     // Start the tasks. They end with the node.
@@ -229,7 +229,7 @@ async fn start_parts(
     })
 }
 
-/// Whether one of these memberships has another member than this node.
+/// Whether any of these memberships has a member other than this node.
 fn has_other_members(memberships: &[Option<StoredMembership>], me: NodeId) -> bool {
     let mut known = memberships.iter().flatten();
     known.any(|stored| stored.membership().nodes().any(|(node, _)| *node != me))
@@ -256,8 +256,7 @@ async fn open_storage(
     let (directory, sync) = (config.data_directory.clone(), config.sync);
     run_blocking(move || {
         let snapshots = SnapshotStore::open(&directory.join(SNAPSHOTS))?;
-        // Checked before the log is opened, because that changes the log, and a node that is
-        // refused must stay as it is.
+        // Check the snapshot first: opening the log changes it, and a node that cannot start must not change its files.
         snapshots.newest().map_err(with_remedy)?;
         let log = LogStore::open(&directory.join(LOG), sync)?;
         let applier = Applier::<Tokio>::open(machine, pending, snapshots.clone(), log.clone());

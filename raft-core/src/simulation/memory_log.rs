@@ -1,7 +1,6 @@
 //! The Raft log of a simulated node, in memory. It never touches a file.
 //!
-//! A crash loses everything that was not synced, like a power cut. Afterwards, the crashed process
-//! cannot use the log any more.
+//! A crash loses everything that was not synced, like a power cut. The crashed process can no longer use the log.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -40,7 +39,8 @@ struct Disk {
 #[derive(Clone, Default)]
 pub(crate) struct MemoryLog {
     disk: Arc<Mutex<Disk>>,
-    /// The number of crashes before this process began. After the next one, its handles fail.
+    /// The number of crashes before this process began. After the next crash, all calls on this log and its clones
+    /// fail.
     born_after: u64,
 }
 
@@ -50,15 +50,14 @@ impl MemoryLog {
         !self.disk.lock().waiting.is_empty()
     }
 
-    /// Makes everything written durable and completes its callbacks. Fails if this process has
-    /// crashed.
+    /// Makes all writes durable and calls their callbacks. Fails if this process has crashed.
     pub fn sync(&self) -> io::Result<()> {
         self.disk()?.sync();
         Ok(())
     }
 
-    /// Loses what was not synced, and never completes its callbacks. Returns the log for the next
-    /// process, and the number of lost entries.
+    /// Discards the writes that were not synced, without calling their callbacks. Returns the log for the next process,
+    /// and the number of lost entries.
     pub fn crash(&self) -> (Self, usize) {
         let mut disk = self.disk.lock();
         let synced = &disk.synced.entries;

@@ -1,11 +1,11 @@
 //! Three nodes in one thread, on virtual time, over a simulated network and simulated disks.
 //!
-//! The code is that of production: openraft, `Applier`, `Proposer`, `Pending`, admission, and the retries of proposals.
-//! The simulation has its own runtime, log (in memory), transport, bootstrap, and task that purges the log. The seed
-//! determines delays, losses, faults and load, so the same seed gives the same trace.
+//! These parts are the production code: openraft, `Applier`, `Proposer`, `Pending`, admission, and the retries of
+//! proposals. The simulation replaces the runtime, the log, the transport, the bootstrap, and the task that purges the
+//! log. The seed determines delays, losses, faults and load, so the same seed gives the same trace.
 //!
-//! The state machine is any [`Subject`]. Everything is generic over it, so that openraft is compiled for virtual time
-//! only in the test that runs it, `tests/tests/simulation.rs`. For that test alone: nothing here is a public API.
+//! A [`Subject`] provides the state machine. Everything is generic over the subject, so that openraft is compiled for
+//! virtual time only in `tests/tests/simulation.rs`. This module exists for that test and is not a public API.
 
 #![allow(
     clippy::unwrap_used,
@@ -34,7 +34,7 @@ pub use scenario::{
     stop_a_leader_that_has_applied_nothing,
 };
 
-/// A state machine to run, its clients, and its judge.
+/// What the simulation tests: a state machine, the commands of its clients, and a check of its responses.
 pub trait Subject: Send + 'static {
     /// The state machine.
     type Machine: StateMachine<Command: Clone>;
@@ -45,8 +45,7 @@ pub trait Subject: Send + 'static {
     /// The next command of a client that has seen this state.
     fn command(&mut self, state: &Self::Machine) -> <Self::Machine as StateMachine>::Command;
 
-    /// Judges a response. Each node's responses come in the order of the log, those of all nodes mixed. Fails if it is
-    /// wrong.
+    /// Fails if a response is wrong. The responses of each node come in log order, mixed with those of the other nodes.
     fn judge(
         &mut self,
         entry: EntryContext,
@@ -55,7 +54,7 @@ pub trait Subject: Send + 'static {
     ) -> Result<(), String>;
 }
 
-/// One thread, virtual time.
+/// The runtime of the simulation: one thread and virtual time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Simulated;
 

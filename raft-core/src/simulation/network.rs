@@ -1,6 +1,6 @@
-//! The simulated network: delays, losses and partitions from the seed. Appends keep their order, as over TCP.
+//! The simulated network. The seed determines delays, losses and partitions. Appends keep their order, as over TCP.
 //!
-//! A sender notices a lost message by its timeout.
+//! A sender notices a lost message only when its timeout expires.
 
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::types::{Member, NodeId, Vote};
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const LOSS: f64 = 0.003;
-/// The share of slow messages. Some take longer than an election timeout.
+/// The probability that a message is slow. Some slow messages take longer than an election timeout.
 const SLOW: f64 = 0.01;
 
 type BoxStream<'a, T> = openraft::base::BoxStream<'a, T>;
@@ -113,7 +113,7 @@ impl<S: Subject> Wire<S> {
         Err(network_error())
     }
 
-    /// Sends one of a pipeline of appends. Each leaves when the one before it has arrived.
+    /// Sends one append of a pipeline. Each append is sent when the previous append has arrived.
     async fn append(
         self,
         to: NodeId,
@@ -180,7 +180,7 @@ impl<S: Subject> RaftNetworkV2<C> for Peer<S> {
             let (wire, to) = (self.wire.clone(), self.to);
             let leader = wire.world.process_of(wire.from.node);
             if leader.is_none() || wire.world.process_of(to).is_none() {
-                // Like the real transport. openraft itself would retry immediately.
+                // Pause like the real transport, because openraft itself would retry immediately.
                 C::sleep(RECONNECT_PAUSE).await;
                 return Err(Unreachable::from_string("connection refused").into());
             }
@@ -237,7 +237,7 @@ impl<S: Subject> Forward for Wire<S> {
         _held: Arc<dyn Send + Sync>,
     ) -> BoxFuture<'_, Option<BoxFuture<'static, ProposeError>>> {
         Box::pin(async move {
-            // A stopped process rejects the connection. A partitioned one does not answer.
+            // A stopped process rejects the connection. A partitioned process does not answer.
             self.world.process_of(leader)?;
             let (refuse, refused) = oneshot::channel();
             C::spawn(deliver_proposal(self.clone(), leader, proposal, refuse));
@@ -252,7 +252,7 @@ impl<S: Subject> Forward for Wire<S> {
     }
 }
 
-/// Delivers a proposal to a leader, and its refusal back.
+/// Delivers a proposal to a leader. If the leader rejects it, delivers the rejection to the sender.
 async fn deliver_proposal<S: Subject>(
     wire: Wire<S>,
     leader: NodeId,

@@ -30,9 +30,9 @@ use crate::storage::snapshots::SnapshotStore;
 use crate::trace::Trace;
 use crate::types::{Member, NodeId};
 
-/// The machine of one process. It remembers every command, and has every response judged.
+/// The state machine of one process. It records every command, and passes every response to [`Subject::judge`].
 pub(super) struct Witness<S: Subject> {
-    /// Places, stamps, and the numbers of the commands.
+    /// The place, the stamp and the number of each applied command.
     pub seen: Vec<(Place, u64, u64)>,
     pub machine: S::Machine,
     world: Arc<World<S>>,
@@ -40,7 +40,7 @@ pub(super) struct Witness<S: Subject> {
 }
 
 impl<S: Subject> Witness<S> {
-    /// The state of the machine, as a snapshot has it.
+    /// Returns the state of the machine, encoded as in a snapshot.
     pub fn state(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.machine.freeze()(&mut bytes).unwrap();
@@ -49,7 +49,7 @@ impl<S: Subject> Witness<S> {
 }
 
 impl<S: Subject> StateMachine for Witness<S> {
-    /// With a number that no other command has.
+    /// A unique number, and the command of the subject.
     type Command = (u64, <S::Machine as StateMachine>::Command);
     type Response = u64;
 
@@ -112,7 +112,7 @@ impl<S: Subject> StateMachine for Witness<S> {
 /// Stamps with microseconds, which rise from entry to entry.
 struct Clock<S: Subject> {
     last: u64,
-    /// The stamp at a moment.
+    /// The stamp and the time of the last rebase.
     base: (u64, InstantOf<Simulated>),
     machine: Arc<RwLock<Witness<S>>>,
     world: Arc<World<S>>,
@@ -147,7 +147,7 @@ pub(super) struct Process<S: Subject> {
     pub log: MemoryLog,
     /// Whether the disk hangs: then nothing is synced.
     pub disk_hangs: AtomicBool,
-    /// The channel of the simulation wakes its receivers always in the same order.
+    /// This is a channel of the simulated runtime, because that kind always wakes its receivers in the same order.
     has_crashed: WatchSenderOf<C, bool>,
 }
 
@@ -240,8 +240,8 @@ impl<S: Subject> Process<S> {
         (log, lost)
     }
 
-    /// Like [`Node::propose`](crate::Node::propose), with the next command of a client that knows this
-    /// process. A crash leaves the outcome unknown.
+    /// Asks the subject for a command that fits the state of this process, and proposes it like
+    /// [`Node::propose`](crate::Node::propose). A crash leaves the outcome unknown.
     pub async fn propose(
         &self,
         number: u64,
@@ -267,7 +267,7 @@ impl<S: Subject> Process<S> {
     }
 }
 
-/// The disk: syncs what was written, in groups, unless it hangs.
+/// Simulates the disk: syncs the writes in batches, unless the disk hangs.
 async fn sync_periodically<S: Subject>(world: Arc<World<S>>, process: Arc<Process<S>>) {
     while world.is_running(process.endpoint) {
         C::sleep(world.micros(200..3_000)).await;
@@ -280,7 +280,7 @@ async fn sync_periodically<S: Subject>(world: Arc<World<S>>, process: Arc<Proces
     }
 }
 
-/// Purges entries that a snapshot covers, except the newest, like `consensus::log_retention`.
+/// Purges entries that a snapshot covers, except the last [`KEEP_ENTRIES`], like `consensus::log_retention`.
 async fn purge_periodically<S: Subject>(world: Arc<World<S>>, process: Arc<Process<S>>) {
     loop {
         C::sleep(world.millis(200..1_000)).await;

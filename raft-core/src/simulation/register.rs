@@ -1,4 +1,4 @@
-//! The machine of this crate's own tests.
+//! The state machine for the tests of this crate.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub(crate) struct Register {
     pub seen: Vec<(Place, u64, u64)>,
     /// Makes its snapshots larger, so that sending them takes a while.
     pub padding_bytes: usize,
-    /// Whether it does not finish restoring a snapshot.
+    /// While this is `true`, `restore` does not return.
     pub restore_hangs: Arc<AtomicBool>,
     pub restored: Arc<AtomicU64>,
 }

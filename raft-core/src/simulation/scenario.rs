@@ -1,4 +1,5 @@
-//! One run: load and faults from a seed, then recovery, then checks of all states.
+//! The scenarios of the simulation. A typical run causes load and faults, lets the nodes recover, and checks their
+//! states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -25,15 +26,15 @@ use crate::runtime::timeout_at;
 use crate::types::{Member, NodeId};
 
 const CLIENTS: u64 = 4;
-/// In 28,000 crashes of all nodes, the longest outage was 2 s.
+/// The longest allowed outage. In 28,000 crashes of all nodes, the longest outage was 2 s.
 const LONGEST_OUTAGE: Duration = Duration::from_secs(5);
-/// The most new leaders that cuts in one direction may cause.
-const MOST_CHANGES: usize = 3;
+/// The maximum number of new leaders while messages are lost in one direction.
+const MAX_LEADER_CHANGES: usize = 3;
 const PROPOSE_LIMIT: Duration = Duration::from_secs(2);
-/// More virtual time than any run needs.
-const LONGEST: Duration = Duration::from_secs(600);
-/// A run takes a fraction of a second.
-const LONGEST_REAL: Duration = Duration::from_secs(120);
+/// The limit of virtual time. No correct run needs this much.
+const MAX_VIRTUAL_TIME: Duration = Duration::from_secs(600);
+/// The limit of real time. A correct run takes a fraction of a second.
+const MAX_REAL_TIME: Duration = Duration::from_secs(120);
 
 /// What happened in a run.
 pub struct Run {
@@ -113,7 +114,7 @@ pub fn stop_a_leader_that_has_applied_nothing(seed: u64, subject: impl Subject) 
     })
 }
 
-/// All nodes crash under load, again and again, and must soon serve again.
+/// Crashes all nodes under load, again and again. After each restart, the nodes must soon serve clients again.
 pub fn crash_all_repeatedly(seed: u64, subject: impl Subject) -> Run {
     simulate(seed, subject, async move |cluster| {
         let clients = (0..CLIENTS).map(|_| C::spawn(cluster.client())).collect();
@@ -134,8 +135,8 @@ pub fn crash_all_repeatedly(seed: u64, subject: impl Subject) -> Run {
     })
 }
 
-/// Messages are lost in one direction, again and again: to or from the leader. Clients must soon be served all the same,
-/// and the leadership must settle.
+/// Repeatedly drops all messages in one direction, to or from the leader. Clients must still be served soon, and the
+/// leader must not keep changing.
 pub fn cut_one_way_repeatedly(seed: u64, subject: impl Subject) -> Run {
     simulate(seed, subject, async move |cluster| {
         let clients = (0..CLIENTS).map(|_| C::spawn(cluster.client())).collect();
@@ -150,7 +151,7 @@ pub fn cut_one_way_repeatedly(seed: u64, subject: impl Subject) -> Run {
                 C::sleep(cluster.world.millis(0..500)).await;
             }
             let changes = cluster.world.state().leaders.len() - terms_before;
-            if changes > MOST_CHANGES {
+            if changes > MAX_LEADER_CHANGES {
                 let unsettled = format!("{changes} changes of leadership in one cut");
                 return cluster.world.violation(unsettled);
             }
@@ -160,7 +161,7 @@ pub fn cut_one_way_repeatedly(seed: u64, subject: impl Subject) -> Run {
     })
 }
 
-/// One follower after another has fault after fault, and needs snapshots to catch up.
+/// Causes many faults on one follower at a time, so that the follower needs snapshots to catch up.
 pub fn send_snapshots_to_troubled_followers(seed: u64, subject: impl Subject) -> Run {
     simulate(seed, subject, async move |cluster| {
         let clients = (0..CLIENTS).map(|_| C::spawn(cluster.client())).collect();
@@ -177,7 +178,7 @@ pub fn send_snapshots_to_troubled_followers(seed: u64, subject: impl Subject) ->
     })
 }
 
-/// A proposal to a leader that was cut off long ago.
+/// Makes a proposal on a leader that has long been partitioned from the other nodes.
 pub fn propose_to_a_leader_that_is_cut_off(seed: u64, subject: impl Subject) -> Run {
     simulate(seed, subject, async |cluster| {
         let leader = cluster.leader().await;
@@ -189,8 +190,8 @@ pub fn propose_to_a_leader_that_is_cut_off(seed: u64, subject: impl Subject) -> 
     })
 }
 
-/// Runs a scenario in its own thread. A task that spins blocks that thread, and only a timeout in
-/// real time notices.
+/// Runs a scenario in its own thread. A task in an endless loop blocks that thread, and only a timeout in real time can
+/// detect this.
 fn simulate<S: Subject>(
     seed: u64,
     subject: S,
@@ -200,10 +201,11 @@ fn simulate<S: Subject>(
     let (done, finished) = sync_channel(1);
     let inside = world.clone();
     thread::spawn(move || done.send(simulate_in_this_thread(seed, &inside, scenario)));
-    let summary = finished.recv_timeout(LONGEST_REAL).unwrap_or_else(|error| {
+    let summary = finished.recv_timeout(MAX_REAL_TIME);
+    let summary = summary.unwrap_or_else(|error| {
         world.violation(match error {
             RecvTimeoutError::Timeout => {
-                format!("not done after {LONGEST_REAL:?} of real time: a task spins")
+                format!("not done after {MAX_REAL_TIME:?} of real time: a task spins")
             }
             // An assertion in openraft, or the runtime's check for tasks that spin or deadlock.
             RecvTimeoutError::Disconnected => "a panic, printed above".to_owned(),
@@ -236,12 +238,14 @@ fn simulate_in_this_thread<S: Subject>(
     };
     let mut runtime = SimRuntime::with_seed(seed);
     let done = runtime.block_on(async {
-        let until = C::now() + LONGEST;
+        let until = C::now() + MAX_VIRTUAL_TIME;
         cluster.initialize().await;
         timeout_at::<Simulated, _>(until, scenario(&mut cluster)).await
     });
     if done.is_none() {
-        world.violation(format!("not done after {LONGEST:?} of virtual time"));
+        world.violation(format!(
+            "not done after {MAX_VIRTUAL_TIME:?} of virtual time"
+        ));
     }
     let summary = cluster.summary();
     drop(runtime);
@@ -311,7 +315,7 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Waits for a leader that the others are not cut off from.
+    /// Waits until a running node considers itself the leader, and returns that node.
     async fn leader(&self) -> NodeId {
         let leads = |node: &NodeId| {
             let process = self.world.process_of(*node);
@@ -334,7 +338,7 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Whether a proposal is acknowledged soon. If not, that is a violation.
+    /// Returns whether a proposal is acknowledged within [`LONGEST_OUTAGE`]. If not, records a violation.
     async fn check_service(&self) -> bool {
         let until = C::now() + LONGEST_OUTAGE;
         let acknowledged = timeout_at::<Simulated, _>(until, self.wait_for_acknowledged(1)).await;
@@ -345,7 +349,7 @@ impl<S: Subject> Cluster<S> {
         acknowledged.is_some()
     }
 
-    /// The disk of a node hangs from now on, or no longer.
+    /// Makes the disk of a node hang, or makes a hanging disk work again.
     fn toggle_disk(&self, node: NodeId) {
         if let Some(process) = self.world.process_of(node) {
             let hangs = !process.disk_hangs.load(Ordering::Relaxed);
@@ -355,7 +359,7 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Loses messages in one direction between the leader and one or both of the others.
+    /// Drops all messages in one direction between the leader and one or both followers.
     async fn cut_one_way(&self) {
         let leader = self.leader().await;
         let others = nodes().into_iter().filter(|node| *node != leader);
@@ -370,14 +374,14 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Something happens to a node, or everything recovers.
+    /// Causes a random fault or a snapshot on `node`, or lets the nodes recover.
     async fn random_fault(&mut self, node: NodeId) {
         let other = NodeId(self.world.number(1..4));
         let down = self.disks.len();
         match self.world.number(0..10) {
             0 | 1 => self.world.isolate(node, &nodes()),
             2 if node != other => self.world.cut(node, other),
-            // At most two are down, rarely three.
+            // Usually at most two nodes are down, rarely all three.
             3 | 4 if down < 2 || self.world.chance(0.2) => self.crash(node).await,
             5 => self.toggle_disk(node),
             6 => {
@@ -396,7 +400,7 @@ impl<S: Subject> Cluster<S> {
         }
     }
 
-    /// Proposes commands one after the other, each at a random node, and after a failure at the next one.
+    /// Proposes commands one after the other, each at a random node. After a failure, uses the next node instead.
     fn client(&self) -> impl Future<Output = ()> + Send + 'static {
         let (world, outcomes, stop) =
             (self.world.clone(), self.outcomes.clone(), self.stop.clone());

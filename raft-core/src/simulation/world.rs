@@ -1,5 +1,5 @@
-//! What all simulated processes share: the random generator, the trace, the partitions, the judge, and a
-//! record of everything applied. Each apply is checked against that record.
+//! The state that all simulated processes share: the random generator, the trace, the partitions, the subject, and a
+//! record of all applied commands. Whenever a node applies a command, the command is compared with that record.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,7 @@ fn now() -> Duration {
 /// A command's log index, and its number in the entry.
 pub(crate) type Place = (u64, u32);
 
-/// One process of a node. Each restart makes another.
+/// Identifies one process of a node. `life` increases with each restart.
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, PartialOrd, Ord)]
 #[display("n{}.{life}", node.0)]
 pub(super) struct Endpoint {
@@ -38,7 +38,7 @@ pub(super) struct Endpoint {
 }
 
 pub(super) struct State<S: Subject> {
-    dice: SmallRng,
+    random: SmallRng,
     pub trace: Vec<String>,
     pub violations: Vec<String>,
     /// Pairs of nodes, and since when all messages from the first to the second are lost.
@@ -59,7 +59,7 @@ pub(super) struct World<S: Subject> {
 impl<S: Subject> World<S> {
     pub fn new(seed: u64, subject: S) -> Arc<Self> {
         let state = State {
-            dice: SmallRng::seed_from_u64(seed),
+            random: SmallRng::seed_from_u64(seed),
             trace: Vec::new(),
             violations: Vec::new(),
             cuts: BTreeMap::new(),
@@ -89,11 +89,11 @@ impl<S: Subject> World<S> {
     }
 
     pub fn number(&self, range: Range<u64>) -> u64 {
-        self.state().dice.random_range(range)
+        self.state().random.random_range(range)
     }
 
     pub fn chance(&self, of: f64) -> bool {
-        self.state().dice.random_bool(of)
+        self.state().random.random_bool(of)
     }
 
     pub fn micros(&self, range: Range<u64>) -> Duration {
@@ -114,7 +114,7 @@ impl<S: Subject> World<S> {
             .is_some_and(|process| process.endpoint == endpoint)
     }
 
-    /// Whether a message is lost. A cut in one direction soon stops both, because connections need both.
+    /// Whether a message is lost. A cut in one direction soon affects the other direction too, as with TCP.
     pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         let cuts = &self.state().cuts;
         let is_noticed = |since: &Duration| now().saturating_sub(*since) > REPLY_TIMEOUT;
@@ -146,7 +146,7 @@ impl<S: Subject> World<S> {
         }
     }
 
-    /// A process applies an entry. It must have the same content on every node.
+    /// Records that a process applies a command. Every node must apply the same command at this place.
     pub fn record_applied(&self, at: Endpoint, entry: EntryContext, command: u64) {
         self.note(format_args!(
             "{at} applies {}-{}.{} stamp={} command={command}",

@@ -45,7 +45,7 @@ async fn backup_under_load_contains_all_acknowledged_commands() {
         assert_eq!(found, info);
         assert!(state.seen.len() >= acknowledged);
         assert_eq!(state.seen, all[..state.seen.len()]);
-        // The metadata is exactly as old as the state.
+        // The index in the header is that of the last command in the state.
         if let Some(((index, _), ..)) = state.seen.last() {
             assert_eq!(*index, info.index);
         }
@@ -82,7 +82,7 @@ async fn restore_can_be_repeated_after_an_interruption() {
     new.read_barrier(deadline()).await.unwrap();
     let expected: Vec<u64> = (0..20).chain([FIRST]).collect();
     assert_eq!(new.read(Register::commands), expected);
-    // The node has entered its own name.
+    // The node has written its own name into the membership.
     assert_eq!(new.membership().members[&new.id()].name, "alone");
     new.stop().await.unwrap();
     let error = restore_backup(&backup, &directory).unwrap_err().to_string();

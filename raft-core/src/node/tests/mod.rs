@@ -187,11 +187,11 @@ async fn replace_if_gone_elects_a_leader_without_delay() {
     for number in 0..3 {
         group.read_commands(number).await;
     }
-    // Not stopped, which would transfer the leadership.
+    // Drop the node instead of calling `stop`, which would transfer the leadership.
     drop(group.nodes[leader].take());
     let ended = Instant::now();
     let next = group.leader().await;
-    // If they only noticed the missing heartbeats, it would take the sum of both timeouts.
+    // If the followers only noticed the missing heartbeats, the election would take the sum of both timeouts.
     assert!(ended.elapsed() < Duration::from_secs(8));
     group.node(next).propose(&2, deadline()).await.unwrap();
     assert_eq!(group.read_commands(next).await, vec![1, 2]);

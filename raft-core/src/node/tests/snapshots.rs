@@ -1,5 +1,4 @@
-//! Tests the transfer of snapshots to a follower that lags: interrupted, slow, damaged, and under
-//! load.
+//! Tests the transfer of snapshots to a follower that lags: interrupted, slow, damaged, and under load.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -67,8 +66,7 @@ async fn forward(mut caller: TcpStream, mut callee: TcpStream, cut_after: &Atomi
     }
 }
 
-/// Three nodes. The last one is behind a proxy. It is stopped, and the others have purged the log
-/// that it lacks.
+/// Three nodes. The last node is behind a proxy and is stopped. The other nodes have purged the entries that it lacks.
 struct Lagging {
     group: Group,
     proxy: Proxy,
@@ -165,7 +163,7 @@ async fn log_is_kept_during_a_slow_snapshot_transfer() {
     let absent = lagging.start_absent().await;
     let arrives = || !lagging.snapshot_files(ABSENT).is_empty();
     wait_for("a snapshot arrives", arrives).await;
-    // Under continuous load there are new snapshots, which would allow to purge the log.
+    // Continuous load causes new snapshots. Without the transfer, the leader could then purge its log.
     let transferred = lagging.progress().await.snapshot_index.unwrap();
     while lagging.progress().await.snapshot_index <= Some(transferred + 1024) {
         lagging.propose().await;
