@@ -1,10 +1,9 @@
-//! A file that refuses stale holders of a lock: a guard to copy, on the standard library alone.
+//! Guards a file against programs that have lost their lock. Copy this code: it needs only the standard library.
 //!
-//! Beside the guarded file it keeps the largest fencing token that has passed. Comparing the token,
-//! remembering it and acting happen under one exclusive file lock (`flock`), so no stale holder can
-//! act between another's check and its write, however long it was paused. Reads carry the fencing token too:
-//! see docs/how-it-works/fencing.md. It guards against other holders on one machine's file system; a network file
-//! system must support `flock` across its clients and honour fsync.
+//! A second file stores the largest fencing token that the guard has accepted. The guard compares the fencing token,
+//! stores it, and reads or writes, all under one exclusive file lock (`flock`). So a stale holder cannot act between
+//! the check and the write of another holder, however long it was paused. Reads need the fencing token too: see
+//! docs/how-it-works/fencing.md. A network file system must support `flock` across its clients and honour fsync.
 //!
 //! ```text
 //! palisade lock jobs/report -- sh -c 'date | fenced_file write report.txt "$PALISADE_FENCING_TOKEN"'
@@ -17,15 +16,15 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How often to try again while somebody else is inside the guard.
+/// How often to try again while another process has the file lock.
 const RETRY_EVERY: Duration = Duration::from_millis(10);
 
 /// Why the guard did not let an operation through. Nothing was read or changed.
 #[derive(Debug)]
 enum Refusal {
-    /// A larger fencing token has passed: the lock belongs to someone else. Final.
+    /// The guard has accepted a larger fencing token, so somebody else holds the lock. Do not retry.
     Stale { newest: u64 },
-    /// Somebody was inside the guard for the whole of the wait.
+    /// Another process had the file lock during the whole wait.
     Busy,
     /// The file system failed, or the remembered fencing token cannot be read. The guard never guesses.
     Io(io::Error),
@@ -46,7 +45,7 @@ impl FencedFile {
         Self { path: path.into() }
     }
 
-    /// Replaces the contents, durably and whole.
+    /// Replaces the contents, durably and atomically.
     fn write(&self, token: u64, contents: &[u8], wait: Duration) -> Result<(), Refusal> {
         let _inside = self.pass(token, wait)?;
         Ok(replace(&self.path, contents)?)
@@ -62,8 +61,8 @@ impl FencedFile {
         }
     }
 
-    /// Compares the fencing token with the largest that has passed, and remembers it durably before anything
-    /// is done in its name. Others wait until the returned file is dropped.
+    /// Takes the file lock and checks the fencing token. Stores a larger fencing token durably, before the caller reads
+    /// or writes. Other processes wait until the returned file is dropped.
     fn pass(&self, token: u64, wait: Duration) -> Result<File, Refusal> {
         let inside = OpenOptions::new()
             .create(true)
@@ -94,7 +93,7 @@ impl FencedFile {
         Ok(inside)
     }
 
-    /// The largest fencing token that has passed; 0 before the first.
+    /// Returns the largest fencing token that the guard has accepted, or 0 if there is none yet.
     fn newest(&self) -> io::Result<u64> {
         let path = self.path.with_added_extension("fence");
         match fs::read_to_string(&path) {
@@ -107,7 +106,7 @@ impl FencedFile {
     }
 }
 
-/// Writes a whole new file and gives it the name, so that a crash leaves the old contents or the new.
+/// Writes a new file and renames it to `path`, so that a crash leaves either the old or the new contents.
 fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
     let partial = path.with_added_extension("partial");
     let mut file = File::create(&partial)?;
@@ -207,7 +206,7 @@ mod tests {
     fn concurrent_increments_are_refused_or_counted() {
         let (file, _folder) = fenced_file();
         const HOLDERS: u64 = 64;
-        // Every holder runs at once, as if each had been paused and woken at the worst moment.
+        // All holders run at the same time, as if each had been paused and woken at the worst moment.
         let increment = |token| {
             let seen = file.read(token, WAIT).ok()?;
             let seen = String::from_utf8(seen).unwrap().parse().unwrap_or(0_u64);

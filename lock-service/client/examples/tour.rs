@@ -1,5 +1,5 @@
-//! What the client can do, one function for each part. docs/reference/rust-client.md quotes them, and a test runs
-//! this against a real cluster and compares what it prints with what the page shows.
+//! Shows what the client can do, with one function for each feature. docs/reference/rust-client.md quotes some of these
+//! functions. A test runs them against a real cluster, and compares their output with that page.
 //!
 //! ```text
 //! tour PART [ENDPOINTS]

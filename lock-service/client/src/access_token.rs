@@ -11,13 +11,13 @@ use crate::Error;
 
 /// The longest file or text that is read for an access token.
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
-/// Names of files are rarely this long, but access tokens are.
-const TOKEN_LENGTH: usize = 20;
+/// A part of a path with this length may be an access token, because file names are rarely so long.
+const TOKEN_LIKE_LENGTH: usize = 20;
 
-/// Reads the access token in a file. Spaces, quotes, a byte-order mark and line breaks around it do not count.
+/// Reads the access token in a file. Ignores spaces, quotes, a byte-order mark and line breaks around it.
 ///
 /// # Errors
-/// [`Error::SetUp`] if the file cannot be read or contains no access token. It quotes none.
+/// [`Error::SetUp`] if the file cannot be read or contains no access token. The error never quotes an access token.
 pub fn read_token(path: &Path) -> Result<String, Error> {
     let shown = path.display();
     let content = File::open(path).map_err(|error| match error.kind() {
@@ -35,8 +35,8 @@ pub fn read_token(path: &Path) -> Result<String, Error> {
     }
 }
 
-/// Reads an access token, as [`read_token`] does. Returns `None` if there is only space. An input
-/// that is too long is an error, and is not read to its end.
+/// Reads an access token, as [`read_token`] does. Returns `None` if the input has only whitespace. Fails if the input
+/// is too long, without reading it to its end.
 pub fn token_in(input: impl Read) -> io::Result<Option<String>> {
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let mut content = Vec::new();
@@ -52,8 +52,8 @@ pub fn token_in(input: impl Read) -> io::Result<Option<String>> {
     Ok(token.map(str::to_owned))
 }
 
-/// Finds the access token in a text. `None` if there is only space. An error names the wrong
-/// characters, but quotes only invisible ones.
+/// Finds the access token in a text. Returns `None` if the text has only whitespace. An error describes the wrong
+/// characters, but shows a character's code only if the character is invisible.
 pub(crate) fn parse_token(text: &str) -> Result<Option<&str>, String> {
     let token = unquote(text);
     let is_invisible = |c: &char| {
@@ -84,7 +84,7 @@ pub(crate) fn parse_token(text: &str) -> Result<Option<&str>, String> {
 /// Whether somebody may have given an access token instead of the name of its file.
 fn may_be_token(path: &Path) -> bool {
     let path = path.to_string_lossy();
-    !path.contains('/') || path.split('/').any(|part| part.len() >= TOKEN_LENGTH)
+    !path.contains('/') || path.split('/').any(|part| part.len() >= TOKEN_LIKE_LENGTH)
 }
 
 #[cfg(test)]

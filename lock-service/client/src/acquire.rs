@@ -1,5 +1,5 @@
-//! Acquires locks. One wait can span several HTTP requests. If the caller goes away, the client cancels the request in
-//! the background.
+//! Acquires locks. One wait can span several HTTP requests. If the caller drops the future, the client cancels the
+//! request in the background.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use crate::{BootTime, Client, Error, LockGuard, Loss};
 /// If a wait ended early, the client queues again, but only if at least this much of the wait is left.
 const SHORTEST_NEW_WAIT: Duration = Duration::from_secs(1);
 
-/// A [`LockRequest`] with the lease of a [`Session`](crate::Session), whose TTL, owner and stop time are
-/// already set.
+/// Marks a [`LockRequest`] that uses the lease of a [`Session`](crate::Session). The session sets the TTL, the owner
+/// and the stop time.
 #[derive(Debug, Clone)]
 pub struct SessionLease(Arc<KeepAlive>);
 
@@ -33,7 +33,7 @@ pub struct SessionLease(Arc<KeepAlive>);
 pub struct LockRequest<L = SessionRequest> {
     lease: L,
     locks: Vec<WireLock>,
-    /// The first name that is not allowed.
+    /// The error of the first invalid lock name.
     invalid_name: Option<InvalidText>,
     /// The request without its locks, lease and ids.
     body: AcquireRequest,
@@ -41,8 +41,7 @@ pub struct LockRequest<L = SessionRequest> {
 }
 
 impl Client {
-    /// Requests a lock with a lease of its own. By default it is exclusive, has a TTL of 15 s, and is
-    /// tried once.
+    /// Prepares a request for a lock with its own lease. Defaults: exclusive, a TTL of 15 s, and no wait in the queue.
     ///
     /// ```no_run
     /// # async fn run(client: lock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -82,8 +81,8 @@ impl<L> LockRequest<L> {
         request.and(name)
     }
 
-    /// Acquires another lock as well: all of them at once, or none. It is exclusive unless the next call
-    /// changes that. No name may appear twice.
+    /// Adds another lock to the request, which gets all its locks at once or none of them. The added lock is exclusive
+    /// unless you call `shared` or `permits` next. No name may appear twice.
     pub fn and(mut self, name: impl Into<String>) -> Self {
         match LockName::new(name.into()) {
             Ok(name) => self.locks.push(WireLock::exclusive(name)),
@@ -94,13 +93,13 @@ impl<L> LockRequest<L> {
         self
     }
 
-    /// Shares the lock that was named last with other shared holders.
+    /// Requests the most recently added lock as a shared lock.
     pub fn shared(self) -> Self {
         self.in_mode(LockMode::Shared, None, None)
     }
 
-    /// Takes `permits` of the `limit` permits of the lock that was named last. All holders and waiters must give the
-    /// same limit. Fencing tokens of permits cannot be compared by a guarded resource.
+    /// Requests `permits` of the `limit` permits of the most recently added lock. All holders and waiters must give the
+    /// same limit. A guarded resource cannot compare the fencing tokens of permits.
     pub fn permits(self, permits: u32, limit: u32) -> Self {
         self.in_mode(LockMode::Permits, Some(permits), Some(limit))
     }
@@ -124,29 +123,28 @@ impl<L> LockRequest<L> {
         self
     }
 
-    /// How long nobody can get the locks after the lease has expired or was ended by somebody else;
-    /// zero by default.
+    /// How long the locks stay blocked after the lease has expired, or after somebody else ended it; zero by default.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.body.lock_delay_ms = Some(whole_milliseconds(delay)).filter(|ms| *ms > 0);
         self
     }
 
-    /// How long nobody else can get the locks after the grant, even if they are released or lost earlier;
-    /// zero by default. This keeps a short cron job from running again on a machine whose clock is late. Only for
-    /// exclusive locks. [`LockGuard::cancel`] ends it.
+    /// How long nobody else can get the locks after the grant, even if they are released or lost earlier; zero by
+    /// default. This keeps a short cron job from running again on a machine whose clock is late. Only exclusive locks
+    /// can have a minimum hold. [`LockGuard::cancel`] ends the minimum hold.
     pub fn minimum_hold(mut self, hold: Duration) -> Self {
         self.body.minimum_hold_ms = Some(whole_milliseconds(hold)).filter(|ms| *ms > 0);
         self
     }
 
-    /// The longest time for which you may hold the locks; without a limit by default. Then the guard reports the loss,
-    /// and the client releases the locks after the stop time. So a job that hangs does not keep others out.
+    /// The longest time for which you may hold the locks; unlimited by default. After this time, the guard reports a
+    /// loss. The client waits for the stop time and then releases the locks, so a job that hangs does not block others.
     pub fn maximum_hold(mut self, hold: Duration) -> Self {
         self.maximum_hold = Some(hold);
         self
     }
 
-    /// The request without lease and ids.
+    /// Builds the body of the request, still without lease and ids.
     fn body(&self) -> Result<AcquireRequest, Error> {
         if let Some(error) = &self.invalid_name {
             return Err(error.clone().into());
@@ -183,21 +181,20 @@ impl LockRequest {
         self
     }
 
-    /// Acquires the locks and keeps them until they are released, dropped or lost. If an answer is lost,
-    /// the same request is repeated on other nodes. If the locks were granted after a wait, or the
-    /// answer was repeated, the lease is renewed once before this returns: only a renewal tells how old
-    /// the grant is.
+    /// Acquires the locks and keeps them until they are released, dropped or lost. If an answer is lost, the client
+    /// repeats the request on other nodes. After a wait or a repeat, the client does not know how old the grant is. So
+    /// it renews the lease once before this method returns.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `lock_held` or `wait_timeout` if a lock was not free in time;
-    /// [`Error::Unavailable`] if no node could serve the request; [`Error::Unknown`] if no answer
-    /// arrived in time; [`Error::TtlTooShort`] if the TTL has no room for the margin, the stop time and
-    /// one renewal; [`Error::LostBeforeUse`] if the first renewal found the locks lost;
-    /// [`Error::InvalidText`] for an invalid name.
+    /// - [`Error::Refused`] with `lock_held` or `wait_timeout` if a lock was not free in time.
+    /// - [`Error::Unavailable`] if no node could serve the request; [`Error::Unknown`] if no answer arrived in time.
+    /// - [`Error::TtlTooShort`] if the TTL is too short for the safety margin, the stop time and one renewal.
+    /// - [`Error::LostBeforeUse`] if the first renewal showed that the locks were already lost.
+    /// - [`Error::InvalidText`] for an invalid name.
     ///
-    /// Cancellation safe: if the future is dropped or fails with [`Error::Unknown`], the client cancels
-    /// the request in the background, which releases a grant. If that fails too, the request ends with
-    /// its wait, and the grant with its TTL. See [`Client::settle`].
+    /// Cancellation safe: if the future is dropped or fails with [`Error::Unknown`], the client cancels the request in
+    /// the background, and so releases any granted locks. If the cancel fails too, a queued request ends when its wait
+    /// is over, and a grant ends after its TTL. See [`Client::settle`].
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let mut body = self.body()?;
         let SessionRequest {
@@ -225,7 +222,7 @@ impl LockRequest {
                 ScopeGuard::into_inner(cancel);
             }
             let left = wait_until.saturating_since(client.now());
-            if left < SHORTEST_NEW_WAIT || !is_wait_over(&error) {
+            if left < SHORTEST_NEW_WAIT || !has_wait_ended_early(&error) {
                 return Err(error);
             }
             tracing::info!(%error, "the wait ended early; asking again");
@@ -264,14 +261,15 @@ impl LockRequest {
 }
 
 impl LockRequest<SessionLease> {
-    /// Acquires the locks with the session's lease. The session is renewed during the wait. If the session
-    /// is lost, the wait ends.
+    /// Acquires the locks with the session's lease, which is renewed during the wait. The wait ends if the session is
+    /// lost.
     ///
     /// # Errors
-    /// Those of a request with a lease of its own, and [`Error::Lost`] if the session was lost.
-    /// `already_held` and `already_waiting` if the session holds one of the locks or waits for it.
+    /// The same as for a request with its own lease. Also [`Error::Lost`] if the session was lost, and
+    /// [`Error::Refused`] with `already_held` or `already_waiting` if the session holds one of the locks or waits for
+    /// it.
     ///
-    /// Cancellation safe in the same way.
+    /// Cancellation safe, like a request with its own lease.
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let mut body = self.body()?;
         let keep_alive = self.lease.0;
@@ -290,8 +288,7 @@ impl LockRequest<SessionLease> {
         if !matches!(acquired, Err(Error::Unknown { .. })) {
             ScopeGuard::into_inner(cancel);
         }
-        // The session's own deadline covers the grant, as they share the lease. This answer moves no
-        // deadline.
+        // The grant uses the session's lease, so the session's local deadline applies. This answer does not move it.
         let (holds, granted_at) = (acquired?.holds, client.now());
         let hold = self.maximum_hold;
         LockGuard::new(keep_alive, request_id, holds, granted_at, false, hold)
@@ -301,17 +298,17 @@ impl LockRequest<SessionLease> {
 #[derive(Debug)]
 struct Acquired {
     granted: GrantedResponse,
-    /// In the order of the request.
+    /// The granted locks, in the order of the request.
     holds: Vec<LeaseHold>,
     /// When the attempt that was answered began.
     sent: BootTime,
-    /// Whether the first attempt that can have had an effect was granted immediately. Only then can a
+    /// Whether the locks were granted without a wait, and no earlier attempt can have had an effect. Only then can the
     /// local deadline be counted from `sent`.
     at_once: bool,
 }
 
 impl Client {
-    /// Sends an acquire with all its ids, until the cluster has decided.
+    /// Repeats an acquire with the same ids until the cluster grants or refuses it.
     async fn acquire(&self, body: &AcquireRequest, ttl: Duration) -> Result<Acquired, Error> {
         let request = WireRequest::post(path::ACQUIRE, body)?;
         let ids = Ids {
@@ -324,7 +321,7 @@ impl Client {
             let limit = if wait.is_zero() {
                 AttemptLimit::for_quick_call(self.attempt_timeout)
             } else {
-                poll_limit(ttl, self.attempt_timeout, call.endpoint_is_well())
+                poll_limit(ttl, self.attempt_timeout, call.endpoint_works())
             };
             let answer = call.next_answer(limit, &[]).await?;
             if answer.reply.status != 200 {
@@ -348,9 +345,9 @@ impl Client {
     }
 }
 
-/// Whether the wait has ended although nobody decided that: after an outage, or because the cluster's settings allow no
-/// longer wait. Then the client may queue again. If an administrator has ended the lease, it must not.
-fn is_wait_over(error: &Error) -> bool {
+/// Whether the client may queue again, because an outage or the cluster's limit for waits ended the wait. The client
+/// must not queue again if an administrator has ended the lease.
+fn has_wait_ended_early(error: &Error) -> bool {
     let Error::Refused { problem } = error else {
         return false;
     };
@@ -361,32 +358,32 @@ fn is_wait_over(error: &Error) -> bool {
     }
 }
 
-/// How long one HTTP request of a wait may take. If a node hangs after granting the lock, the client must
-/// notice long before the grant's TTL has passed. So each request ends within three quarters of the TTL,
-/// and the first one on a node that has not answered yet is short.
-fn poll_limit(ttl: Duration, attempt_timeout: Duration, endpoint_is_well: bool) -> AttemptLimit {
+/// Returns the time limits for one HTTP request of a wait. If a node hangs after granting the lock, the client must
+/// notice long before the grant's TTL has passed. So each request ends within three quarters of the TTL. The first
+/// request to a node that has not answered yet gets a short limit.
+fn poll_limit(ttl: Duration, attempt_timeout: Duration, endpoint_works: bool) -> AttemptLimit {
     let first = attempt_timeout.min(ttl * 3 / 4);
-    if !endpoint_is_well {
+    if !endpoint_works {
         return AttemptLimit {
-            here: first,
+            local: first,
             server: first * 3 / 4,
             longest: ttl * 3 / 4,
         };
     }
     let server = (ttl / 2).min(Duration::from_millis(MAX_HTTP_WAIT_MS));
     AttemptLimit {
-        here: server + attempt_timeout.min(ttl / 4),
+        local: server + attempt_timeout.min(ttl / 4),
         server,
         longest: ttl * 3 / 4,
     }
 }
 
-/// A new request id: 64 random bits, as it only needs to be unique within one lease.
+/// Creates a request id. 64 random bits are enough, because the id only needs to be unique within one lease.
 fn new_request_id() -> Result<RequestId, Error> {
     Ok(RequestId::new(format!("{:016x}", rand::random::<u64>()))?)
 }
 
-/// Cancels an acquire in the background if its caller goes away before it is decided.
+/// Returns a scope guard that cancels the acquire in the background when the scope guard is dropped.
 fn cancel_on_drop(
     client: &Client,
     lease: &LeaseSecret,
@@ -411,9 +408,9 @@ mod tests {
             let ttl = Duration::from_millis(ttl_ms);
             for well in [false, true] {
                 let limit = poll_limit(ttl, Duration::from_secs(2), well);
-                assert!(limit.here <= limit.longest, "TTL {ttl_ms}: {limit:?}");
+                assert!(limit.local <= limit.longest, "TTL {ttl_ms}: {limit:?}");
                 assert!(limit.longest <= ttl * 3 / 4, "TTL {ttl_ms}: {limit:?}");
-                assert!(limit.server < limit.here, "TTL {ttl_ms}: {limit:?}");
+                assert!(limit.server < limit.local, "TTL {ttl_ms}: {limit:?}");
                 assert!(limit.server <= Duration::from_millis(MAX_HTTP_WAIT_MS));
             }
         }

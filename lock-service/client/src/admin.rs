@@ -1,5 +1,4 @@
-//! Operations of administrators: look at the cluster, change its members, end a holder's lease, take a
-//! backup.
+//! Operations for administrators: inspect the cluster, change its members, end a holder's lease, take a backup.
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
@@ -16,25 +15,25 @@ use lock_api::{
 use crate::transport::WireRequest;
 use crate::{Client, Error};
 
-/// The operations of administrators. [`Error::Refused`] says why the cluster does not do what it is asked. After
-/// [`Error::Unknown`], or if the future is dropped, a change goes on and may succeed.
+/// Operations for administrators. [`Error::Refused`] says why the cluster rejected a request. After [`Error::Unknown`],
+/// or if the future is dropped, the cluster may still complete the change.
 impl Client {
     /// Returns the cluster as one node sees it.
     pub async fn cluster(&self) -> Result<ClusterResponse, Error> {
         self.read(path::CLUSTER, &()).await
     }
 
-    /// Returns what a node runs with: version, certificates and settings. Use a client of one endpoint.
+    /// Returns the version, certificates and settings of one node. To choose the node, use a client with one endpoint.
     pub async fn node(&self) -> Result<NodeResponse, Error> {
         self.read(path::NODE, &()).await
     }
 
-    /// Promotes a learner that has caught up to a voter. Repeating is harmless.
+    /// Makes a learner a voter. The learner must have caught up with the log. Repeating is harmless.
     pub async fn promote_member(&self, body: &MemberRequest) -> Result<MembershipResponse, Error> {
         self.write(path::PROMOTE, body).await
     }
 
-    /// Removes a member, for good. Repeating is harmless.
+    /// Removes a member permanently. Repeating is harmless.
     pub async fn remove_member(&self, body: &MemberRequest) -> Result<MembershipResponse, Error> {
         self.write(path::REMOVE, body).await
     }
@@ -73,11 +72,11 @@ impl Client {
         self.write(path::TRANSFER, body).await
     }
 
-    /// Ends the lease that holds a lock. All locks of the lease stay blocked until its holder must have
-    /// stopped. With `now` they are free immediately, which is only safe if the holder has stopped.
+    /// Ends the lease that holds a lock. All locks of the lease stay blocked until the holder has had time to notice
+    /// and stop. With `now`, the locks are free immediately, which is only safe if the holder has already stopped.
     ///
     /// # Errors
-    /// [`Error::Refused`] if that lease does not hold that lock under that fencing token.
+    /// [`Error::Refused`] if the given lease does not hold the lock with the given fencing token.
     pub async fn force_release(
         &self,
         body: &ForceReleaseRequest,
@@ -85,7 +84,7 @@ impl Client {
         self.write(path::FORCE_RELEASE, body).await
     }
 
-    /// Ends a lease by its id: with `now` its locks are free immediately, otherwise as after
+    /// Ends a lease by its id. With `now`, its locks are free immediately. Otherwise they stay blocked, as after
     /// [`Client::force_release`].
     ///
     /// # Errors
@@ -103,18 +102,18 @@ impl Client {
         self.write(path::REVOKE_LEASE, &body).await
     }
 
-    /// Ends the delay of a lock that nobody holds: a minimum hold, a lock delay, or the time after a forced
-    /// release. Only safe if the last holder has stopped.
+    /// Unblocks a lock that nobody holds: ends a minimum hold, a lock delay, or the blocked time after a forced
+    /// release. This is only safe if the last holder has stopped.
     pub async fn end_delay(&self, body: &EndDelayRequest) -> Result<EndDelayResponse, Error> {
         self.write(path::END_DELAY, body).await
     }
 
-    /// Returns what each access token can have at once, and what they have.
+    /// Returns the quota that applies to each access token, and how much of it the access tokens use.
     pub async fn quota(&self) -> Result<QuotaResponse, Error> {
         self.read(path::QUOTA, &()).await
     }
 
-    /// Changes what each access token can have at once. What they have stays.
+    /// Changes the quota that applies to each access token. Access tokens keep what they already hold.
     pub async fn change_quota(&self, body: &ChangeQuotaRequest) -> Result<QuotaResponse, Error> {
         self.write(path::QUOTA, body).await
     }
@@ -132,8 +131,8 @@ impl Client {
         self.write(path::SETTINGS, body).await
     }
 
-    /// Raises the version of the lock table's rules, for good. A member that does not know the new version
-    /// stops; [`Client::version`] says what a node knows.
+    /// Raises the version of the lock table's rules. This cannot be undone. A member that does not support the new
+    /// version stops. [`Client::version`] shows which version a node supports.
     pub async fn raise_model_version(
         &self,
         body: &ModelVersionRequest,
@@ -141,20 +140,20 @@ impl Client {
         self.write(path::MODEL_VERSION, body).await
     }
 
-    /// Grants locks again after a restore, before the time is over. Only safe if everybody has stopped who held a lock
-    /// of the old cluster. Repeating is harmless.
+    /// Lets a restored cluster grant locks before its waiting time is over. This is only safe if all holders of the old
+    /// cluster's locks have stopped. Repeating is harmless.
     pub async fn end_restore_hold(&self) -> Result<EndDelayResponse, Error> {
         let body = EndRestoreHoldRequest {};
         self.write(path::END_RESTORE_HOLD, &body).await
     }
 
-    /// Returns the access tokens of the cluster, without those in the files of nodes.
+    /// Returns the access tokens that the cluster stores. Access tokens in the files of nodes are not included.
     pub async fn tokens(&self) -> Result<TokensResponse, Error> {
         self.read(path::TOKENS, &()).await
     }
 
-    /// Adds an access token, of which the cluster gets only the hash. From the first one on, all requests need an
-    /// access token. Repeating is harmless.
+    /// Adds an access token. The cluster gets only its hash. Once the cluster has an access token, every request needs
+    /// one. Repeating is harmless.
     pub async fn add_token(&self, body: &AddTokenRequest) -> Result<TokensChangedResponse, Error> {
         self.write(path::TOKENS, body).await
     }
@@ -168,8 +167,8 @@ impl Client {
         self.write(path::ROTATE_TOKEN, body).await
     }
 
-    /// Removes an access token. Requests with it are rejected from then on, and those that wait end. Repeating is
-    /// harmless.
+    /// Removes an access token. The cluster rejects new requests with this access token, and ends its waiting requests.
+    /// Repeating is harmless.
     pub async fn remove_token(
         &self,
         body: &RemoveTokenRequest,

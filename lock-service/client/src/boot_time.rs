@@ -1,5 +1,5 @@
-//! `CLOCK_BOOTTIME`: the monotonic clock that runs while the machine is suspended. All deadlines of this
-//! crate use it, and never the wall clock.
+//! Reads and sleeps on `CLOCK_BOOTTIME`, the monotonic clock that also runs while the machine is suspended. Local
+//! deadlines use this clock, and never the wall clock.
 
 use std::io;
 use std::ops::Add;
@@ -18,13 +18,13 @@ use tokio::io::unix::AsyncFd;
 pub struct BootTime(Duration);
 
 impl BootTime {
-    /// Now.
+    /// Returns the current time.
     pub fn now() -> Self {
         let now = clock_gettime(ClockId::Boottime);
         Self(Duration::try_from(now).unwrap_or(Duration::ZERO))
     }
 
-    /// The point in time this long after the machine's boot.
+    /// Returns the point in time that is `elapsed` after the machine's boot.
     pub fn since_boot(elapsed: Duration) -> Self {
         Self(elapsed)
     }
@@ -44,7 +44,7 @@ impl BootTime {
         self.0.saturating_sub(Self::now().0)
     }
 
-    /// Whether this point has come.
+    /// Whether this point is now or in the past.
     pub fn is_reached(self) -> bool {
         Self::now() >= self
     }
@@ -115,7 +115,7 @@ mod tests {
     #[tokio::test]
     async fn sleep_until_never_ends_early() {
         let mut timer = BootTimer::new().unwrap();
-        // The past is over at once.
+        // With 0 ms, the deadline has already passed, and the sleep ends immediately.
         for ms in [0, 20, 20] {
             let dropped = timer.sleep_until(BootTime::now() + Duration::from_millis(1));
             assert!(dropped.now_or_never().is_none());

@@ -51,7 +51,7 @@ impl Default for ClientBuilder {
 }
 
 impl Client {
-    /// A client with settings of your own.
+    /// Returns a builder for a client with your own settings.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
@@ -59,7 +59,7 @@ impl Client {
     /// Connects to these nodes with default settings, and returns once one of them has answered.
     ///
     /// # Errors
-    /// Those of [`ClientBuilder::build`]; [`Error::Unavailable`] if no node answers within 5 s.
+    /// The errors of [`ClientBuilder::build`]; [`Error::Unavailable`] if no node answers within 5 s.
     ///
     /// Cancellation safe.
     pub async fn connect<S: AsRef<str>>(
@@ -72,9 +72,9 @@ impl Client {
 }
 
 impl ClientBuilder {
-    /// Adds the addresses of the cluster's nodes, as `http://host:port`, `https://host:port` or `host:port`. A text can
-    /// contain several, separated by commas or spaces. Any node answers any request. With several nodes, the client
-    /// survives the loss of one.
+    /// Adds the addresses of the cluster's nodes, as `http://host:port`, `https://host:port` or `host:port`. One text
+    /// can contain several addresses, separated by commas or spaces. Any node answers any request. With several
+    /// addresses, the client continues to work when one node fails.
     #[must_use]
     pub fn endpoints<S: AsRef<str>>(mut self, endpoints: impl IntoIterator<Item = S>) -> Self {
         self.endpoints
@@ -84,18 +84,17 @@ impl ClientBuilder {
 
     /// The deadline of a call, retries included; 5 s by default. Some calls may take longer:
     ///
-    /// - If the cluster is so slow that it serves only other calls meanwhile, a call may take up to three times as
-    ///   long.
-    /// - A call that waits in a queue may take that much longer than its wait. If nodes accept its connections but none
-    ///   answers, it fails after four times as long.
+    /// - If the cluster is slow but still serves other calls, a call may take up to three times this timeout.
+    /// - A call that waits in a queue may take its wait plus this timeout. If nodes accept its connections but no node
+    ///   answers, the call fails after four times this timeout.
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// How long one node may take before the client tries the next; 1 s by default. Once all have failed, they may take
-    /// longer.
+    /// How long one node may take before the client tries the next node; 1 s by default. The limit grows each time that
+    /// all nodes have failed.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = timeout;
@@ -140,9 +139,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Adds what was not given, from the environment or else from `palisade login`. docs/reference/clients.md has the
-    /// rules, which are the same in all languages.
-    fn complete(
+    /// Fills in the missing settings from the environment, or else from what `palisade login` stored.
+    /// docs/reference/clients.md has the rules, which are the same for the clients of all languages.
+    fn add_defaults(
         mut self,
         environment: impl Fn(&str) -> Option<String>,
         stored: &StoredClusters,
@@ -175,15 +174,15 @@ impl ClientBuilder {
 
     /// Builds the client. It reads the access token file and sends nothing; see [`Client::connect`].
     ///
-    /// If no endpoints were given, it uses the cluster of `PALISADE_ENDPOINTS` or `PALISADE_CLUSTER`, or else the
-    /// current one of `palisade login`, with its CA and access token unless you have given others.
+    /// Without endpoints, the client uses the cluster that `PALISADE_ENDPOINTS` or `PALISADE_CLUSTER` names, or else
+    /// the current cluster of `palisade login`. It also uses that cluster's CA and access token, unless you set your
+    /// own.
     ///
     /// # Errors
-    /// [`Error::NoEndpoints`], [`Error::InvalidEndpoint`], or [`Error::SetUp`] for an access token or authorities that
-    /// cannot be used.
+    /// [`Error::NoEndpoints`], [`Error::InvalidEndpoint`], or [`Error::SetUp`] for an unusable access token or CA.
     pub fn build(mut self) -> Result<Client, Error> {
         if self.endpoints.is_empty() {
-            self = self.complete(|name| std::env::var(name).ok(), &StoredClusters::load()?)?;
+            self = self.add_defaults(|name| std::env::var(name).ok(), &StoredClusters::load()?)?;
         }
         let endpoints = self.endpoints.iter().map(|text| parse_endpoints(text));
         let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?.concat();
@@ -193,7 +192,7 @@ impl ClientBuilder {
                 let authorities = self.authorities_pem.as_deref().map(tls::read_authorities);
                 let mut authorities = authorities.transpose()?;
                 if !endpoints.iter().any(Endpoint::is_https) {
-                    // Spares reading the machine's authorities.
+                    // Without https, the client need not read the machine's CA certificates.
                     authorities = Some(Vec::new());
                 }
                 let knows_ca = self.authorities_pem.is_some();
@@ -224,14 +223,14 @@ mod tests {
     use crate::access_token::{parse_token, read_token};
     use crate::shared_inputs::{Row, rows};
 
-    /// What a client makes of these variables if its program names nothing.
+    /// Returns the settings of a client that gets only these environment variables.
     fn complete(variables: &[(&str, &str)]) -> Result<ClientBuilder, Error> {
         let environment = |wanted: &str| {
             let mut variables = variables.iter();
             let found = variables.find(|(name, _)| *name == wanted);
             found.map(|(_, value)| (*value).to_owned())
         };
-        Client::builder().complete(environment, &StoredClusters::default())
+        Client::builder().add_defaults(environment, &StoredClusters::default())
     }
 
     fn endpoints_of(client: Result<Client, Error>) -> Result<Value, String> {

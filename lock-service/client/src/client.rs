@@ -21,8 +21,8 @@ use crate::{BootTime, Endpoint, Error, Timer};
 /// A client of one cluster. Cloning is cheap; clones share their connections.
 ///
 /// Every method has a deadline (see [`ClientBuilder::request_timeout`](crate::ClientBuilder) and
-/// [`Client::with_timeout`]) and repeats its request on other nodes until then. If a method's future is
-/// dropped, the client sends nothing more, but what it has sent may still have its effect.
+/// [`Client::with_timeout`]) and repeats its request on other nodes until then. If you drop a method's future, the
+/// client sends nothing more, but a request that was already sent may still take effect.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) transport: Arc<Transport>,
@@ -42,7 +42,7 @@ impl fmt::Debug for Client {
     }
 }
 
-/// An executed renewal.
+/// A renewal that the cluster has confirmed.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Renewed {
@@ -62,7 +62,7 @@ impl Client {
         timer.map_err(|error| Error::SetUp(format!("cannot create a timer: {error}")))
     }
 
-    /// The same client with another deadline for each call.
+    /// Returns a clone of this client whose calls have a different timeout.
     #[must_use]
     pub fn with_timeout(&self, request_timeout: Duration) -> Self {
         Self {
@@ -71,9 +71,9 @@ impl Client {
         }
     }
 
-    /// The same client, whose requests belong to a trace: nodes that send traces add what they do for
-    /// them. The renewals of held locks do not belong to it, because they may go on for days. Without a
-    /// trace, the nodes decide whether they begin one.
+    /// Returns a clone of this client whose requests belong to a trace. Nodes that export traces add their spans to it.
+    /// The renewals of held locks are not part of the trace, because they may continue for days. Without a trace, the
+    /// nodes decide whether to begin one.
     #[must_use]
     pub fn with_trace(&self, trace_parent: impl Into<Option<TraceParent>>) -> Self {
         Self {
@@ -87,10 +87,10 @@ impl Client {
         &self.transport.endpoints
     }
 
-    /// Waits until the cancels and releases that dropped futures and guards started have finished, for
-    /// at most `timeout`. Call it before the runtime stops. Returns whether all have finished.
+    /// Dropped futures and guards start cancels and releases in the background. This method waits at most `timeout` for
+    /// these requests, and returns whether all of them have finished. Call it before the runtime stops.
     ///
-    /// Cancellation safe: they continue if this future is dropped.
+    /// Cancellation safe: the requests continue if this future is dropped.
     pub async fn settle(&self, timeout: Duration) -> bool {
         self.background.close();
         let settled = tokio::time::timeout(timeout, self.background.wait())
@@ -100,8 +100,8 @@ impl Client {
         settled
     }
 
-    /// Sends a request in the background that cleans up after a dropped future or guard. Does nothing without a
-    /// runtime. `what` says what it does, for the log.
+    /// Cleans up after a dropped future or guard: runs `request` in the background. Does nothing outside a tokio
+    /// runtime. `what` describes the request for the log.
     pub(crate) fn clean_up<T>(
         &self,
         what: &'static str,
@@ -117,8 +117,8 @@ impl Client {
         }
     }
 
-    /// Waits for the result of a request that gives something back, such as a release. The wait is as long as that of
-    /// any other call. If that is too short, or if this future is dropped, the request goes on in the background.
+    /// Runs a release, cancel or revocation, and waits for its result for at most the request timeout. After the
+    /// timeout, or if this future is dropped, the request continues in the background.
     pub(crate) async fn give_back<T: Send + 'static>(
         &self,
         what: &'static str,
@@ -147,8 +147,8 @@ impl Client {
         Call::new(&self.transport, request, effect, ids, self.request_timeout)
     }
 
-    /// Sends a request that does not wait in a queue. Returns the response, and when the attempt that was answered
-    /// began. `accepted` as in [`Call::next_answer`].
+    /// Sends a request that does not wait in a queue. Returns the response, and the start time of the attempt that was
+    /// answered. For `accepted`, see [`Call::next_answer`].
     pub(crate) async fn send<T: ResponseBody>(
         &self,
         request: WireRequest,
@@ -187,8 +187,8 @@ impl Client {
         Ok(sent.await?.0)
     }
 
-    /// Sends a request that keeps something or gives it back, and may be repeated for as long as that takes. Returns
-    /// the response, and when the attempt that was answered began.
+    /// Sends a renewal, release, cancel or revocation, which is safe to repeat at any later time. Returns the response,
+    /// and the start time of the attempt that was answered.
     async fn repeat<T: ResponseBody>(
         &self,
         path: &str,
@@ -218,8 +218,8 @@ impl Client {
         Ok(Renewed { response, sent })
     }
 
-    /// Releases grants: all of them or none. A repeat reports `was_held: false`, also after a lost
-    /// answer.
+    /// Releases all of these grants, or none of them. A repeated release reports `was_held: false`, even if the client
+    /// repeated it only because an answer was lost.
     ///
     /// # Errors
     /// [`Error::Refused`] with `token_stale` if the lease does not hold a lock under one of the fencing tokens. Then
@@ -244,8 +244,8 @@ impl Client {
         Ok(self.repeat(path::RELEASE, &body, lease, None).await?.0)
     }
 
-    /// Cancels an acquire. Afterwards it neither waits nor holds: if it was already granted, the grant
-    /// is released.
+    /// Cancels an acquire. A waiting request leaves the queue. If the request was already granted, its locks are
+    /// released.
     ///
     /// # Errors
     /// [`Error::Refused`] with `lease_not_found` if the cluster does not know the lease. After
@@ -263,7 +263,7 @@ impl Client {
         Ok(cancelled.await?.0)
     }
 
-    /// Ends a lease, and with it everything that it holds and waits for.
+    /// Ends a lease. This releases all its locks, and ends all its waits.
     ///
     /// # Errors
     /// [`Error::Refused`] with `lease_not_found` if the cluster does not know the lease. After
@@ -318,7 +318,7 @@ impl Client {
     /// Checks whether a fencing token is still the newest of its lock. Cancellation safe.
     ///
     /// # Errors
-    /// See [`Error`]. `superseded` and `unknown` are answers, not errors.
+    /// See [`Error`]. The verdicts `superseded` and `unknown` are answers, not errors.
     pub async fn fence(
         &self,
         lock: &LockName,
@@ -340,7 +340,7 @@ impl Client {
     }
 }
 
-/// A duration in the API's unit, rounded up so that a wait is never too short.
+/// Converts a duration to milliseconds. Rounds up, so that a wait is never too short.
 pub(crate) fn whole_milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

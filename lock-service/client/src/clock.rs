@@ -1,5 +1,4 @@
-//! The client's clock: `CLOCK_BOOTTIME`, unless a test replaces it. Nothing else in this crate reads a
-//! clock.
+//! The clock for local deadlines and the deadlines of calls: `CLOCK_BOOTTIME`, unless a test replaces it.
 
 use std::fmt;
 use std::io;
@@ -8,10 +7,10 @@ use futures::future::BoxFuture;
 
 use crate::{BootTime, BootTimer};
 
-/// A monotonic clock and its timers. The deadlines of guards depend on it: it must run while the machine is
-/// suspended, and its rate must be within 1% of the cluster's clocks.
+/// A monotonic clock and its timers. The deadlines of guards depend on this clock. It must also run while the machine
+/// is suspended, and its rate must be within 1% of the cluster's clocks.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Now.
+    /// Returns the current time.
     fn now(&self) -> BootTime;
 
     /// Creates a timer on this clock. Fails if the process or the machine has no resources left.
@@ -24,7 +23,7 @@ pub trait Timer: fmt::Debug + Send {
     fn sleep_until(&mut self, deadline: BootTime) -> BoxFuture<'_, ()>;
 }
 
-/// `CLOCK_BOOTTIME`, the clock of production.
+/// The default clock: `CLOCK_BOOTTIME`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BootClock;
 

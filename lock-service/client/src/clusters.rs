@@ -28,7 +28,7 @@ pub struct StoredClusters {
 pub struct StoredCluster {
     /// Its nodes, as `https://HOST:PORT`.
     pub endpoints: Vec<String>,
-    /// The CAs to trust, as PEM text. `None` for those of the machine.
+    /// The CAs to trust, as PEM text. With `None`, the client trusts the machine's CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
     /// The access token.
@@ -46,7 +46,7 @@ impl std::fmt::Debug for StoredCluster {
 }
 
 impl StoredCluster {
-    /// Whether all these nodes belong to it.
+    /// Whether all these endpoints belong to this cluster.
     pub fn has(&self, endpoints: &[Endpoint]) -> bool {
         let mut endpoints = endpoints.iter().map(Endpoint::as_str);
         endpoints.all(|endpoint| self.endpoints.iter().any(|known| known == endpoint))
@@ -54,7 +54,8 @@ impl StoredCluster {
 }
 
 impl StoredClusters {
-    /// `palisade/clusters.json` in `$XDG_CONFIG_HOME`, or else in `$HOME/.config`. `None` without a home.
+    /// Returns `palisade/clusters.json` in `$XDG_CONFIG_HOME` or `$HOME/.config`, or `None` if neither variable is
+    /// usable.
     pub fn path() -> Option<PathBuf> {
         let folder = |name| {
             std::env::var_os(name)
@@ -81,17 +82,17 @@ impl StoredClusters {
             {
                 return Ok(Self::default());
             }
-            text => text.map_err(|error| failed(path, &error))?,
+            text => text.map_err(|error| file_error(path, &error))?,
         };
         Self::parse(&text).map_err(|why| {
-            failed(
+            file_error(
                 path,
                 &format_args!("{why}; remove it and run `palisade login` again"),
             )
         })
     }
 
-    /// Says what is wrong without the parser's message, which could quote the access token.
+    /// Parses the file. An error omits the parser's message, because that message could quote the access token.
     fn parse(content: &[u8]) -> Result<Self, String> {
         let text = decode_text(content).map_err(|error| error.to_string())?;
         serde_json::from_str(&text).map_err(|error| {
@@ -107,7 +108,8 @@ impl StoredClusters {
     pub fn save(&self) -> Result<PathBuf, Error> {
         let path = Self::path();
         let path = path.ok_or_else(|| Error::SetUp("HOME is not set".to_owned()))?;
-        self.write(&path).map_err(|error| failed(&path, &error))?;
+        self.write(&path)
+            .map_err(|error| file_error(&path, &error))?;
         Ok(path)
     }
 
@@ -115,7 +117,7 @@ impl StoredClusters {
         let folder = path.parent().unwrap_or(Path::new("/"));
         let mut folders = DirBuilder::new();
         folders.recursive(true).mode(0o700).create(folder)?;
-        // Only this user can read it.
+        // `NamedTempFile` creates a file that only this user can read.
         let mut file = NamedTempFile::new_in(folder)?;
         serde_json::to_writer_pretty(&mut file, self)?;
         file.write_all(b"\n")?;
@@ -124,10 +126,10 @@ impl StoredClusters {
         Ok(())
     }
 
-    /// The cluster with this name, or else the current one. `None` if there is none.
+    /// Returns the cluster with this name. Without a name, returns the current cluster, or `None` if there is none.
     ///
     /// # Errors
-    /// [`Error::SetUp`] if there is none with this name.
+    /// [`Error::SetUp`] if no cluster has this name.
     pub fn get(&self, name: Option<&str>) -> Result<Option<&StoredCluster>, Error> {
         let Some(name) = name.or(self.current.as_deref()) else {
             return Ok(None);
@@ -146,11 +148,11 @@ impl StoredClusters {
         })
     }
 
-    /// Finds the cluster with this name, or the one to which all these nodes belong. If both are given, both must fit.
-    /// Without either, returns the current cluster. `None` if there is none.
+    /// Finds a cluster by its name, or by endpoints that all belong to it. If both are given, they must mean the same
+    /// cluster. If neither is given, returns the current cluster. Returns `None` if no stored cluster fits.
     ///
     /// # Errors
-    /// [`Error::SetUp`] if there is none with this name, or if it has other nodes.
+    /// [`Error::SetUp`] if no cluster has this name, or if the endpoints do not all belong to the named cluster.
     pub fn choose(
         &self,
         name: Option<&str>,
@@ -162,7 +164,7 @@ impl StoredClusters {
         if name.is_none() {
             return Ok(self.with_endpoints(endpoints));
         }
-        // `palisade lock` gives its command the endpoints, beside the name in the environment.
+        // Both can be set: `palisade lock` gives its command the endpoints, and the command also inherits the name.
         let named = self.get(name)?.filter(|cluster| cluster.has(endpoints));
         named.map(Some).ok_or_else(|| {
             let advice = "PALISADE_CLUSTER and PALISADE_ENDPOINTS (or --cluster and --endpoints) name different clusters; \
@@ -179,7 +181,7 @@ impl StoredClusters {
     }
 }
 
-fn failed(path: &Path, why: &dyn std::fmt::Display) -> Error {
+fn file_error(path: &Path, why: &dyn std::fmt::Display) -> Error {
     Error::SetUp(format!("{}: {why}", path.display()))
 }
 

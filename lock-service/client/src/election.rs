@@ -1,5 +1,5 @@
-//! Elects a leader among the candidates that compete for an exclusive lock: its holder leads. The lease's owner is the
-//! leader's name. The lock's value is anything that the leader wants to publish, usually its address.
+//! Elects a leader. The candidates compete for an exclusive lock, and the holder is the leader. The lease's owner is
+//! the leader's name. The lock's value is anything that the leader wants to publish, usually its address.
 
 use std::future::ready;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const CAMPAIGN_WAIT: Duration = Duration::from_secs(3_600);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
-/// An election, which is the lock of the same name.
+/// An election. It uses the lock that has the same name.
 #[derive(Debug, Clone)]
 pub struct Election {
     client: Client,
@@ -33,7 +33,7 @@ pub struct Candidate {
 
 /// The leadership, and its fencing token. Resigning consumes it.
 ///
-/// Dropping it resigns in the background. If that fails, the leadership ends after its TTL.
+/// If you drop it, the client resigns in the background. If that fails, the leadership ends after its TTL.
 #[derive(Debug)]
 #[must_use = "dropping the leadership resigns"]
 pub struct Leadership {
@@ -45,9 +45,9 @@ pub struct Leadership {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Leader {
-    /// Its name, if it has one.
+    /// The leader's name, if it has one.
     pub id: Option<Owner>,
-    /// Its value.
+    /// The value that the leader has published.
     pub value: Option<LockValue>,
     /// The leadership's fencing token.
     pub token: FencingToken,
@@ -67,12 +67,12 @@ pub struct Observation {
     pub leader: Option<Leader>,
     /// When the read was sent, on this machine's clock. The result was true at some time after this.
     pub sent: BootTime,
-    /// The position at which the result was true.
+    /// The position in the cluster's log at which the result was true.
     pub position: Position,
 }
 
 impl Client {
-    /// The election of this name.
+    /// Returns the election with this name.
     pub fn election(&self, name: LockName) -> Election {
         Election {
             client: self.clone(),
@@ -117,8 +117,8 @@ impl Election {
         })
     }
 
-    /// Reads the leader repeatedly: at least once in every `period`, and immediately after the lock has
-    /// changed. A failed read is an item too; the stream continues.
+    /// Reads the leader repeatedly: at least once in every `period`, and immediately after the lock has changed. If a
+    /// read fails, the stream yields the error and continues.
     ///
     /// The stream sends nothing before it is polled.
     pub fn observe(
@@ -127,7 +127,7 @@ impl Election {
     ) -> impl Stream<Item = Result<Observation, Error>> + Send + use<> {
         let events = self.client.watch_lock(self.name.clone()).stream();
         let events = events.take_while(|event| ready(event.is_ok())).map(drop);
-        // The first read is at once. If the events end, only the period remains.
+        // The first read happens immediately. If the events end, only `period` triggers further reads.
         let news = stream::once(ready(())).chain(events);
         let news = news.chain(stream::pending()).boxed();
         stream::unfold(
@@ -147,8 +147,8 @@ impl Candidate {
         self
     }
 
-    /// How long the leadership lasts after its last renewal, which is how long the others wait if the
-    /// leader is killed.
+    /// How long the leadership lasts after its last renewal. If the leader is killed, the other candidates wait this
+    /// long.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.session = self.session.ttl(ttl);
         self
@@ -160,19 +160,19 @@ impl Candidate {
         self
     }
 
-    /// The longest time for which this candidate may lead; without a limit by default. Then the leadership is lost, and
-    /// given up after the stop time.
+    /// The longest time for which this candidate may lead; unlimited by default. After this time, the leadership counts
+    /// as lost. The client waits for the stop time and then releases the election's lock.
     pub fn maximum_hold(mut self, hold: Duration) -> Self {
         self.maximum_hold = Some(hold);
         self
     }
 
-    /// Waits until this candidate leads, without a time limit: first come, first served. It retries
-    /// through outages of the cluster. The wait ends with its lease, so a killed candidate leaves the queue
-    /// within its TTL.
+    /// Waits without a time limit until this candidate leads. Candidates lead in the order in which they came. The
+    /// client retries during outages of the cluster. If a candidate is killed, its lease expires, so it leaves the
+    /// queue within its TTL.
     ///
     /// # Errors
-    /// Errors that would occur again, such as a TTL out of bounds or a forbidden name.
+    /// Only errors that a retry cannot fix, such as a TTL out of bounds or a forbidden name.
     ///
     /// Cancellation safe: if the future is dropped, the client withdraws the candidate in the background.
     pub async fn campaign(&self) -> Result<Leadership, Error> {
@@ -180,7 +180,7 @@ impl Candidate {
         loop {
             match self.campaign_once().await {
                 Ok(leadership) => return Ok(leadership),
-                Err(error) if !may_pass(&error) => return Err(error),
+                Err(error) if !is_temporary(&error) => return Err(error),
                 Err(error) => tracing::debug!(%error, "campaign failed, starting another"),
             }
             tokio::time::sleep(pause.mul_f64(rand::random::<f64>())).await;
@@ -210,7 +210,7 @@ impl Candidate {
 }
 
 /// Whether a later campaign can succeed.
-fn may_pass(error: &Error) -> bool {
+fn is_temporary(error: &Error) -> bool {
     match error {
         Error::Refused { problem } => {
             problem.retryable
@@ -235,7 +235,7 @@ impl Leadership {
     /// The leadership's fencing token. Send it to the guarded resource with every request.
     ///
     /// # Errors
-    /// The [`Loss`], from the local deadline on: stop leading.
+    /// Returns the [`Loss`] once the leadership is lost, at the latest at the local deadline. Then stop leading.
     pub fn token(&self) -> Result<FencingToken, Loss> {
         self.guard.token()
     }
@@ -250,8 +250,7 @@ impl Leadership {
         self.guard.is_held()
     }
 
-    /// Waits until the leadership is lost. The leader then has the stop time to stop. Cancellation
-    /// safe.
+    /// Waits until the leadership is lost. The leader must then stop within the stop time. Cancellation safe.
     pub async fn lost(&self) -> Loss {
         self.guard.lost().await
     }
@@ -259,7 +258,7 @@ impl Leadership {
     /// Gives up the leadership. Stop leading first.
     ///
     /// # Errors
-    /// Those of [`Session::close`]. The leadership then ends after its TTL.
+    /// The errors of [`Session::close`]. After an error, the leadership ends when its TTL has passed.
     pub async fn resign(self) -> Result<(), Error> {
         let Self { guard, session } = self;
         guard.abandon();

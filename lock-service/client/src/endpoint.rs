@@ -29,7 +29,7 @@ impl Endpoint {
         self.0.starts_with("https://")
     }
 
-    /// Whether the port is one on which nodes listen for each other by default, and not for clients.
+    /// Whether the port is a default peer port, which nodes use for each other and clients cannot use.
     pub(crate) fn is_peer_port(&self) -> bool {
         let port = self.0.rsplit(':').next().and_then(|port| port.parse().ok());
         // `palisaded dev` uses one port for each of its nodes.
@@ -54,7 +54,7 @@ pub struct InvalidEndpoint {
 /// Parses endpoints that are separated by commas, semicolons or spaces, as in `PALISADE_ENDPOINTS`.
 ///
 /// # Errors
-/// The first part that is no endpoint.
+/// Fails at the first part of the list that is not a valid endpoint.
 pub fn parse_endpoints(list: &str) -> Result<Vec<Endpoint>, InvalidEndpoint> {
     split_list(list).map(str::parse).collect()
 }

@@ -1,4 +1,4 @@
-//! What can go wrong, sorted by what is known about the outcome.
+//! The errors of the client. Each error says whether the request may have had an effect.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ impl fmt::Display for AttemptFailure {
     }
 }
 
-/// How the reason of a failure begins if the client does not accept a node's certificate.
+/// The prefix of [`AttemptFailure::reason`] if the client rejects a node's certificate.
 pub(crate) const CERTIFICATE_REJECTED: &str = "the node's certificate is not accepted";
 
 impl AttemptFailure {
@@ -48,8 +48,8 @@ fn join_failures(failures: &[AttemptFailure]) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Loss {
-    /// No renewal was confirmed before the local deadline. Nobody else can get the lock until the stop
-    /// time has passed, and the cluster may count it as held for a while longer.
+    /// No renewal was confirmed before the local deadline. Nobody else can get the lock until the stop time has passed.
+    /// The cluster may count the lock as held for a while longer.
     NotRenewed {
         /// The error of the last renewal that failed.
         last_failure: Option<String>,
@@ -94,7 +94,7 @@ pub enum Error {
     /// A name, owner, value or id is empty, too long or has control characters. Nothing was sent.
     #[error(transparent)]
     InvalidText(#[from] InvalidText),
-    /// The TTL has no room for the margin and the stop time. Nothing was sent.
+    /// The TTL is too short for the safety margin, the stop time and one renewal. Nothing was sent.
     #[error(
         "a TTL of {ttl_ms} ms is too short to stop in time: the smallest for a stop time of \
          {stop_time_ms} ms is {smallest_ttl_ms} ms"
@@ -104,17 +104,17 @@ pub enum Error {
         ttl_ms: u64,
         /// How long stopping takes.
         stop_time_ms: u64,
-        /// The smallest TTL with enough room.
+        /// The smallest TTL that allows this stop time.
         smallest_ttl_ms: u64,
     },
     /// The HTTP client or a timer could not be created. Nothing was sent.
     #[error("cannot set up the client: {0}")]
     SetUp(String),
-    /// The cluster rejected the request, perhaps until the deadline: for a quota, a limit, a full disk, or after a
-    /// restore. It had no effect and never will.
+    /// The cluster rejected the request. It had no effect and never will. If the cause can be temporary (a quota, a
+    /// limit, a full disk or a recent restore), the client may have retried until the deadline.
     #[error("{problem}")]
     Refused {
-        /// Why.
+        /// The cluster's reason.
         problem: Box<Problem>,
     },
     /// No node could serve the request before the deadline. It had no effect and never will.
@@ -123,8 +123,8 @@ pub enum Error {
         /// The last failure of each endpoint that was tried.
         failures: Vec<AttemptFailure>,
     },
-    /// The answer was lost, and asking again brought none in time. The request may have had its
-    /// effect, or may still have it. Locks taken by it become free after the lease's TTL.
+    /// The answer was lost, and no repeat was answered in time. The request may have taken effect, or may still take
+    /// effect. If it acquired locks, they become free after the lease's TTL.
     #[error("the outcome is unknown: no answer in time ({})", join_failures(.failures))]
     Unknown {
         /// The request's lease, for repeating the request or revoking the lease.
@@ -134,10 +134,10 @@ pub enum Error {
         /// The last failure of each endpoint that was tried.
         failures: Vec<AttemptFailure>,
     },
-    /// The lock was granted, and lost before it could be returned.
+    /// The lock was granted, but was lost before the client could return the guard.
     #[error("the lock was granted and lost before it could be used: {0}")]
     LostBeforeUse(Loss),
-    /// The guard or session is lost. Nothing was sent, or the effect ends with the lease.
+    /// The guard or session is lost. If a request was sent, its effect ends with the lease.
     #[error("the lock is lost: {0}")]
     Lost(Loss),
 }
@@ -151,7 +151,7 @@ impl Error {
         }
     }
 
-    /// Whether the client does not accept the certificate of any node. A repeat would fail as well.
+    /// Whether the client rejected the certificates of all nodes that it tried. A retry would fail as well.
     pub fn is_rejected_certificate(&self) -> bool {
         match self {
             Self::Unavailable { failures } => {

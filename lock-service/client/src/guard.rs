@@ -1,5 +1,5 @@
-//! Guards the locks that a request was granted, and says until when they are safe to use. Each renewal moves that local
-//! deadline.
+//! [`LockGuard`] keeps the locks of one request, and knows their local deadline: the time until which they are safe to
+//! use. Each renewal moves the local deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,12 @@ use crate::{BootTime, Client, Error, HoldState, Loss, Timer};
 
 /// The locks that one request acquired. A task in the background renews them after a third of their TTL.
 ///
-/// [`LockGuard::lost`] returns before the cluster can grant the lock to another client. A paused process
-/// cannot be told in time, so every use of the guard also reads the clock: [`LockGuard::token`] fails once
-/// the deadline has passed, whether or not any task has run.
+/// [`LockGuard::lost`] returns before the cluster can grant the lock to another client. But a paused process cannot be
+/// told in time. So every use of the guard also reads the clock: [`LockGuard::token`] fails after the local deadline,
+/// even if no background task has run.
 ///
-/// Dropping the guard stops the renewals and releases the locks in the background; if that fails, they
-/// become free after their TTL. [`LockGuard::release`] waits for the answer. It consumes the guard, so
-/// nothing can use it afterwards:
+/// Dropping the guard stops the renewals and releases the locks in the background. If that fails, the locks become free
+/// after their TTL. [`LockGuard::release`] waits for the cluster's answer, and consumes the guard:
 ///
 /// ```compile_fail
 /// # async fn run(guard: lock_client::LockGuard) {
@@ -34,18 +33,17 @@ use crate::{BootTime, Client, Error, HoldState, Loss, Timer};
 pub struct LockGuard {
     keep_alive: Arc<KeepAlive>,
     request_id: RequestId,
-    /// In the order of the request; never empty.
+    /// The granted locks, in the order of the request. Never empty.
     holds: Vec<LeaseHold>,
     tokens: Vec<FencingToken>,
     view: View,
     owns_lease: bool,
     given_up: bool,
-    /// The task that ends the hold after its maximum time.
-    limit: Option<AbortHandle>,
+    maximum_hold_task: Option<AbortHandle>,
 }
 
 impl LockGuard {
-    /// `holds` is not empty.
+    /// Creates the guard of granted locks. `holds` must not be empty.
     pub(crate) fn new(
         keep_alive: Arc<KeepAlive>,
         request_id: RequestId,
@@ -63,7 +61,7 @@ impl LockGuard {
             tokens,
             owns_lease,
             given_up: false,
-            limit: None,
+            maximum_hold_task: None,
         };
         if let Some(hold) = maximum_hold {
             guard.end_after(hold)?;
@@ -73,10 +71,10 @@ impl LockGuard {
         Ok(guard)
     }
 
-    /// Ends the hold when it has lasted that long: the holder is told that the lock is lost, and has the stop time to
-    /// stop. Afterwards, the client releases the lock, so that a job that hangs does not keep others out.
+    /// Starts a task that reports the lock as lost after `maximum_hold`. The holder then has the stop time to stop.
+    /// Afterwards, the task releases the lock, so that a job that hangs does not block others.
     fn end_after(&mut self, maximum_hold: Duration) -> Result<(), Error> {
-        let (client, lease) = self.keep_alive.patient_client();
+        let (client, lease) = self.keep_alive.clean_up_client();
         let end = client.now() + maximum_hold;
         let mut timer = client.timer()?;
         let (tokens, owns_lease) = (self.tokens.clone(), self.owns_lease);
@@ -89,7 +87,7 @@ impl LockGuard {
             if owns_lease {
                 keep_alive.stop();
             }
-            // The holder may be told late, as at any loss.
+            // The holder may learn of the loss late, so add the same fixed margin as for the local deadline.
             let margin = Duration::from_millis(FIXED_MARGIN_MS);
             let release_at = end + keep_alive.stop_time + margin;
             sleep_until(release_at, &client, &mut *timer).await;
@@ -97,15 +95,16 @@ impl LockGuard {
                 tracing::warn!(%error, "cannot release a lock that was held for too long");
             }
         });
-        self.limit = Some(task.abort_handle());
+        self.maximum_hold_task = Some(task.abort_handle());
         Ok(())
     }
 
-    /// The fencing token of the lock that was named first. Send it to the guarded resource with every request. A later
-    /// holder of an exclusive or shared lock has a larger fencing token; fencing tokens of permits cannot be compared.
+    /// Returns the fencing token of the request's first lock. Send it to the guarded resource with every request. A
+    /// later holder of an exclusive or shared lock has a larger fencing token. Fencing tokens of permits cannot be
+    /// compared.
     ///
     /// # Errors
-    /// The [`Loss`], from the local deadline on: stop using the lock.
+    /// Returns the [`Loss`] once the lock is lost, at the latest at the local deadline. Then stop using the lock.
     pub fn token(&self) -> Result<FencingToken, Loss> {
         self.check()?;
         Ok(self.token_unchecked())
@@ -138,8 +137,7 @@ impl LockGuard {
         self.keep_alive.ttl
     }
 
-    /// Returns the local deadline if the lock is held. Reads the clock, so it is right even if no task has
-    /// run for a while.
+    /// Returns the local deadline if the lock is held. Reads the clock, so the result is right even after a pause.
     pub fn check(&self) -> Result<BootTime, Loss> {
         self.view.check()
     }
@@ -160,9 +158,9 @@ impl LockGuard {
     /// Runs a future while the lock is held, and drops it if the lock is lost.
     ///
     /// # Errors
-    /// The [`Loss`], if it came first. What the future did until then stays done.
+    /// Returns the [`Loss`] if the lock was lost before the future finished. The future's work so far is not undone.
     ///
-    /// Cancellation safe if the future is.
+    /// Cancellation safe if `work` is cancellation safe.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Loss> {
         tokio::select! {
             biased;
@@ -177,8 +175,8 @@ impl LockGuard {
         HoldWatch { view }
     }
 
-    /// Releases the locks and waits for the answer. Stop using what they guard first. If no node answers in time, the
-    /// client goes on in the background until the lease has ended.
+    /// Releases the locks and waits for the answer. Stop using the guarded resource first. If no node answers in time,
+    /// the client keeps trying in the background until the lease has ended.
     ///
     /// # Errors
     /// [`Error::Refused`] with `token_stale`, `lease_ended` or `lease_not_found` if there was nothing left
@@ -193,37 +191,36 @@ impl LockGuard {
         client.give_back("release a lock", release).await
     }
 
-    /// Releases locks that were not used, as if they had never been granted: unlike a release, this also ends
-    /// their minimum hold.
+    /// Releases locks that you did not use. Unlike [`LockGuard::release`], this also ends their minimum hold.
     ///
     /// # Errors
-    /// Those of [`Client::cancel`](crate::Client::cancel). Cancellation safe in the same way.
+    /// The errors of [`Client::cancel`](crate::Client::cancel). Cancellation safe, like [`LockGuard::release`].
     pub async fn cancel(mut self) -> Result<CancelResponse, Error> {
         self.give_up();
-        let (client, lease) = self.keep_alive.patient_client();
+        let (client, lease) = self.keep_alive.clean_up_client();
         let request_id = self.request_id;
         let cancel = async move { client.cancel(&lease, &request_id).await };
         let client = &self.keep_alive.client;
         client.give_back("give back a lock", cancel).await
     }
 
-    /// Stops renewing without a release, for when something may still use what the lock guards: the lock
-    /// becomes free after its TTL. With a session, this only drops the guard; the session keeps the lock.
+    /// Stops the renewals but does not release the lock, which becomes free after its TTL. Call this if something may
+    /// still use the guarded resource. With a session, this only drops the guard, and the session keeps the lock.
     pub fn abandon(mut self) {
         self.give_up();
     }
 
-    /// Releases the locks, for as long as they can still be taken.
+    /// Returns a future that releases the locks. It retries for one TTL, which is how long the lease can still live.
     fn begin_release(&mut self) -> impl Future<Output = Result<ReleaseResponse, Error>> + use<> {
-        let (client, lease) = self.keep_alive.patient_client();
+        let (client, lease) = self.keep_alive.clean_up_client();
         let tokens = std::mem::take(&mut self.tokens);
         async move { client.release(&lease, &tokens).await }
     }
 
     fn give_up(&mut self) {
         self.given_up = true;
-        if let Some(limit) = self.limit.take() {
-            limit.abort();
+        if let Some(task) = self.maximum_hold_task.take() {
+            task.abort();
         }
         if self.owns_lease {
             self.keep_alive.stop();
@@ -254,7 +251,7 @@ pub struct HoldWatch {
 }
 
 impl HoldWatch {
-    /// Returns the state: immediately the first time, afterwards when it has changed.
+    /// Returns the state of the lock. The first call returns immediately. Later calls wait for a change.
     ///
     /// Cancellation safe.
     pub async fn next(&mut self) -> HoldState {
@@ -262,7 +259,7 @@ impl HoldWatch {
     }
 }
 
-/// A timer may end early.
+/// Sleeps until `time`. Loops, because a timer may end early.
 async fn sleep_until(time: BootTime, client: &Client, timer: &mut dyn Timer) {
     while client.now() < time {
         timer.sleep_until(time).await;

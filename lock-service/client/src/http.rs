@@ -1,5 +1,5 @@
-//! Sends requests over HTTP/1.1, with TLS for https endpoints: the [`Exchange`] of production. It repeats a request
-//! only if the access token was rejected and the token file has another one by now.
+//! The default [`Exchange`]: sends requests over HTTP/1.1, with TLS for https endpoints. It repeats a request only if
+//! the access token was rejected and the access token file now contains a different one.
 
 use std::io;
 use std::path::PathBuf;
@@ -30,8 +30,8 @@ use crate::error::CERTIFICATE_REJECTED;
 use crate::transport::{Check, Exchange, NoReply, WireReply, WireRequest};
 use crate::{Endpoint, Error};
 
-/// How long connecting may take: to find the address, to reach it, and to agree on TLS. Shorter than an attempt, so
-/// that the client knows that nothing was sent.
+/// The time limit for DNS, TCP and the TLS handshake together. It is shorter than the limit of an attempt. So the
+/// client notices that the connection failed, and knows that nothing was sent.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
 /// How long idle connections are kept for the next call.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -44,7 +44,7 @@ pub(crate) struct Http {
     knows_ca: bool,
 }
 
-/// Connects within [`CONNECT_TIMEOUT`]. Otherwise connections to a node that accepts them and then hangs would pile up.
+/// Connects within [`CONNECT_TIMEOUT`]. Without a limit, connections would pile up at a node that accepts but hangs.
 type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
 
 #[derive(Clone)]
@@ -84,9 +84,9 @@ impl Http {
         })
     }
 
-    /// Reads the file of the access token again. Returns the access token if it differs from the rejected one, and uses
-    /// it from now on.
-    async fn changed_token(&self, rejected: Option<&HeaderValue>) -> Option<HeaderValue> {
+    /// Reads the access token file again. If the access token differs from `rejected`, stores it for later requests and
+    /// returns it.
+    async fn reload_token(&self, rejected: Option<&HeaderValue>) -> Option<HeaderValue> {
         let path = self.token_file.clone()?;
         let token = tokio::task::spawn_blocking(move || read_token(&path))
             .await
@@ -145,21 +145,21 @@ impl Http {
             // Only if the connection failed is it certain that nothing was sent.
             may_have_arrived: !error.is_connect(),
             reason: if error.is_connect() {
-                self.cannot_connect(&error)
+                self.describe_connect_error(&error)
             } else {
-                lost(&error)
+                describe_lost_connection(&error)
             },
         })
     }
 
-    fn cannot_connect(&self, error: &(dyn std::error::Error + 'static)) -> String {
+    fn describe_connect_error(&self, error: &(dyn std::error::Error + 'static)) -> String {
         let cause = root_cause(error);
         if cause.is::<Elapsed>() {
             let limit = CONNECT_TIMEOUT.as_millis();
             return format!("cannot connect (no connection within {limit} ms)");
         }
         match cause.downcast_ref() {
-            // Another CA with the same name shows as a bad signature.
+            // If another CA with the same name issued the certificate, rustls reports a bad signature.
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => {
@@ -217,7 +217,7 @@ impl Exchange for Http {
             let token = self.authorization.read().clone();
             let mut response = self.response(endpoint, request, token.as_ref()).await?;
             if response.status() == ErrorCode::Unauthenticated.status()
-                && let Some(token) = self.changed_token(token.as_ref()).await
+                && let Some(token) = self.reload_token(token.as_ref()).await
             {
                 response = self.response(endpoint, request, Some(&token)).await?;
             }
@@ -225,7 +225,7 @@ impl Exchange for Http {
             let pieces = response.into_body().into_data_stream();
             let body = pieces.map_err(|error| NoReply {
                 may_have_arrived: true,
-                reason: lost(&error),
+                reason: describe_lost_connection(&error),
             });
             Ok(WireReply {
                 status,
@@ -235,7 +235,7 @@ impl Exchange for Http {
     }
 }
 
-fn lost(error: &(dyn std::error::Error + 'static)) -> String {
+fn describe_lost_connection(error: &(dyn std::error::Error + 'static)) -> String {
     format!("the connection was lost ({})", explain(root_cause(error)))
 }
 
@@ -245,7 +245,7 @@ fn root_cause<'a>(
 ) -> &'a (dyn std::error::Error + 'static) {
     let mut cause = error;
     loop {
-        // The error inside an I/O error is not its source.
+        // `io::Error::source` skips the wrapped error, so get that error with `get_ref`.
         let inside = cause.downcast_ref().and_then(io::Error::get_ref);
         match inside.map(|inside| inside as _).or(cause.source()) {
             Some(next) => cause = next,
@@ -254,7 +254,7 @@ fn root_cause<'a>(
     }
 }
 
-/// Describes a cause. Adds advice if one side uses TLS and the other does not.
+/// Describes the cause of an error. Adds advice if one side uses TLS and the other does not.
 fn explain(cause: &(dyn std::error::Error + 'static)) -> String {
     let advice = match (cause.downcast_ref(), cause.downcast_ref()) {
         (Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)), _) => {

@@ -1,5 +1,4 @@
-//! Keeps a lease alive: renews it in a task of its own, and knows its local deadline. Guards and
-//! sessions are built on this.
+//! Renews a lease in a background task, and tracks its local deadline. Guards and sessions use this module.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,18 +16,18 @@ use crate::{BootTime, Client, Clock, Error, Loss, Renewed, Timer};
 /// Whether a lock is held, as far as its holder knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HoldState {
-    /// Held at least until this local deadline. Each confirmed renewal moves it.
+    /// The lock is held at least until the local deadline. Each confirmed renewal moves the deadline.
     Held {
-        /// Stop before this unless it moves.
+        /// The local deadline. Stop your work at this time, unless a renewal has moved it.
         deadline: BootTime,
     },
-    /// Lost, for good.
+    /// The lock is lost. This state is final.
     Lost(Loss),
 }
 
 #[derive(Debug, Clone)]
 struct LiveLease {
-    /// It lives at least until then.
+    /// The local deadline. The lease lives at least until then.
     deadline: BootTime,
     /// When the last confirmed renewal was sent, and what the lease held then.
     sent: BootTime,
@@ -37,24 +36,24 @@ struct LiveLease {
 
 type LeaseState = Result<LiveLease, Loss>;
 
-/// A lease that the cluster has just created, and what to do with it.
+/// A lease that the cluster has just created, with the settings for its [`KeepAlive`].
 #[derive(Debug)]
 pub(crate) struct NewLease {
     pub(crate) secret: LeaseSecret,
     /// How long its holder needs to stop.
     pub(crate) stop_time: Duration,
-    /// When the request was sent that created it.
+    /// When the client sent the request that created the lease.
     pub(crate) sent: BootTime,
     pub(crate) ttl: Duration,
     pub(crate) renew_after_ms: u64,
     pub(crate) holds: Arc<[FencingToken]>,
     /// Whether the deadline can be counted from `sent`. If not, the lease is renewed before anybody relies on it.
     pub(crate) is_fresh: bool,
-    /// Whether to revoke it when the last user of its [`KeepAlive`] drops that.
+    /// Whether to revoke the lease when its [`KeepAlive`] is dropped.
     pub(crate) revoke_on_drop: bool,
 }
 
-/// A lease that is renewed until this is dropped.
+/// Renews a lease until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct KeepAlive {
     pub(crate) client: Client,
@@ -68,8 +67,8 @@ pub(crate) struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Starts to renew the lease. Fails with [`Error::Unknown`] if the answer is not fresh and no
-    /// renewal is confirmed in time.
+    /// Starts to renew the lease. Unless `lease.is_fresh`, first renews it once, and fails with [`Error::Unknown`] if
+    /// no node confirms this renewal in time.
     pub(crate) async fn start(client: &Client, lease: NewLease) -> Result<Self, Error> {
         let (stop_time, sent, ttl) = (lease.stop_time, lease.sent, lease.ttl);
         check_ttl(ttl, stop_time)?;
@@ -89,12 +88,12 @@ impl KeepAlive {
             },
             last_failure: None,
         };
-        // Nobody knows how old the answer is. Only a renewal can tell until when the lease lives.
+        // The age of the answer is unknown. Only a renewal can tell how long the lease will live.
         if !lease.is_fresh {
             renewer.live.deadline = BootTime::since_boot(Duration::ZERO);
             renewer.renew_once(ttl).await?;
         }
-        // Later renewals do not belong to the caller's trace, because they may go on for days.
+        // Later renewals do not belong to the caller's trace, because they may continue for days.
         renewer.client.trace_parent = None;
         if client.now() >= renewer.live.deadline {
             return Err(Error::LostBeforeUse(renewer.not_renewed()));
@@ -113,13 +112,13 @@ impl KeepAlive {
         })
     }
 
-    /// For the last calls of a holder, which another task repeats for as long as the lease can live: a client and the
-    /// lease's secret.
-    pub(crate) fn patient_client(&self) -> (Client, LeaseSecret) {
+    /// Returns a client and the lease's secret, for a release, cancel or revocation in the background. This client
+    /// retries for one TTL, which is how long the lease can still live.
+    pub(crate) fn clean_up_client(&self) -> (Client, LeaseSecret) {
         (self.client.with_timeout(self.ttl), self.secret.clone())
     }
 
-    /// The view of a holder that was granted `tokens` with this lease at `granted_at`.
+    /// Creates the view of a holder that got the fencing tokens `tokens` with this lease at `granted_at`.
     pub(crate) fn view(&self, tokens: &[FencingToken], granted_at: BootTime) -> View {
         View {
             clock: Arc::clone(&self.client.transport.clock),
@@ -156,27 +155,27 @@ pub(crate) fn revoke_in_background(client: &Client, lease: &LeaseSecret, ttl: Du
     });
 }
 
-/// What the holder of some fencing tokens knows about them.
+/// Tells one holder whether the lease still holds the locks with the holder's fencing tokens.
 #[derive(Debug, Clone)]
 pub(crate) struct View {
     clock: Arc<dyn Clock>,
     state: watch::Receiver<LeaseState>,
     tokens: Arc<[FencingToken]>,
     granted_at: BootTime,
-    /// The end of the [maximum hold](crate::LockRequest::maximum_hold), and what tells the holder that it has come.
+    /// The end of the [maximum hold](crate::LockRequest::maximum_hold). `is_over` is cancelled at that time.
     pub(crate) maximum_end: Option<BootTime>,
     pub(crate) is_over: CancellationToken,
 }
 
 impl View {
-    /// The same view, whose current state is a change.
+    /// Returns a copy of this view whose first `next_state` returns immediately.
     pub(crate) fn mark_unseen(&self) -> Self {
         let mut view = self.clone();
         view.state.mark_changed();
         view
     }
 
-    /// The deadline, or the loss. Reads the clock, so it is right even if no task has run for a while.
+    /// Returns the local deadline, or the loss. Reads the clock, so the result is right even after a pause.
     pub(crate) fn check(&self) -> Result<BootTime, Loss> {
         let now = self.clock.now();
         if self.maximum_end.is_some_and(|end| end <= now) {
@@ -197,7 +196,7 @@ impl View {
     fn deadline_in(&self, state: &LeaseState) -> Result<BootTime, Loss> {
         let live = state.as_ref().map_err(Loss::clone)?;
         let all_held = self.tokens.iter().all(|token| live.holds.contains(token));
-        // A renewal that was sent before the grant tells nothing about it.
+        // A renewal that was sent before the grant may not list the grant's locks yet.
         if !all_held && live.sent >= self.granted_at {
             return Err(Loss::NotHeld);
         }
@@ -281,13 +280,12 @@ impl Renewer {
         state.closed().await;
     }
 
-    /// Waits until a renewal is due, and renews until one is confirmed. The caller stops this at the
-    /// deadline.
+    /// Waits until a renewal is due, and retries until one is confirmed. The caller drops this future at the deadline.
     async fn renew(&mut self, timer: &mut dyn Timer) -> Result<(), Loss> {
         loop {
             timer.sleep_until(self.renew_at).await;
-            // Each call ends after the usual timeout, and not only at the deadline of the lease. So the reason of a
-            // failure is known when the deadline passes.
+            // Each call ends after the usual request timeout, and does not run until the local deadline. So
+            // `last_failure` already has a reason when the local deadline passes.
             match self.client.renew(&self.lease).await {
                 // Once the deadline has passed the lease is lost, even if a confirmation arrives.
                 Ok(_) if self.client.now() >= self.live.deadline => return Err(self.not_renewed()),
@@ -304,7 +302,7 @@ impl Renewer {
         }
     }
 
-    /// Renews a lease whose first answer was not fresh.
+    /// Renews a new lease whose local deadline is not known yet.
     async fn renew_once(&mut self, ttl: Duration) -> Result<(), Error> {
         let client = &self.client;
         let client = client.with_timeout(client.request_timeout.min(ttl));
@@ -313,7 +311,7 @@ impl Renewer {
             Err(Error::Refused { problem }) if has_ended(&problem) => {
                 Err(Error::LostBeforeUse(Loss::LeaseEnded(problem)))
             }
-            // The grant may still exist, so this must not say that there was no effect.
+            // The grant may still exist. `Unavailable` would wrongly say that the request had no effect.
             Err(Error::Unavailable { failures } | Error::Unknown { failures, .. }) => {
                 Err(Error::Unknown {
                     lease: Some(self.lease.clone()),
@@ -355,13 +353,12 @@ fn has_ended(problem: &Problem) -> bool {
     )
 }
 
-/// When to renew after a request was sent: when the cluster says, but at a third of the TTL at the
-/// latest.
+/// Returns the time between two renewals: what the cluster asks for, but from a twentieth to a third of the TTL.
 fn renewal_period(ttl: Duration, renew_after_ms: u64) -> Duration {
     Duration::from_millis(renew_after_ms).clamp(ttl / 20, ttl / 3)
 }
 
-/// Rejects a TTL without room for the margin, the stop time and one renewal.
+/// Rejects a TTL that is too short for the safety margin, the stop time and one renewal.
 pub(crate) fn check_ttl(ttl: Duration, stop_time: Duration) -> Result<(), Error> {
     if fits(ttl, stop_time) {
         return Ok(());

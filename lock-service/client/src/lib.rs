@@ -1,9 +1,8 @@
 //! The async Rust client of Palisade, the lock service.
 //!
-//! [`Client::lock`] acquires a lock and keeps it: a [`LockGuard`] renews its lease in the background and
-//! knows how long the lock is safe to use. [`Session`] holds many locks with one lease, [`Election`] elects
-//! leaders, and [`Client::watch_lock`] reports events. [`Client::renew`] and the other methods are the calls
-//! of the HTTP API.
+//! [`Client::lock`] acquires a lock and returns a [`LockGuard`]. The guard renews the lease in the background and knows
+//! how long the lock is safe to use. [`Session`] holds many locks with one lease, [`Election`] elects leaders, and
+//! [`Client::watch_lock`] reports events. [`Client::renew`] and the other methods are the calls of the HTTP API.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -26,16 +25,15 @@
 //! ```
 //!
 //! # Guarantees
-//! - **Exactly once.** Every acquire has its own lease secret and request id, and a repeat has the same. If
-//!   an answer is lost, the client repeats the request on another node, for at most half of the time for
-//!   which the cluster remembers ended leases.
-//! - **A lost answer is not reported as a failure.** If the deadline passes first, the error is
-//!   [`Error::Unknown`], with the ids of the request.
-//! - **Local deadlines** are counted from the *sending* of the last executed renewal, on `CLOCK_BOOTTIME`,
-//!   which runs while the machine is suspended. They do not depend on any HTTP call. A virtual machine that
-//!   its hypervisor freezes can still be wrong: only fencing tokens protect against that.
-//! - **Retries in one layer**: on the next endpoint, with exponential pauses and full jitter, a budget of retries
-//!   for the whole client, and a deadline for every call.
+//! - **Exactly once.** If an answer is lost, the client repeats the request on another node, with the same lease secret
+//!   and request id. It stops repeating after half of the time for which the cluster remembers ended leases.
+//! - **A lost answer is not reported as a failure.** If no repeat is answered before the deadline of the call, the
+//!   error is [`Error::Unknown`], with the ids of the request.
+//! - **Local deadlines** are counted from the moment when the client *sent* the last confirmed renewal. No HTTP call
+//!   can delay them. They use `CLOCK_BOOTTIME`, which also runs while the machine is suspended. The clock can still be
+//!   wrong if a hypervisor freezes the virtual machine: only fencing tokens protect against that.
+//! - **Retries in one layer.** A retry goes to the next endpoint. Pauses grow exponentially, with full jitter. All
+//!   calls of a client share one budget of retries, and every call has a deadline.
 //! - **Cancellation.** Every future can be dropped at any await point. Each method says what the cluster may
 //!   have done by then.
 //!

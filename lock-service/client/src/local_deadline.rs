@@ -1,5 +1,5 @@
-//! How long a holder may use a lock without another confirmed renewal. See docs/internals/rules.md, Time.
-//! Pure arithmetic: nothing here reads a clock.
+//! Computes how long a holder may use a lock without another confirmed renewal. Nothing here reads a clock. See the
+//! section "Time" in docs/internals/rules.md.
 //!
 //! The cluster keeps a lease for at least its TTL, on the leader's clock, after it has *received* the last
 //! renewal. The holder knows when it *sent* that renewal, on its own clock. So the lock is safe until
@@ -16,11 +16,11 @@ use crate::BootTime;
 
 /// The constant part of the margin, in milliseconds.
 pub(crate) const FIXED_MARGIN_MS: u64 = 250;
-/// The assumed largest difference between the rates of two machines' clocks (rho), in percent.
-/// Operators must bound their time daemon's slew rate accordingly.
+/// The largest assumed difference between the rates of two machines' clocks (rho), in percent. Operators must make sure
+/// that their time daemon does not speed up or slow down the clocks by more.
 pub const CLOCK_RATE_DIFFERENCE_PERCENT: u32 = 1;
-/// The shortest time between a renewal, which is due at a third of the TTL, and the local deadline, in
-/// milliseconds. A TTL that leaves less is rejected.
+/// A renewal is due after a third of the TTL, and needs at least this many milliseconds before the local deadline. The
+/// client rejects a TTL that leaves less time.
 const RENEWAL_ALLOWANCE_MS: u64 = 500;
 
 /// How long before the end of the TTL a holder must begin to stop.
@@ -37,7 +37,7 @@ pub(crate) fn local_deadline(sent: BootTime, ttl: Duration, stop_time: Duration)
     sent + ttl.saturating_sub(margin(ttl, stop_time))
 }
 
-/// Whether a TTL leaves room for the margin and for one renewal at a third of it.
+/// Whether a TTL is long enough for the safety margin, the stop time, and one renewal after a third of the TTL.
 pub fn fits(ttl: Duration, stop_time: Duration) -> bool {
     let needed = margin(ttl, stop_time)
         .saturating_add(ttl / 3)
@@ -89,7 +89,8 @@ mod tests {
                 let deadline = local_deadline(sent, ms(ttl_ms), ms(stop_ms));
                 let local_ms =
                     deadline.elapsed_since_boot().as_secs_f64() * 1000.0 + stop_ms as f64;
-                // 1% slow: when it shows `local`, at most local / 0.99 has passed elsewhere.
+                // The holder's clock is 1% slow: while it counts `local_ms`, other clocks count at most
+                // `local_ms / 0.99`.
                 assert!(
                     local_ms / 0.99 < ttl_ms as f64,
                     "TTL {ttl_ms} stop {stop_ms}"

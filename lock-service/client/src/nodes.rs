@@ -1,30 +1,30 @@
-//! Remembers which nodes of the cluster work, for all calls of one client. So only a few calls meet a node that has
-//! failed. Pure: time is an argument, and nothing here sends.
+//! Remembers which nodes of the cluster work. All calls of a client share this state, so only a few calls try a node
+//! that has failed. This module reads no clock and sends nothing.
 
 use std::time::Duration;
 
 use crate::BootTime;
 
-/// How long after a failure a node is asked whether it works again. The pause doubles up to [`LONGEST_PAUSE`].
+/// The pause between a node's failure and its first health check. The pause doubles up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Nodes {
-    /// When one of them last served a request.
+    /// When any node last served a request.
     pub(crate) served_at: BootTime,
-    /// How long they usually take for a request that does not wait in a queue.
+    /// How long the nodes usually take for a request that does not wait in a queue.
     pub(crate) usual_time: Duration,
     /// The number of the node that calls prefer.
     first: usize,
-    /// Why each does not work; `None` if it does.
+    /// The failure of each node, or `None` if the node works.
     failures: Vec<Option<Failure>>,
 }
 
 #[derive(Debug, Clone)]
 struct Failure {
     reason: String,
-    /// How long to leave the node alone, and until when that is.
+    /// The current pause between health checks. It ends at `check_at`.
     pause: Duration,
     check_at: BootTime,
 }
@@ -39,22 +39,21 @@ impl Nodes {
         }
     }
 
-    /// The node to ask next, if some are left that this round has not asked: one that works, or else one that has
-    /// failed.
+    /// Chooses a node that is not in `asked`, and prefers nodes that work. Returns `None` if all nodes were asked.
     pub(crate) fn choose(&self, asked: &[usize]) -> Option<usize> {
         let count = self.failures.len();
         let order = (0..count).map(|distance| (self.first + distance) % count);
         let left = order.filter(|node| !asked.contains(node));
-        // `min_by_key` returns the first node that works or, if none does, the first of all.
+        // `min_by_key` returns the first node that works. If no node works, it returns the first node that is left.
         left.min_by_key(|node| self.failures[*node].is_some())
     }
 
-    /// The node works. Returns whether it had failed.
+    /// Records that the node works. Returns whether it had failed before.
     pub(crate) fn record_recovery(&mut self, node: usize) -> bool {
         self.failures[node].take().is_some()
     }
 
-    /// A node has served a request, which took this long if it did not wait in a queue.
+    /// Records that a node served a request. `time` is how long that took, or `None` for a request that can wait.
     pub(crate) fn record_answer(&mut self, now: BootTime, time: Option<Duration>) {
         self.served_at = self.served_at.max(now);
         if let Some(time) = time {
@@ -62,7 +61,8 @@ impl Nodes {
         }
     }
 
-    /// The node did not serve a request. Requests that were on their way together fail together, and count once.
+    /// Records that the node did not serve a request. Concurrent requests fail together, so a further failure only
+    /// updates the reason, and does not lengthen the pause.
     pub(crate) fn record_failure(&mut self, node: usize, reason: String, now: BootTime) {
         let first = || Failure {
             reason: String::new(),
@@ -72,8 +72,8 @@ impl Nodes {
         self.failures[node].get_or_insert_with(first).reason = reason;
     }
 
-    /// A failed node that should be asked whether it works again. The caller does that, and nobody else until the next
-    /// pause is over.
+    /// Returns a failed node whose health check is due. The caller must do the check, because this method does not
+    /// return the node again before the next pause is over.
     pub(crate) fn take_due_check(&mut self, now: BootTime) -> Option<usize> {
         let mut failures = self.failures.iter_mut().enumerate();
         let (node, failure) = failures.find_map(|(node, failure)| {

@@ -1,13 +1,11 @@
-//! Carries out one call: repeats its request on the cluster's endpoints until there is an answer or the deadline
-//! passes. Only this module retries.
+//! Runs one call: repeats its request on the cluster's endpoints until there is an answer or the deadline passes.
 //!
-//! It asks one endpoint after the other without a pause. Only when all have failed does it pause, exponentially and
-//! with full jitter, and take from the budget of retries of the whole client. In each such round, an endpoint may take
-//! longer to answer, so that an overloaded cluster is slow instead of unavailable.
+//! In each *round*, a call asks one endpoint after the other without a pause. When all endpoints have failed, the call
+//! pauses, and takes one retry from the budget that all calls of the client share. Each round gives the endpoints more
+//! time to answer, so that an overloaded cluster is slow instead of unavailable.
 //!
-//! A failed attempt either certainly had no effect, or may have had one. After one that may have had an
-//! effect, only an answer to the same request can tell the outcome. If the deadline passes before that,
-//! the call fails with [`Error::Unknown`].
+//! A failed attempt is *uncertain* if it may have had an effect. After an uncertain attempt, only an answer to the same
+//! request can tell the outcome. If the deadline passes first, the call fails with [`Error::Unknown`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +20,23 @@ use tower::retry::budget::Budget;
 use crate::transport::{Reply, Transport, WireRequest};
 use crate::{AttemptFailure, BootTime, Error};
 
-/// Pauses between rounds over the endpoints: full jitter between zero and a bound that doubles.
+/// A pause between rounds is random (full jitter), from zero up to a bound. The bound starts at this value and doubles.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause that a server can ask for.
 const LONGEST_RETRY_AFTER: Duration = Duration::from_secs(5);
-/// How long a request whose answer was lost is repeated: half of the time for which the cluster
-/// remembers ended leases.
+/// How long the client repeats a request whose answer was lost: half of the time for which the cluster remembers ended
+/// leases.
 const REPEAT_WINDOW: Duration = Duration::from_millis(TOMBSTONE_WINDOW_MS / 2);
-/// How long a request that a node has already accepted is repeated although its access token is rejected. When access
-/// tokens are replaced, the nodes and the client's access token file change one after the other.
-const TOKEN_PATIENCE: Duration = Duration::from_secs(30);
-/// A node checks the access token when a request arrives. If a wait lasts longer than this, the node has accepted it.
-const TOKEN_CHECK: Duration = Duration::from_millis(250);
-/// A request that waits in a queue is repeated for this many times as long if nodes may have received it and do not
-/// answer: they are most likely busy, and giving up would leave the lock taken.
-const PATIENCE_WITH_BUSY_NODES: u32 = 4;
-/// A repeat with less time than this would most likely time out, and hide why the earlier attempts
-/// failed.
+/// How long a call retries after its access token is rejected, if a node accepted the access token earlier in the call.
+/// When an access token is replaced, the nodes and the client's access token file do not change at the same moment.
+const TOKEN_RETRY_WINDOW: Duration = Duration::from_secs(30);
+/// A node checks the access token when a request arrives. So a request that waited this long has passed the check.
+const TOKEN_CHECK_TIME: Duration = Duration::from_millis(250);
+/// Multiplies the timeout of a request that can wait in a queue, if nodes may have received it but do not answer. Such
+/// nodes are most likely busy, and giving up could leave the lock taken.
+const BUSY_TIMEOUT_FACTOR: u32 = 4;
+/// A repeat with less time than this would most likely time out, and hide why the earlier attempts failed.
 const SHORTEST_REPEAT: Duration = Duration::from_millis(50);
 
 /// What happens if the request is sent twice.
@@ -47,10 +44,10 @@ const SHORTEST_REPEAT: Duration = Duration::from_millis(50);
 pub(crate) enum Effect {
     /// Nothing: it only reads.
     Read,
-    /// The same as if it was sent once, however late: renewals, releases and cancels.
+    /// The repeat has no second effect, however late it comes. This holds for renewals, releases and cancels.
     Repeatable,
-    /// The same as if it was sent once, as long as the cluster remembers it: for its wait and
-    /// [`REPEAT_WINDOW`] after the first sending.
+    /// The repeat has no second effect while the cluster remembers the request. That is certain for `wait` plus
+    /// [`REPEAT_WINDOW`] after the request was first sent.
     OnceFor { wait: Duration },
 }
 
@@ -70,31 +67,32 @@ pub(crate) struct Answer {
     pub(crate) first_effect: bool,
 }
 
-/// How long one attempt may take, here and on the server.
+/// How long one attempt may take, in this client (`local`) and on the server.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AttemptLimit {
-    pub(crate) here: Duration,
+    pub(crate) local: Duration,
     pub(crate) server: Duration,
-    /// How long it may take here if the cluster is slow.
+    /// The maximum to which `local` can grow if the cluster is slow.
     pub(crate) longest: Duration,
 }
 
 impl AttemptLimit {
-    /// For a request that does not wait: the server should answer shortly before we hang up.
-    pub(crate) fn for_quick_call(here: Duration) -> Self {
+    /// Returns the limits of a request that does not wait. The server should answer shortly before the client gives up.
+    pub(crate) fn for_quick_call(local: Duration) -> Self {
         Self {
-            here,
-            server: here - here / 10,
+            local,
+            server: local - local / 10,
             longest: Duration::MAX,
         }
     }
 
-    /// The limits of an attempt after some rounds over all endpoints.
-    fn after(self, rounds: u32, transport: &Transport) -> (Duration, Duration) {
-        let here = transport.patience(self.here).saturating_mul(1 + rounds);
-        let here = here.min(self.longest).max(self.here);
-        let factor = here.as_secs_f64() / self.here.as_secs_f64().max(f64::MIN_POSITIVE);
-        (here, self.server.mul_f64(factor))
+    /// Returns the local limit and the server's limit of an attempt, after this many failed rounds.
+    fn after_rounds(self, rounds: u32, transport: &Transport) -> (Duration, Duration) {
+        let local = transport.adapted_limit(self.local);
+        let local = local.saturating_mul(1 + rounds);
+        let local = local.min(self.longest).max(self.local);
+        let factor = local.as_secs_f64() / self.local.as_secs_f64().max(f64::MIN_POSITIVE);
+        (local, self.server.mul_f64(factor))
     }
 }
 
@@ -104,28 +102,27 @@ pub(crate) struct Call<'a> {
     request: WireRequest,
     effect: Effect,
     ids: Ids,
-    /// How long the call may take from its first attempt on, beside its wait in a queue. Until some node has answered
-    /// anything, the wait does not count.
+    /// How long the call may take from its first attempt, in addition to its wait in a queue. The wait is only added
+    /// once a node has answered.
     timeout: Duration,
     /// When the first attempt began. Until then, the call waits for its turn.
     began: Option<BootTime>,
-    /// How much later than due this process noticed that attempts had taken too long. The deadline of the call moves by
-    /// this time: on a busy machine, it was not spent on waiting for the cluster.
+    /// How late this process noticed the timeouts of attempts, in total. The deadline of the call moves by this time,
+    /// because the time was lost on a busy machine and not spent waiting for the cluster.
     delayed: Duration,
-    /// The place of this call among those that may run at the same time. Released when the call has ended, or waits in
-    /// a queue.
+    /// The permit of the semaphore that limits concurrent calls. It is released when the call ends or waits in a queue.
     turn: Option<SemaphorePermit<'a>>,
     contacted: bool,
     /// When the first attempt began that may have had an effect.
     uncertain_since: Option<BootTime>,
     failures: Vec<AttemptFailure>,
-    /// The last rejection by the whole cluster that may pass.
+    /// The last temporary rejection that all nodes would give, such as an exceeded quota.
     rejection: Option<Box<Problem>>,
     /// Whether a node has accepted the access token.
     authenticated: bool,
-    /// When nodes began to reject the access token, and how many in a row have done so.
+    /// When nodes began to reject the access token, and the number of rejections in a row.
     token_rejected: Option<(BootTime, usize)>,
-    /// The endpoints that have failed in this round, and how often all have.
+    /// The endpoints that have failed in this round. `rounds` counts the rounds in which all endpoints failed.
     asked: Vec<usize>,
     rounds: u32,
     last_endpoint: usize,
@@ -145,7 +142,7 @@ struct Failure {
 }
 
 impl Failure {
-    /// Of one node. Another one may answer.
+    /// Creates a failure that concerns only one node, so another node may still answer.
     fn of_node(reason: String, uncertain: bool) -> Self {
         Self {
             uncertain,
@@ -201,14 +198,14 @@ impl<'a> Call<'a> {
     }
 
     /// Whether the last attempt was answered, so the preferred endpoint is known to work.
-    pub(crate) fn endpoint_is_well(&self) -> bool {
+    pub(crate) fn endpoint_works(&self) -> bool {
         self.contacted && self.asked.is_empty() && self.rounds == 0
     }
 
     /// Waits until the first attempt may begin.
     async fn wait_for_turn(&mut self) -> Result<(), Error> {
         let places = if self.effect == Effect::Repeatable {
-            &self.transport.keeping_calls
+            &self.transport.repeatable_calls
         } else {
             &self.transport.calls
         };
@@ -218,7 +215,7 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// Notes that an attempt had an effect and the call goes on: the request was queued.
+    /// Records that the attempt that began at `sent` had an effect, or may have had one. For example, it was queued.
     pub(crate) fn record_effect(&mut self, sent: BootTime) {
         self.uncertain_since.get_or_insert(sent);
     }
@@ -243,9 +240,10 @@ impl<'a> Call<'a> {
 
     /// Sends the request until it is answered or the time is up.
     ///
-    /// Answers with a status in `accepted` count like 2xx, unless their body is a problem.
+    /// An answer whose status is in `accepted` counts as a success, unless its body is a [`Problem`].
     ///
-    /// Boxed, so that this crate compiles it once instead of each crate that uses the client.
+    /// The future is boxed, so that it is compiled once in this crate, and not again in each crate that uses the
+    /// client.
     pub(crate) fn next_answer<'b>(
         &'b mut self,
         limit: AttemptLimit,
@@ -262,23 +260,22 @@ impl<'a> Call<'a> {
                 if remaining.is_zero() || too_short {
                     return Err(self.give_up());
                 }
-                // Ask the next node that this round has not asked.
                 let next = self.transport.choose_endpoint(&self.asked);
                 let endpoint = next.unwrap_or_default();
                 self.last_endpoint = endpoint;
-                let (here, server) = limit.after(self.rounds, self.transport);
-                let (here, server) = (here.min(remaining), server.min(remaining));
+                let (local, server) = limit.after_rounds(self.rounds, self.transport);
+                let (local, server) = (local.min(remaining), server.min(remaining));
                 let waits = self.waits().then_some(&mut self.turn);
                 let reply = self
                     .transport
-                    .attempt(endpoint, &self.request, here, server, waits)
+                    .attempt(endpoint, &self.request, local, server, waits)
                     .await;
-                self.delayed += self.now().saturating_since(sent + here);
+                self.delayed += self.now().saturating_since(sent + local);
                 // Return if this answer decides the call.
                 let failure = match reply {
                     Ok(reply) => {
                         self.contacted = true;
-                        self.authenticated |= self.waits() && self.now() > sent + TOKEN_CHECK;
+                        self.authenticated |= self.waits() && self.now() > sent + TOKEN_CHECK_TIME;
                         match self.judge_reply(&reply, accepted) {
                             Verdict::Answered => {
                                 self.record_answer(endpoint, sent);
@@ -326,7 +323,7 @@ impl<'a> Call<'a> {
         let Some(problem) = reply.problem() else {
             return match reply.status {
                 status if accepted.contains(&status) => Verdict::Answered,
-                // The port for other nodes. It executes nothing.
+                // The request reached the peer port, which executes no requests of clients.
                 421 => Verdict::Failed(Failure::of_node(reply.text(), false)),
                 _ => Verdict::Failed(Failure::of_node(reply.not_palisade(), true)),
             };
@@ -339,7 +336,7 @@ impl<'a> Call<'a> {
         }
         let uncertain = problem.outcome == Outcome::Unknown && self.effect != Effect::Read;
         if problem.retryable {
-            // Another node may well have a leader. If one node is overloaded, the others are too.
+            // Another node may know a leader. But if one node is overloaded, the other nodes are overloaded too.
             let of_cluster = !matches!(
                 problem.code,
                 ErrorCode::NoLeader | ErrorCode::DeadlineExceeded
@@ -376,13 +373,13 @@ impl<'a> Call<'a> {
         !self.wait().is_zero()
     }
 
-    /// Whether another node, or the same one later, may accept the access token that was just rejected.
+    /// Records a rejection of the access token. Returns whether another node, or this node later, may still accept it.
     fn token_may_be_accepted(&mut self) -> bool {
         let now = self.now();
         let (since, before) = self.token_rejected.unwrap_or((now, 0));
         self.token_rejected = Some((since, before + 1));
         let others_are_left = before + 1 < self.transport.endpoints.len();
-        others_are_left || (self.authenticated && now < since + TOKEN_PATIENCE)
+        others_are_left || (self.authenticated && now < since + TOKEN_RETRY_WINDOW)
     }
 
     /// Records a failed attempt, and pauses before the next one if all endpoints have failed.
@@ -418,7 +415,6 @@ impl<'a> Call<'a> {
         } else if !failure.of_cluster {
             return Ok(());
         }
-        // Pause before the next attempt.
         let remaining = self.remaining();
         if failure.retry_after >= remaining {
             return Err(self.give_up());
@@ -427,7 +423,7 @@ impl<'a> Call<'a> {
         self.next_pause = (2 * self.next_pause).min(LONGEST_PAUSE);
         // Keep half of the remaining time for the attempt.
         tokio::time::sleep(jittered.min(remaining / 2).max(failure.retry_after)).await;
-        // Renewals and releases are exempt from the budget. Each lease sends one at a time.
+        // Renewals and releases do not use the budget, because each lease sends only one of them at a time.
         if self.effect != Effect::Repeatable {
             self.transport.wait_for_retry(self.remaining() / 2).await;
         }
@@ -441,21 +437,17 @@ impl<'a> Call<'a> {
     fn deadline(&self) -> BootTime {
         let mut began = self.began.unwrap_or_else(|| self.now());
         if self.effect != Effect::Repeatable {
-            // If the cluster has served other calls since then, it is slow, but not unavailable. So the time counts
-            // from there.
+            // If the cluster has served other calls since this call began, it is slow but available. So count the
+            // timeout from the cluster's last answer.
             let latest = began + 2 * self.timeout;
             began = self.transport.nodes.lock().served_at.clamp(began, latest);
         }
         let mut end = began + self.delayed + self.wait() + self.timeout;
-        // Until a node has answered anything, the shorter limit applies.
+        // Until a node has answered, the wait in the queue does not extend the deadline.
         if !self.contacted {
             let may_be_busy = self.waits() && self.uncertain_since.is_some();
-            let patience = if may_be_busy {
-                PATIENCE_WITH_BUSY_NODES
-            } else {
-                1
-            };
-            end = end.min(began + self.delayed + self.timeout * patience);
+            let factor = if may_be_busy { BUSY_TIMEOUT_FACTOR } else { 1 };
+            end = end.min(began + self.delayed + self.timeout * factor);
         }
         // Later, the cluster may have forgotten the request, and a repeat could have a second effect.
         if let (Effect::OnceFor { wait }, Some(since)) = (self.effect, self.uncertain_since) {
@@ -496,7 +488,7 @@ fn is_of_cluster(code: &ErrorCode) -> bool {
     )
 }
 
-/// Whether a rejection is the cluster's decision on this very request, ids included. Then it also tells
+/// Whether a rejection is the cluster's decision about the request with exactly these ids. Such a rejection also tells
 /// the outcome of earlier attempts.
 fn is_decision(code: &ErrorCode) -> bool {
     matches!(

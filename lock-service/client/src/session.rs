@@ -15,12 +15,11 @@ use crate::retry::{Effect, Ids};
 use crate::transport::WireRequest;
 use crate::{BootTime, Client, Error, Loss};
 
-/// A new lease secret: 128 bits from a cryptographic generator seeded by the operating system.
+/// Creates a lease secret: 128 bits from a cryptographic generator seeded by the operating system.
 pub(crate) fn new_lease_secret() -> LeaseSecret {
     LeaseSecret::from_bytes(rand::random())
 }
 
-/// How long a holder needs to stop, by default.
 const DEFAULT_STOP_TIME: Duration = Duration::from_secs(1);
 
 /// The settings of a session. See [`Client::session`].
@@ -35,8 +34,8 @@ pub struct SessionRequest {
 
 /// A lease that is renewed in the background and can hold and wait for many locks.
 ///
-/// It lives as long as the session or any guard of it; then the client revokes it in the background. If the
-/// session is lost, all its locks are lost.
+/// The lease lives as long as the session or any of its guards exists. Afterwards, the client revokes the lease in the
+/// background. If the session is lost, all its locks are lost.
 ///
 /// ```no_run
 /// # async fn run(client: lock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -92,8 +91,7 @@ impl SessionRequest {
     /// [`Error::TtlTooShort`]; [`Error::Refused`] with `invalid_request` if the cluster does not allow the
     /// TTL; [`Error::LostBeforeUse`].
     ///
-    /// Cancellation safe: if the future is dropped or fails, the client revokes the lease in the
-    /// background.
+    /// Cancellation safe: if the future is dropped or fails, the client revokes the lease in the background.
     pub async fn open(self) -> Result<Session, Error> {
         let (client, ttl, stop_time) = (self.client, self.ttl, self.stop_time);
         check_ttl(ttl, stop_time)?;
@@ -110,7 +108,7 @@ impl SessionRequest {
             lease: body.lease,
             request_id: None,
         };
-        // The lease is created later than this, whichever attempt creates it.
+        // Whichever attempt creates the lease, it does so after `sent`. So the local deadline can count from `sent`.
         let sent = client.now();
         let wait = Duration::ZERO;
         let created = client.send(request, Effect::OnceFor { wait }, ids, &[]);
@@ -146,15 +144,15 @@ impl Session {
         self.view.lost().await
     }
 
-    /// Ends the session, and with it everything that it holds and waits for. Its guards are lost.
+    /// Ends the session. This releases all its locks, and ends all its waits. Its guards then report a loss.
     ///
     /// # Errors
-    /// Those of [`Client::revoke_lease`].
+    /// The errors of [`Client::revoke_lease`].
     ///
     /// Cancellation safe: if the future is dropped, the lease may live until its TTL has passed.
     pub async fn close(self) -> Result<RevokeLeaseResponse, Error> {
         self.keep_alive.stop();
-        let (client, lease) = self.keep_alive.patient_client();
+        let (client, lease) = self.keep_alive.clean_up_client();
         let end = async move { client.revoke_lease(&lease).await };
         let client = &self.keep_alive.client;
         client.give_back("end a session", end).await

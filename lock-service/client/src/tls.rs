@@ -1,4 +1,4 @@
-//! The client's TLS: which CAs it trusts. It always verifies servers.
+//! Configures which CAs the client trusts. The client always verifies the certificates of nodes.
 
 use std::sync::Arc;
 
@@ -13,20 +13,20 @@ use rustls_platform_verifier::BuilderVerifierExt;
 
 use crate::Error;
 
-/// How this crate verifies nodes, for connections of your own: by the authorities in this PEM text, or by the machine's
-/// if there is none. Fails if these authorities cannot be used.
+/// Returns the TLS settings of this crate, for your own connections to nodes. They trust the CAs in `authorities_pem`,
+/// or the machine's CAs if it is `None`. Fails if the CAs cannot be used.
 pub fn tls_config(authorities_pem: Option<&[u8]>) -> Result<ClientConfig, Error> {
     let authorities = authorities_pem.map(read_authorities).transpose()?;
     config(authorities.as_deref())
 }
 
-/// Parses the certificates of a file. Errors never quote it, because it may be the wrong file, such as a key.
+/// Parses the certificates of a file. Errors never quote the file, because it may be a private key given by mistake.
 pub(crate) fn read_authorities(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
     user_input::certificates(content).map_err(|error| Error::SetUp(format!("the CA file {error}")))
 }
 
-/// Accepts what [`WebPkiServerVerifier`] accepts, and a node whose own certificate is among the trusted ones, as a
-/// self-signed one is.
+/// Accepts what [`WebPkiServerVerifier`] accepts. Also accepts a node whose own certificate is in `trusted`, for
+/// example a self-signed certificate.
 #[derive(Debug)]
 struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
@@ -50,7 +50,7 @@ impl ServerCertVerifier for Verifier {
             now,
         );
         match verified {
-            // The dates are checked first, so they are right.
+            // `chains` checks the validity dates first, so after these errors the dates are known to be valid.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::Other(_),
             )) if self.trusted.contains(end_entity) => {
@@ -84,7 +84,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Trusts only these authorities, or those of the machine if none are given.
+/// Builds TLS settings that trust only these CAs, or the machine's CAs if `authorities` is `None`.
 pub(crate) fn config(
     authorities: Option<&[CertificateDer<'static>]>,
 ) -> Result<ClientConfig, Error> {

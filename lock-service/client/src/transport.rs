@@ -1,10 +1,10 @@
 //! Sends one request to one endpoint, and chooses the endpoint. It never retries.
 //!
-//! All calls of a client share what they learn about the nodes, and a small number of connections. Only requests that
-//! wait in a queue have a connection each. While they do, one of them asks the node for signs of life on behalf of all.
+//! All calls of a client share what they learn about the nodes, and a small number of connections. Only a request that
+//! waits in a queue has its own connection. One of the requests that wait at a node checks for all of them that the
+//! node is still alive.
 //!
-//! The network is behind the trait [`Exchange`], so the whole client also runs against a simulated
-//! cluster.
+//! The trait [`Exchange`] hides the network, so the whole client can also run against a simulated cluster.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,20 +24,20 @@ use crate::{AttemptFailure, Clock, Endpoint, Error};
 
 /// The longest answer that is read, in bytes. A full page of locks with the largest values fits.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
-/// How many calls of each kind are under way at the same time, and so how many connections they need. Others wait
-/// inside the client.
+/// The limit for concurrent calls, and so for their connections. Further calls wait inside the client. Repeatable calls
+/// and other calls each have this limit.
 const MAX_CALLS: usize = 64;
-/// A request that can wait in a queue is taken to wait there after this time. Then it no longer counts for
-/// [`MAX_CALLS`].
+/// After this time without an answer, the client assumes that a request waits in a queue, if the request allows that.
+/// The request then no longer counts for [`MAX_CALLS`].
 const QUEUED_AFTER: Duration = Duration::from_millis(100);
-/// How much time a slow cluster gets for an answer at first, so that a node that hangs costs no more.
-const MAX_PATIENCE: Duration = Duration::from_secs(3);
-/// A client may send this many retries. What it does not use lasts for [`BUDGET_TTL`].
+/// The most that [`Transport::adapted_limit`] allows a slow cluster, so that a node that hangs is noticed in time.
+const MAX_ADAPTED_LIMIT: Duration = Duration::from_secs(3);
+/// The budget of retries grows with each second and each call. Unused retries expire after [`BUDGET_TTL`].
 const RETRIES_PER_SECOND: u32 = 10;
 const RETRIES_PER_CALL: f32 = 0.2;
 const BUDGET_TTL: Duration = Duration::from_secs(3);
 const BUDGET_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a node at which requests wait must give a sign of life, and how long that may take.
+/// How often the client checks a node at which requests wait, and how long one check may take.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request of the HTTP API: a POST if it has a body, otherwise a GET.
@@ -81,7 +81,7 @@ impl WireRequest {
     }
 }
 
-/// An answer whose head has arrived. The body follows.
+/// An answer whose status and headers have arrived. The body follows.
 pub struct WireReply {
     /// The HTTP status.
     pub status: u16,
@@ -121,9 +121,9 @@ pub struct NoReply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Check {
-    /// Does its process run?
+    /// Whether the node's process runs.
     Lives,
-    /// Can it serve requests?
+    /// Whether the node can serve requests.
     Serves,
 }
 
@@ -131,12 +131,12 @@ pub enum Check {
 ///
 /// Dropping the future or the body ends the exchange. The request may still have its effect.
 pub trait Exchange: Send + Sync + 'static {
-    /// Checks a node. The caller sets the timeout. By default, every node is well.
+    /// Returns whether a node passes the check. The caller sets the timeout. By default, every node passes.
     fn check<'a>(&'a self, _endpoint: &'a Endpoint, _check: Check) -> BoxFuture<'a, bool> {
         Box::pin(std::future::ready(true))
     }
 
-    /// Sends the request and returns once the answer's head has arrived. The caller sets the timeout.
+    /// Sends the request and returns once the answer's headers have arrived. The caller sets the timeout.
     fn send<'a>(
         &'a self,
         endpoint: &'a Endpoint,
@@ -144,7 +144,6 @@ pub trait Exchange: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<WireReply, NoReply>>;
 }
 
-/// A complete answer.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: u16,
@@ -178,7 +177,7 @@ impl Reply {
         line.chars().take(200).collect()
     }
 
-    /// Says that something else than Palisade answered, such as a proxy.
+    /// Describes an answer that did not come from Palisade, but for example from a proxy.
     pub(crate) fn not_palisade(&self) -> String {
         format!("HTTP {}, not from Palisade", self.status)
     }
@@ -186,9 +185,9 @@ impl Reply {
 
 #[derive(Default)]
 struct Liveness {
-    /// Held by the request that asks the node.
+    /// The request that checks the node holds this mutex.
     asking: AsyncMutex<()>,
-    /// Tells the other requests at this node that it gives no sign of life.
+    /// Tells the other waiting requests that the node has failed the check.
     stopped: Notify,
 }
 
@@ -198,14 +197,14 @@ pub(crate) struct Transport {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) nodes: Mutex<Nodes>,
     liveness: Vec<Liveness>,
-    /// The retries of all calls, so that they do not multiply the load on a cluster in trouble.
+    /// Limits the retries of all calls together, so that they do not multiply the load on a cluster in trouble.
     pub(crate) budget: TpsBudget,
-    /// A node that had failed has served a request.
+    /// Is notified when a failed node works again.
     recovered: Notify,
-    /// The places of calls that take something or read.
+    /// Limits the concurrent reads, acquires and operations of administrators.
     pub(crate) calls: Semaphore,
-    /// The places of calls that keep something or give it back. They never wait behind the others.
-    pub(crate) keeping_calls: Semaphore,
+    /// Limits the concurrent renewals, releases, cancels and revocations, so that they never wait behind other calls.
+    pub(crate) repeatable_calls: Semaphore,
 }
 
 impl Transport {
@@ -226,14 +225,14 @@ impl Transport {
             budget: TpsBudget::new(BUDGET_TTL, RETRIES_PER_SECOND, RETRIES_PER_CALL),
             recovered: Notify::new(),
             calls: Semaphore::new(MAX_CALLS),
-            keeping_calls: Semaphore::new(MAX_CALLS),
+            repeatable_calls: Semaphore::new(MAX_CALLS),
             clock,
             endpoints,
         })
     }
 
-    /// Waits until a call may begin, in one of these places. If that takes longer than `limit`, and
-    /// no endpoint has served a request for that long, returns why the endpoints have failed.
+    /// Waits for a permit of `places`. Gives up if it has waited for `limit`, all endpoints have failed, and no
+    /// endpoint has served a request for `limit`. The error lists the failures of the endpoints.
     pub(crate) async fn wait_for_turn<'a>(
         &self,
         places: &'a Semaphore,
@@ -249,21 +248,21 @@ impl Transport {
             }
             let failures = self.failures();
             let served_at = self.nodes.lock().served_at;
-            // Otherwise, the calls before this one are slow, and succeed.
+            // Keep waiting if the earlier calls are only slow and still succeed.
             if self.clock.now() >= served_at + limit && failures.len() == self.endpoints.len() {
                 return Err(failures);
             }
         }
     }
 
-    /// The number of the endpoint to ask next, if there is one that was not asked. Has failed nodes checked in the
-    /// background when it is time.
+    /// Returns the number of the next endpoint to ask, or `None` if all were asked. Also starts the health check of a
+    /// failed node in the background, if one is due.
     pub(crate) fn choose_endpoint(self: &Arc<Self>, asked: &[usize]) -> Option<usize> {
         let mut nodes = self.nodes.lock();
         if let Some(due) = nodes.take_due_check(self.clock.now()) {
             let transport = Arc::clone(self);
             tokio::spawn(async move {
-                if transport.is_well(due, Check::Serves).await {
+                if transport.passes_check(due, Check::Serves).await {
                     transport.record_recovery(due);
                 }
             });
@@ -271,28 +270,27 @@ impl Transport {
         nodes.choose(asked)
     }
 
-    /// The endpoint served a request, which took this long if it did not wait in a queue.
+    /// Records that the endpoint served a request. For `time`, see [`Nodes::record_answer`].
     pub(crate) fn record_answer(&self, endpoint: usize, time: Option<Duration>) {
         let now = self.clock.now();
         self.nodes.lock().record_answer(now, time);
         self.record_recovery(endpoint);
     }
 
-    /// How long to wait for an answer: longer than usual, if that is more than `least`. Otherwise an overloaded cluster
-    /// would work for answers that nobody waits for.
-    pub(crate) fn patience(&self, least: Duration) -> Duration {
+    /// Returns how long to wait for an answer: four times the usual time, up to [`MAX_ADAPTED_LIMIT`], but at least
+    /// `least`. With a fixed limit, an overloaded cluster would compute answers that nobody waits for any more.
+    pub(crate) fn adapted_limit(&self, least: Duration) -> Duration {
         let usual = self.nodes.lock().usual_time;
-        least.max((4 * usual).min(MAX_PATIENCE))
+        least.max((4 * usual).min(MAX_ADAPTED_LIMIT))
     }
 
-    /// The endpoint works.
     pub(crate) fn record_recovery(&self, endpoint: usize) {
         if self.nodes.lock().record_recovery(endpoint) {
             self.recovered.notify_waiters();
         }
     }
 
-    /// The endpoint did not serve a request: other calls ask it last.
+    /// Records that the endpoint did not serve a request. Other calls then ask this endpoint last.
     pub(crate) fn record_failure(&self, endpoint: usize, reason: &str) {
         let now = self.clock.now();
         self.nodes
@@ -309,7 +307,7 @@ impl Transport {
         failures.collect()
     }
 
-    /// Waits for a retry from the budget, but not for longer than `limit`, and not if a node works again.
+    /// Waits until the budget allows a retry. Returns earlier if `limit` passes, or if a failed node works again.
     pub(crate) async fn wait_for_retry(&self, limit: Duration) {
         let withdraw = async {
             while !self.budget.withdraw() {
@@ -322,20 +320,20 @@ impl Transport {
         }
     }
 
-    async fn is_well(&self, endpoint: usize, check: Check) -> bool {
+    async fn passes_check(&self, endpoint: usize, check: Check) -> bool {
         let checked = self.exchange.check(&self.endpoints[endpoint], check);
         tokio::time::timeout(LIVENESS_INTERVAL, checked).await == Ok(true)
     }
 
-    /// Returns when a node gives no sign of life. Call it while a request waits there. One of the callers asks the
-    /// node, about once a second.
+    /// Returns when the node fails a liveness check. Call this method while a request waits at the node. Only one of
+    /// the callers checks the node, about once a second.
     pub(crate) async fn wait_until_silent(&self, endpoint: usize) {
         let liveness = &self.liveness[endpoint];
         let ask = async {
             let _asking = liveness.asking.lock().await;
             loop {
                 tokio::time::sleep(LIVENESS_INTERVAL).await;
-                if !self.is_well(endpoint, Check::Lives).await {
+                if !self.passes_check(endpoint, Check::Lives).await {
                     return;
                 }
             }
@@ -346,8 +344,8 @@ impl Transport {
         }
     }
 
-    /// Opens a stream, which is an answer whose body is read as it arrives. Asks each endpoint once, and returns the number
-    /// of the one that answers.
+    /// Opens a stream, which is an answer whose body is read as it arrives. Tries each endpoint at most once. Returns
+    /// the number of the endpoint that answered, and the body.
     pub(crate) async fn open(
         self: &Arc<Self>,
         request: &WireRequest,
@@ -385,8 +383,9 @@ impl Transport {
         Err(Error::Unavailable { failures })
     }
 
-    /// Sends the request to one endpoint and reads the whole answer, within `limit`. The server is
-    /// asked to answer within `server_limit`. If the request can wait in a queue there, `turn` ends when it does.
+    /// Sends the request to one endpoint and reads the whole answer, within `limit`. Asks the server to answer within
+    /// `server_limit`. For a request that can wait in a queue, `waits` has the call's permit, which is released after
+    /// [`QUEUED_AFTER`].
     pub(crate) async fn attempt(
         &self,
         endpoint: usize,

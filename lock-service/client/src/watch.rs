@@ -14,10 +14,9 @@ use tokio_util::io::StreamReader;
 use crate::transport::WireRequest;
 use crate::{Client, Error};
 
-/// Servers send comments while there are no events. After this long without anything, the connection is
-/// given up.
+/// The client closes a connection that is silent for this long. Nodes send comments while there are no events.
 const MAX_SILENCE: Duration = Duration::from_secs(45);
-/// The longest allowed line. Nodes write each event's data on one.
+/// The longest allowed line. Nodes write the data of each event on one line.
 const MAX_LINE_BYTES: usize = 1024 * 1024;
 /// The pause after all nodes have failed.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -75,9 +74,9 @@ impl WatchRequest {
         self
     }
 
-    /// Starts at the current position, and returns it: everything that happens after this returns will be
-    /// in the stream. Without this, the stream starts when it is first polled. Errors are those of
-    /// [`Client::lock_view`].
+    /// Starts the watch at the current position, and returns this position. The stream will contain every event that
+    /// happens after this method has returned. Without this method, the stream starts when it is first polled. The
+    /// errors are those of [`Client::lock_view`].
     ///
     /// Cancellation safe.
     pub async fn from_now(self) -> Result<(EventPosition, Self), Error> {
@@ -85,10 +84,12 @@ impl WatchRequest {
         Ok((position.clone(), self.after(position)))
     }
 
-    /// The events, in order, each once. The stream reconnects for as long as necessary. It ends with the
-    /// first error. [`Error::Refused`] means that the caller lacks permission, or with `position_gone` that the cluster
-    /// no longer has the next events: then read the locks again and watch from there. If the client accepts no node's
-    /// certificate, it is [`Error::Unavailable`].
+    /// Returns the events in order, each exactly once. The stream reconnects as often as necessary. It ends with the
+    /// first error:
+    /// - [`Error::Refused`] with `position_gone`: the cluster no longer has the next events. Read the locks again, and
+    ///   watch from the position of that read.
+    /// - Another [`Error::Refused`]: the caller lacks permission.
+    /// - [`Error::Unavailable`]: the stream has no position yet, and the client rejects the certificates of all nodes.
     ///
     /// The stream sends nothing before it is polled. Dropping it closes the connection.
     pub fn stream(self) -> impl Stream<Item = Result<LockEvent, Error>> + Send + use<> {
@@ -109,7 +110,7 @@ struct Watch {
     client: Client,
     query: EventsQuery,
     connection: Option<Connection>,
-    /// How often it has failed since the last event.
+    /// The number of failures since the last event.
     failures: u32,
 }
 
@@ -118,7 +119,7 @@ struct Connection {
     endpoint: usize,
     begin: Instant,
     lines: FramedRead<StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes>, LinesCodec>,
-    /// Of the event that is being read.
+    /// The id and the data of the event that is being read.
     id: Option<EventPosition>,
     data: String,
 }
@@ -160,7 +161,7 @@ impl Watch {
         }
     }
 
-    /// Connects, or pauses if no node works. An error is final.
+    /// Connects, or pauses if no node works. An error ends the stream.
     async fn connect(&mut self) -> Result<(), Error> {
         let has_begun = self.query.after.is_some();
         match self.try_to_connect().await {
@@ -205,12 +206,12 @@ impl Watch {
 }
 
 impl Connection {
-    /// Returns the event that this line ends. Moves the query behind it.
+    /// Reads one line. If the line completes an event, returns the event, and sets `query.after` to its position.
     fn add_line(&mut self, line: &str, query: &mut EventsQuery) -> Option<LockEvent> {
         match line.split_once(':') {
             Some(("id", id)) => self.id = id.trim_start().parse().ok(),
             Some(("data", data)) => data.clone_into(&mut self.data),
-            // Ignores comments, which have no name, and types of events, which their data contains, too.
+            // Ignore comments, whose field name is empty. Also ignore the event's type, which is in the data too.
             Some(_) => {}
             None if line.is_empty() && !self.data.is_empty() => {
                 if let Some(id) = self.id.take() {

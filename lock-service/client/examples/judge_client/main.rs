@@ -1,6 +1,6 @@
-//! A program that uses the client, for the judge that compares the clients of all languages. It reads requests as lines
-//! of JSON from standard input, and writes the answers to standard output. `PLANTED_BUG` makes it behave wrongly, to
-//! show that the judge finds that.
+//! Lets the judge (`palisade-jepsen clients`) test this client like the clients of the other languages. This program
+//! reads requests as lines of JSON from standard input, and writes the answers to standard output. The variable
+//! `PLANTED_BUG` makes the program misbehave, to show that the judge finds the bug.
 #![allow(clippy::print_stdout, reason = "what it prints is what it is for")]
 
 mod outages;
@@ -21,7 +21,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-/// How long the client may take to free what it may have taken.
+/// How long the program waits at its end for cancels and releases in the background.
 const SETTLE_LIMIT: Duration = Duration::from_secs(10);
 const SLOWNESS: u32 = 4;
 
@@ -101,7 +101,7 @@ fn failed(error: &Error) -> (&'static str, String) {
 struct Held {
     guard: LockGuard,
     reporter: JoinHandle<()>,
-    /// Until when a planted bug believes in the lock.
+    /// With the bug `believes-late-answers`: the time until which the program wrongly believes that it holds the lock.
     believed: Arc<Mutex<Option<BootTime>>>,
 }
 
@@ -167,7 +167,7 @@ impl User {
         client.ok_or_else(|| usage("open comes first"))
     }
 
-    /// Takes and releases locks side by side, each worker its own, and counts.
+    /// Runs concurrent workers, each of which acquires and releases its own lock in a loop. Counts the cycles.
     async fn cycles(&self, request: &Request) -> Answer {
         let client = self.client()?;
         let until = BootTime::now() + Duration::from_millis(request.ms);
@@ -216,7 +216,7 @@ impl User {
         *self.interrupt.lock() = interrupt.clone();
         let ttl = Duration::from_millis(request.ttl_ms);
         let wanted = client.lock(&request.name).ttl(ttl);
-        // A short TTL has no room for the default.
+        // The default stop time is too long for a short TTL.
         let wanted = wanted.stop_time((ttl / 8).min(Duration::from_secs(1)));
         // Nobody waits for longer than an hour.
         let wait = Duration::from_millis(request.timeout_ms.unwrap_or(3_600_000));
@@ -248,7 +248,7 @@ impl User {
     }
 }
 
-/// Reports the loss of a lock. With a planted bug, every renewal counts from its answer.
+/// Reports the loss of a lock. With `bug`, it wrongly counts the TTL from the arrival of each renewal's answer.
 async fn report(
     mut hold: lock_client::HoldWatch,
     token: Value,

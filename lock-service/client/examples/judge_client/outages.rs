@@ -1,5 +1,5 @@
-//! What `scripts/test-clients outages` asks for: many calls at the same time through one client, while nodes fail. An
-//! error does not end them. It is counted, with the longest call.
+//! Runs the workloads of `scripts/test-clients outages`: many concurrent calls through one client, while nodes fail. An
+//! error does not end a workload. The answer reports the number of errors and the duration of the longest call.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Nobody waits for longer than this, as without a timeout.
+/// No test runs this long, so this wait is like a wait without a timeout.
 const NO_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// After an error, a worker does not try again at once.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -75,8 +75,8 @@ async fn timed<T>(call: impl Future<Output = T>) -> (T, Duration) {
     (result, BootTime::now().saturating_since(begin))
 }
 
-/// Has workers take and release locks until the time is over. If there are more workers than locks, they wait for each
-/// other, so the time between two grants of a lock counts instead of the time that an acquire takes.
+/// Runs workers that acquire and release locks until the time is over. If there are more workers than locks, they wait
+/// for each other. Then this function measures the time between two grants of a lock, not the time of an acquire.
 pub async fn run_tasks(client: Client, tasks: Tasks) -> Value {
     let begin = BootTime::now();
     let until = begin + Duration::from_millis(tasks.ms);
@@ -113,7 +113,7 @@ pub async fn run_tasks(client: Client, tasks: Tasks) -> Value {
     answer
 }
 
-/// Acquires locks at the same time. Returns them with the answer.
+/// Acquires locks concurrently. Returns the guards, and the answer for the test.
 pub async fn take(client: &Client, take: &Take) -> (Vec<LockGuard>, Value) {
     let requests = (0..take.count).map(|number| {
         let request = client.lock(format!("{}{number}", take.prefix));

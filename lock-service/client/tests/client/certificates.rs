@@ -1,4 +1,4 @@
-//! Which certificates of nodes the client accepts, and what it says about the others.
+//! Tests which certificates of nodes the client accepts, and its errors for the rejected ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -96,7 +96,7 @@ async fn connect_accepts_a_given_self_signed_certificate() {
     };
     let any = || IsCa::Ca(BasicConstraints::Unconstrained);
     for (certificate, problem) in [
-        // As `openssl req -x509` makes it.
+        // `openssl req -x509` makes such a certificate.
         (certificate("localhost", any(), 4_000), None),
         (certificate("localhost", IsCa::NoCa, 4_000), None),
         (certificate("other", any(), 4_000), Some("valid for name")),

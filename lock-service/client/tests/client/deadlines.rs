@@ -1,9 +1,8 @@
-//! Two guards never both pass their own deadline check: hundreds of randomised runs under a paused
-//! clock, with a simulated server, clocks of different rates, lost, late and repeated messages,
-//! partitions, and clients that are paused for longer than their TTL.
+//! Tests that two guards of one lock never pass their deadline checks at the same time. Hundreds of random runs use
+//! tokio's paused clock and a simulated server. The faults are clocks with different rates, partitions, messages that
+//! are lost, late or repeated, and clients that are paused for longer than their TTL.
 //!
-//! `PALISADE_SEED=N` runs one seed alone. (The client's own jitter is not derived from the seed, so a
-//! replay is close, not exact.)
+//! `PALISADE_SEED=N` runs only one seed. A replay is not exact, because the client's jitter does not use the seed.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -28,10 +27,10 @@ struct Seen {
     violations: usize,
 }
 
-/// The guards that their holders have not given up, with the numbers of the clients.
+/// The current guard of each client, indexed by the client's number.
 type Held = Arc<Mutex<Vec<Option<LockGuard>>>>;
 
-/// One run. `slowest` is the lowest rate of a client's clock; the server's is `fastest`.
+/// Runs one simulation. The clients' clocks have rates from `slowest` to `fastest`. The server's rate is `fastest`.
 fn run(seed: u64, slowest: f64, fastest: f64) -> Seen {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -59,7 +59,7 @@ impl FakeServer {
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let log = Arc::new(Log::default());
         let serving = serve(listener, Arc::clone(&log), Arc::new(handler));
-        // Tests have no runtime, or block theirs.
+        // The server needs its own thread, because some tests have no runtime and others block their runtime.
         std::thread::spawn(|| {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             runtime.enable_all().build().unwrap().block_on(serving);
@@ -67,19 +67,19 @@ impl FakeServer {
         Self { endpoint, log }
     }
 
-    /// From now on, it accepts connections and requests, and answers nothing.
+    /// Makes the server hang: it still accepts connections and requests, but answers nothing.
     pub fn freeze(&self) {
         self.log.frozen.store(true, Ordering::SeqCst);
     }
 
-    /// Everything that was asked so far on a path.
+    /// Returns all requests for this path so far.
     pub fn requests(&self, path: &str) -> Vec<Request> {
         let requests = self.log.requests.lock().unwrap();
         let of_path = requests.iter().filter(|request| request.path == path);
         of_path.cloned().collect()
     }
 
-    /// Waits until a path was asked for `count` times.
+    /// Waits until the server has received `count` requests for this path.
     pub fn wait_for(&self, path: &str, count: usize) -> Vec<Request> {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
@@ -114,7 +114,7 @@ pub fn cluster(renew: impl Fn(&Request) -> Reaction + Send + Sync + 'static) -> 
     cluster_with(|request| granted(request, true), renew)
 }
 
-/// A cluster on which all is well.
+/// A cluster that grants and renews every request.
 pub fn healthy() -> FakeServer {
     cluster(|_| renewed(15_000))
 }
@@ -129,7 +129,7 @@ async fn serve(listener: std::net::TcpListener, log: Arc<Log>, handler: Arc<Hand
     }
 }
 
-/// An error closes the connection.
+/// Answers one request. Returning an error closes the connection.
 async fn react(
     request: hyper::Request<Incoming>,
     log: Arc<Log>,
@@ -175,16 +175,15 @@ async fn react(
     }
 }
 
-/// The fencing token of every grant. The answers ask clients to renew after a tenth of the TTL, which leaves a busy
-/// machine more time than a third would.
+/// The fencing token of every grant.
 pub const TOKEN: u64 = 42;
 
-/// 200 with this body.
 pub fn answer(body: Value) -> Reaction {
     Reaction::Answer(200, body)
 }
 
-/// 200: the lock is granted, either `at_once` or after a wait in the queue.
+/// 200: the lock is granted, either `at_once` or after a wait in the queue. Like `renewed`, it asks the client to renew
+/// after a tenth of the TTL instead of a third, which leaves a busy machine more time.
 pub fn granted(request: &Request, at_once: bool) -> Reaction {
     let ttl_ms = request.body["ttl_ms"].as_u64().unwrap_or(15_000);
     let queued_position = if at_once { "7.0" } else { "5.0" };
@@ -212,13 +211,11 @@ pub fn renewed(ttl_ms: u64) -> Reaction {
     }))
 }
 
-/// 200: released.
 pub fn released() -> Reaction {
     let tokens = json!([{"token": TOKEN, "was_held": true}]);
     answer(json!({"was_held": true, "tokens": tokens, "position": "10.0"}))
 }
 
-/// 200: the wait is over.
 pub fn cancelled() -> Reaction {
     answer(json!({"result": "cancelled", "position": "11.0"}))
 }

@@ -1,4 +1,4 @@
-//! How a held lock is kept and lost.
+//! Tests how the client keeps a lock, and how it notices the loss.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ async fn maximum_hold_ends_a_lock() {
     assert!(deadline.is_reached());
     assert_eq!(held.token(), Err(Loss::HeldTooLong));
     while let HoldState::Held { .. } = watch.next().await {}
-    // The client releases the lock, not its holder.
+    // The client releases the lock although the holder does not call `release`.
     while server.requests("/v1/release").is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -60,7 +60,7 @@ async fn lost_returns_before_the_ttl_without_renewals() {
         assert!(begun.elapsed() < TTL, "lost after {:?}", begun.elapsed());
         assert!(deadline.is_reached(), "lost before the local deadline");
         assert!(matches!(loss, Loss::NotRenewed { .. }), "{loss}");
-        // An answer that comes now moves nothing.
+        // An answer that arrives after the loss must not move the deadline.
         tokio::time::sleep(TTL).await;
         assert!(!held.is_held());
     }
@@ -71,7 +71,7 @@ async fn check_fails_in_time_if_the_runtime_is_blocked() {
     let server = server(|_| Reaction::Hang);
     let held = take(&server).await;
     assert!(held.is_held());
-    // On this one-threaded runtime no task runs meanwhile, as in a process that was stopped.
+    // This blocks the runtime's only thread, so no task runs, as in a paused process.
     std::thread::sleep(TTL);
     assert!(!held.is_held());
     assert!(held.token().is_err(), "its first use is refused");
@@ -155,7 +155,7 @@ async fn session_renews_all_its_guards_together() {
     let session = session.ttl(TTL).stop_time(Duration::from_millis(100));
     let session = session.open().await.unwrap();
     let first = session.lock("a").acquire().await.unwrap();
-    // A renewal that was sent after the grant lists its token, or the guard would be lost.
+    // Each renewal after the grant must list the fencing token. Otherwise the guard would report a loss.
     let mut watch = first.watch();
     for _ in 0..3 {
         assert!(matches!(watch.next().await, HoldState::Held { .. }));

@@ -1,4 +1,4 @@
-//! The client against scripted and simulated servers. One module for each subject, in one binary, which links once.
+//! Tests the client against scripted and simulated servers. All modules are in one binary, to link only once.
 
 #![cfg(test)]
 

@@ -37,7 +37,7 @@ async fn acquire_and_release_all(client: &Client) {
 async fn hundreds_of_tasks_do_not_notice_an_address_that_refuses() {
     let works = healthy();
     let refused = unreachable_endpoint();
-    // Each client starts with a node of its own choice.
+    // Each client starts with a random node, so try several clients.
     for _ in 0..4 {
         acquire_and_release_all(&client(&[&refused, &works.endpoint])).await;
     }
@@ -95,7 +95,7 @@ async fn acquire_leaves_a_node_that_hangs() {
 
 #[tokio::test]
 async fn release_continues_until_a_node_confirms_it() {
-    // Longer than the caller waits.
+    // The outage is longer than the caller waits for the release.
     let outage = Duration::from_secs(4);
     let begun = OnceLock::new();
     let node = FakeServer::start(move |request| match request.path.as_str() {

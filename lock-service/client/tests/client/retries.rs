@@ -1,4 +1,4 @@
-//! What the client does when answers are refusals, late, or lost.
+//! Tests what the client does when a request is refused, or when its answer is late or lost.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -21,14 +21,13 @@ fn client(servers: &[&FakeServer]) -> Client {
         .unwrap()
 }
 
-/// A server that reacts to the n-th acquire (from 0) as the test says, and to the rest as it should.
+/// Starts a server that answers the n-th acquire (from 0) as the test says, and all other requests normally.
 fn server(acquire: impl Fn(usize, &Request) -> Reaction + Send + Sync + 'static) -> FakeServer {
     let count = AtomicUsize::new(0);
     let acquire = move |request: &Request| acquire(count.fetch_add(1, Ordering::SeqCst), request);
     cluster_with(acquire, |_| renewed(15_000))
 }
 
-/// A try for the lock.
 async fn take(client: &Client) -> Result<LockGuard, Error> {
     client.lock("a").acquire().await
 }
@@ -38,7 +37,6 @@ fn same_ids(requests: &[Request]) -> bool {
     first["request_id"].is_string() && requests.iter().all(|request| request.body == *first)
 }
 
-/// An answer to an acquire.
 type Answer = fn(&Request) -> Reaction;
 
 #[tokio::test]
@@ -48,7 +46,7 @@ async fn acquire_repeats_with_the_same_ids_and_renews_old_grants() {
     let nonsense: Answer = |_| Reaction::Answer(200, json!({"granted": "perhaps"}));
     let cases: [(&[Answer], bool, usize); 6] = [
         (&[], true, 0),
-        // This proves that nothing was applied.
+        // `no_leader` proves that the request had no effect, so the grant needs no renewal.
         (&[no_leader, no_leader], true, 0),
         (&[|_| Reaction::Drop], true, 1),
         (&[|_| problem("deadline_exceeded")], true, 1),
@@ -242,7 +240,7 @@ async fn bearer_token_file_is_read_again_after_a_rejection() {
     let client = builder.bearer_token_file(file.path()).build().unwrap();
     let error = take(&client).await.unwrap_err();
     assert_eq!(error.code(), Some(&ErrorCode::Unauthenticated));
-    // The token is still the same, so a repeat would have been in vain.
+    // The file still has the same access token, so the client does not repeat the request.
     assert_eq!(server.requests("/v1/acquire").len(), 1);
     std::fs::write(&file, "new\n").unwrap();
     let guard = take(&client).await.unwrap();
@@ -266,7 +264,7 @@ async fn acquire_survives_a_new_access_token() {
             match (n, request.authorization.as_deref()) {
                 (_, Some("Bearer new")) => return granted(request, false),
                 (0, _) => return first_answer(request),
-                // The node knows the new token before the client's file has it.
+                // The node knows the new access token before the client's file has it.
                 (4, _) => std::fs::write(&new_file, "new").unwrap(),
                 _ => {}
             }

@@ -1,5 +1,4 @@
-//! A simulated server, and simulated machines whose clocks and networks have faults. All run on
-//! tokio's paused clock.
+//! Simulates a server, and machines whose clocks and networks have faults. All of them use tokio's paused clock.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -19,7 +18,8 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The machine on which a client runs. While it is paused, only its clock runs on.
+/// The machine of a client. It stores when its pause ends, and when its network works again. Its clock also runs during
+/// a pause.
 #[derive(Debug, Clone)]
 pub struct Machine(Arc<Mutex<[Instant; 2]>>);
 
@@ -66,7 +66,7 @@ impl SimulatedClock {
     pub fn new(rate: f64, number: usize, machine: &Machine) -> Self {
         Self {
             origin: Instant::now(),
-            // No two machines were booted at once.
+            // Each machine has a different boot time.
             offset: Duration::from_secs(1_000 * (number as u64 + 1)),
             rate,
             machine: machine.clone(),
@@ -88,7 +88,7 @@ impl Timer for SimulatedClock {
     fn sleep_until(&mut self, deadline: BootTime) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let local = deadline.elapsed_since_boot().saturating_sub(self.offset);
-            // Rounded up, or it would end early and be asked again at the same instant.
+            // Round up. Otherwise the sleep could end early, and the caller would loop without time passing.
             let wait = local.div_f64(self.rate) + Duration::from_millis(1);
             sleep_until(self.origin + wait).await;
             self.machine.wait_while_paused().await;
@@ -96,7 +96,7 @@ impl Timer for SimulatedClock {
     }
 }
 
-/// A machine's connection to the server: it loses, delays and reorders.
+/// A machine's connection to the server. It loses, delays and reorders messages.
 pub struct SimulatedNetwork {
     server: Arc<Mutex<Server>>,
     machine: Machine,
@@ -147,7 +147,7 @@ impl Exchange for SimulatedNetwork {
             let body: Value = serde_json::from_slice(request.body.as_ref().unwrap()).unwrap();
             let path = request.path.clone();
             let limit = request.server_timeout.unwrap_or(Duration::from_secs(5));
-            // What is on its way arrives, also when nobody waits for the answer any more.
+            // A request that was sent still arrives, even if the client no longer waits for the answer.
             let served = tokio::spawn(async move {
                 sleep(there).await;
                 let end = Instant::now() + limit;
@@ -173,7 +173,7 @@ impl Exchange for SimulatedNetwork {
     }
 }
 
-/// A node, as far as the client uses it here: the real lock table behind the HTTP API.
+/// A simulated node: the real lock table behind the part of the HTTP API that these tests use.
 #[derive(Debug)]
 pub struct Server {
     origin: Instant,
