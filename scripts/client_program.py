@@ -14,7 +14,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
-# How long a program may take to answer. Only one that is wrong takes longer.
+# How many seconds a program may take to answer. Only a faulty program takes longer.
 PATIENCE = 60.0
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -36,7 +36,7 @@ class Program:
         print(json.dumps({"id": 1, "f": function, **fields}), file=self.process.stdin, flush=True)
 
     def read_answer(self) -> dict[str, Any]:
-        """Reads the next answer, and passes over events. A program that does not answer is ended."""
+        """Reads the next answer, and skips events. Kills a program that does not answer in time."""
         assert self.process.stdout is not None
         timer = threading.Timer(PATIENCE, self.end)
         timer.start()
@@ -50,7 +50,7 @@ class Program:
         return {"error": "ended", "message": f"the program has ended without an answer: {self.close()[-300:]}"}
 
     def end(self, by: signal.Signals = signal.SIGKILL) -> None:
-        """Sends a signal to the program and to what it has started."""
+        """Sends a signal to the program and to its child processes."""
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, by)
 
@@ -71,5 +71,5 @@ class Program:
         return count
 
     def close(self) -> str:
-        """Returns what it wrote to standard error."""
+        """Closes the program's input and waits for its end. Returns what it wrote to standard error."""
         return self.process.communicate()[1]

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Runs `palisade lock` as lines of JSON say, so that the command line is tested like the client libraries.
+"""Runs `palisade lock` for requests in lines of JSON, so that the command line is tested like the client libraries.
 
     scripts/command_line_program.py PALISADE
 
-Knows `open`, `tasks`, `take` and `give_back`: see jepsen/harness/src/clients/README.md. Each lock is a process, so it
-runs fewer at the same time than it is asked for.
+Supports `open`, `tasks`, `take` and `give_back`: see jepsen/harness/src/clients/README.md. Each lock needs a process,
+so this script uses at most MAX_PROCESSES locks at the same time, even if a request asks for more.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Calls:
         self.messages: list[str] = []
 
     def run(self, call: Callable[[], str | None]) -> None:
-        """Calls a function that returns its error."""
+        """Calls a function and records its duration. The function returns an error message, or None."""
         begun = time.monotonic()
         message = call()
         self.durations.append(time.monotonic() - begun)
@@ -62,7 +62,7 @@ class CommandLine:
 
         def work(worker: int) -> None:
             name = f"{request['prefix']}{worker % request['locks']}"
-            # At least once, also on a machine that is too busy to start all processes in time.
+            # Run at least once, even on a machine that is too busy to start all processes in time.
             calls.run(lambda: self.run_under(name))
             while time.monotonic() < until:
                 calls.run(lambda: self.run_under(name))
@@ -100,7 +100,7 @@ class CommandLine:
         return calls.summary()
 
     def wait_for_end(self, process: subprocess.Popen[str]) -> str | None:
-        """The command died of SIGTERM, and `palisade` does the same."""
+        """Returns an error unless `palisade` ends by SIGTERM, as its command did."""
         return None if process.wait() == -15 else f"exit status {process.returncode}"
 
 

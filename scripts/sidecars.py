@@ -1,4 +1,4 @@
-"""Three candidates for one leadership, each a `palisade sidecar` whose application asks it again and again."""
+"""Runs three candidates of one election. Each is a `palisade sidecar` with an application that polls the sidecar."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ POLL_INTERVAL = 0.02
 
 
 class Reign(NamedTuple):
-    """A time in which one application heard nothing but that it leads."""
+    """A period in which every answer of a sidecar told its application that it is the leader."""
 
     candidate: int
     begin: float
@@ -36,7 +36,7 @@ class Candidate:
         )  # fmt: skip
         assert self.sidecar.stderr is not None
         self.address = self.sidecar.stderr.readline().strip().rpartition("http://")[2]
-        # A sidecar that nobody reads would block.
+        # The sidecar would block if nobody read its standard error.
         self.messages: list[str] = []
         self.reader = threading.Thread(target=self.messages.extend, args=(self.sidecar.stderr,), daemon=True)
         self.reader.start()
@@ -79,7 +79,7 @@ class Candidates:
         self.all = [Candidate(number, palisade, election, endpoints) for number in range(CANDIDATES)]
 
     def wait_for_leader(self, limit: float) -> Candidate:
-        """The candidate that leads."""
+        """Returns the candidate that leads. Fails if there is no leader after `limit` seconds."""
         until = time.monotonic() + limit
         while time.monotonic() < until:
             for candidate in self.all:
@@ -103,7 +103,7 @@ class Candidates:
 
 
 def overlaps(reigns: list[Reign]) -> list[str]:
-    """Names each time in which two applications led."""
+    """Describes each period in which two applications led at the same time."""
     return [
         f"app-{one.candidate} and app-{other.candidate} led together for {min(one.end, other.end) - other.begin:.2f} s"
         for position, one in enumerate(reigns)
@@ -113,7 +113,7 @@ def overlaps(reigns: list[Reign]) -> list[str]:
 
 
 def longest_gap(reigns: list[Reign], begin: float, end: float) -> float:
-    """The longest time between these moments in which nobody led."""
+    """Returns the longest time without a leader between `begin` and `end`."""
     led_until, longest = begin, 0.0
     for reign in reigns:
         longest = max(longest, min(reign.begin, end) - led_until)
