@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// One way in which somebody wrote something.
+/// A test case: an input as a user might write it, and the expected result or error.
 pub struct Row {
     case: String,
     pub content: Vec<u8>,
@@ -20,7 +20,7 @@ pub struct Row {
     secret: Option<String>,
 }
 
-/// The rows of a table that can stand at this place, such as `variable`.
+/// Returns the rows of `table` whose input can occur at `place`, such as `variable`.
 pub fn rows(table: &str, place: &str) -> Vec<Row> {
     let table: Value = serde_json::from_str(table).unwrap();
     let rows = table.as_array().unwrap().iter().filter(|row| {
@@ -52,7 +52,7 @@ impl Row {
         std::str::from_utf8(&self.content).unwrap()
     }
 
-    /// Compares what a program read with the row. `null` means that it was given nothing.
+    /// Checks what a program read against the row's result or error. `null` means that the program was given no value.
     pub fn check<T: Into<Value>>(&self, read: Result<T, String>) {
         let case = &self.case;
         match (read.map(Into::into), &self.error) {

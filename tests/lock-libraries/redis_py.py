@@ -1,4 +1,4 @@
-"""Acquires locks with redis-py, as lines of JSON say: see jepsen/harness/src/clients/README.md."""
+"""Acquires locks with redis-py, on requests in JSON lines. See jepsen/harness/src/clients/README.md."""
 
 import json
 import sys

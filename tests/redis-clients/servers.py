@@ -9,12 +9,12 @@ import threading
 import time
 import urllib.request
 
-PATIENCE = 60
+TIMEOUT_SECONDS = 60
 
 
 def eventually(what, probe):
-    """The first true value of `probe`."""
-    end = time.monotonic() + PATIENCE
+    """Calls `probe` until it returns a true value, and returns that value."""
+    end = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < end:
         try:
             if value := probe():
@@ -22,7 +22,7 @@ def eventually(what, probe):
         except OSError:
             pass
         time.sleep(0.05)
-    raise AssertionError(f"{what} did not happen within {PATIENCE} s")
+    raise AssertionError(f"{what} did not happen within {TIMEOUT_SECONDS} s")
 
 
 def free_port(hosts):
@@ -41,7 +41,7 @@ def free_port(hosts):
 
 
 class Palisade:
-    """Three nodes, which have an address each and the same ports, as on three machines."""
+    """Three nodes with different IP addresses and the same ports, as on three machines."""
 
     hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 
@@ -82,7 +82,7 @@ class Palisade:
         self.nodes[number].wait()
 
     def cut_off(self, number):
-        """The node confirms nothing."""
+        """Pauses the node, so that it acknowledges nothing."""
         self.nodes[number].send_signal(signal.SIGSTOP)
 
     def reconnect(self, number):
@@ -126,7 +126,7 @@ class Link:
 
 
 class RedisWithReplica:
-    """A Redis, and another that copies what it does."""
+    """A Redis primary and its replica."""
 
     hosts = ["127.0.0.2", "127.0.0.3"]
 

@@ -1,4 +1,4 @@
-"""Programs that lock in Redis, unchanged but for their URL."""
+"""Runs Redis clients that take locks against Palisade. Only their URL is changed."""
 
 import os
 import shutil
@@ -87,18 +87,18 @@ def test_a_pipeline_of_redis_py_is_a_transaction(palisade):
 
 
 def test_a_client_that_gives_up_first_gets_its_lock(fresh_palisade):
-    """The majority is away for 2.8 s, and the client waits for 2 s, as Jedis does, or 1 s, as Sidekiq's does."""
+    """The majority is paused for 2.8 s. The client times out after 2 s, like Jedis, or 1 s, like Sidekiq's client."""
     cluster, leader = fresh_palisade, fresh_palisade.leader()
     others = [number for number in range(3) if number != leader]
-    for patience in [1, 2]:
-        impatient = client(cluster, leader, socket_timeout=patience, retry=Retry(NoBackoff(), 5))
-        lock = impatient.lock(f"job-{patience}", timeout=60)
+    for seconds in [1, 2]:
+        impatient = client(cluster, leader, socket_timeout=seconds, retry=Retry(NoBackoff(), 5))
+        lock = impatient.lock(f"job-{seconds}", timeout=60)
         assert impatient.ping()
         [cluster.cut_off(number) for number in others]
         threading.Timer(2.8, lambda: [cluster.reconnect(number) for number in others]).start()
         assert lock.acquire(blocking=False)
         assert lock.owned()
-        assert not client(cluster, others[0]).lock(f"job-{patience}", timeout=60).acquire(blocking=False)
+        assert not client(cluster, others[0]).lock(f"job-{seconds}", timeout=60).acquire(blocking=False)
         lock.release()
 
 
@@ -149,7 +149,7 @@ def test_tls_and_a_token_as_the_password(tmp_path):
 def lock_in_a_failover(cluster, promote):
     """Two workers want the same lock while the primary dies. Returns whether both got it."""
     first, second = client(cluster, 0), client(cluster, 1)
-    # The other is behind for a moment, as it is when the network is slow.
+    # The second node lags for a moment, as it is when the network is slow.
     cluster.cut_off(1)
     assert first.lock("invoices", timeout=60).acquire(blocking=False)
     cluster.kill(0)
@@ -198,7 +198,7 @@ def test_django_and_its_cache_lock(palisade):
 @pytest.mark.skipif(not shutil.which("npm"), reason="Node.js and npm are not installed")
 @pytest.mark.parametrize("dies", ["the leader", "the node of the client"])
 def test_redlock_and_ioredis(fresh_palisade, dies):
-    """`clients.js` kills the node itself, when it holds locks."""
+    """`clients.js` kills the node, at a moment when the script holds locks."""
     cluster, leader = fresh_palisade, fresh_palisade.leader()
     number, host = (leader, cluster.hosts[(leader + 1) % 3])
     if dies == "the node of the client":

@@ -1,4 +1,4 @@
-//! Acquire requests with a lease and a request id, so that they can be repeated, and their grants.
+//! Builds acquire requests, and reads their grants. Each request has a lease and a request id, so it can be repeated.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ pub struct Granted {
 }
 
 impl Acquire {
-    /// Does not wait in the queue. Uses a new lease, which lives longer than any test.
+    /// Creates a request that does not wait in the queue. It uses a new lease, which lasts longer than any test.
     pub fn new(lock: &str) -> Self {
         let request_id = format!("r-{:08x}", rand::random::<u32>());
         Self(json!({
@@ -80,19 +80,19 @@ impl Acquire {
         http.post(lock_api::path::ACQUIRE, &self.0).await
     }
 
-    /// Sends it until it is granted.
+    /// Repeats the request until it is granted.
     pub async fn granted(&self, http: &Http) -> Granted {
         loop {
             let sent = Instant::now();
             let reply = self.send(http).await;
-            // A node without a leader does not keep requests.
+            // A node without a leader does not keep the request open, so send it again.
             if !matches!(reply.code(), "still_waiting" | "no_leader") {
                 return Granted::new(self, sent, &reply.expect(200));
             }
         }
     }
 
-    /// Sends it to one node after the other until it is granted, as a client does when nodes fail.
+    /// Sends the request to one node after the other until it is granted, as a client does when nodes fail.
     pub async fn granted_by_any(&self, nodes: &[Http]) -> Granted {
         // A plain loop: async closures in `eventually` would tie this future to one task.
         let deadline = Instant::now() + PATIENCE;
@@ -167,7 +167,7 @@ impl Granted {
         http.post(lock_api::path::RENEW, &body).await
     }
 
-    /// Checks that the node shows this grant as the only one of its lock.
+    /// Checks that the node shows this grant as the only holder of the lock.
     pub async fn assert_held(&self, http: &Http) {
         let lock = http.lock(self.request.lock()).await;
         assert_eq!(holder(&lock)["token"], self.token, "{lock}");
@@ -186,7 +186,7 @@ pub fn queue(lock: &Value) -> Vec<String> {
     queue.iter().map(id).collect()
 }
 
-/// The one holder of a lock's view.
+/// Returns the holder in a lock's view. Panics unless there is exactly one holder.
 pub fn holder(lock: &Value) -> &Value {
     match lock["holders"].as_array().map(Vec::as_slice) {
         Some([holder]) => holder,

@@ -9,8 +9,8 @@ use nix::unistd::Pid;
 use crate::cluster::Cluster;
 use crate::wait::PATIENCE;
 
-/// The folder of the built programs: `PALISADE_BIN_DIR`, or else the folder of this executable or the one above
-/// it (test executables are in `deps`).
+/// Returns the folder of the built programs: `PALISADE_BIN_DIR` if it is set. Otherwise, searches the folder of this
+/// executable and its parent folder, because test executables are in `deps`.
 pub fn bin_dir() -> PathBuf {
     let candidates = match std::env::var_os("PALISADE_BIN_DIR") {
         Some(folder) => vec![PathBuf::from(folder)],
@@ -39,7 +39,7 @@ pub fn old_bin_dir() -> PathBuf {
         .into()
 }
 
-/// The server, without any `PALISADE_` variable of this process but `PALISADE_LOG`.
+/// Returns a command for `palisaded`. It inherits no `PALISADE_` variable except `PALISADE_LOG`.
 pub fn palisaded() -> Command {
     let mut command = Command::new(bin_dir().join("palisaded"));
     for (name, _) in std::env::vars_os() {
@@ -51,7 +51,7 @@ pub fn palisaded() -> Command {
     command
 }
 
-/// [`run_to_end`] of `palisaded` with the words of this line as arguments.
+/// Runs `palisaded` with the words of `line` as arguments. See [`run_to_end`].
 pub async fn run_palisaded(line: &str, status: i32) -> (String, String) {
     let mut palisaded = tokio::process::Command::from(palisaded());
     let palisaded = palisaded.args(line.split_whitespace()).kill_on_drop(true);
@@ -63,7 +63,7 @@ pub fn palisade() -> PathBuf {
 }
 
 impl Cluster {
-    /// [`palisade_command`] for this cluster, with the words of this line as arguments.
+    /// Returns a [`palisade_command`] for this cluster, with the words of `line` as arguments.
     pub fn palisade(&self, line: &str) -> tokio::process::Command {
         let mut command = palisade_command();
         command.args(line.split_whitespace());
@@ -71,7 +71,7 @@ impl Cluster {
         command
     }
 
-    /// [`run_to_end`] of [`Cluster::palisade`].
+    /// Runs the command of [`Cluster::palisade`] with [`run_to_end`].
     pub async fn run_palisade(&self, line: &str, status: i32) -> (String, String) {
         run_to_end(&mut self.palisade(line), status).await
     }
@@ -92,9 +92,9 @@ pub fn send_signal(pid: u32, signal: Signal) {
     kill(Pid::from_raw(pid.cast_signed()), signal).expect("a signal to a process of the test");
 }
 
-/// A `palisade` whose output is captured, and which ends at the latest with the test.
+/// Returns a command for `palisade` with captured output. The process is killed when the test drops it.
 pub fn palisade_command() -> tokio::process::Command {
-    // `nohup` and scripts start these tests with ignored signals, which a child inherits.
+    // Reset the signals: `nohup` and scripts start these tests with ignored signals, which a child would inherit.
     let mut command = tokio::process::Command::new("env");
     command
         .arg("--default-signal")

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-/// A CA of its own, in a folder of its own.
+/// A certificate authority (CA) for one test, with its files in a temporary folder.
 pub struct Authority {
     folder: TempDir,
 }
@@ -69,15 +69,15 @@ impl NodeCertificate {
         ]
     }
 
-    /// Puts copies of these files over others, by renaming, as an operator should.
+    /// Replaces the files of `over` by copies of these files. Uses renaming, as an operator should.
     pub fn install(&self, over: &NodeCertificate) {
-        // For a moment the certificate does not match its key, and the node must keep what it has.
+        // For a moment, the certificate does not match its key. The node must then keep its old certificate.
         put(&self.ca, &over.ca);
         put(&self.certificate, &over.certificate);
         put(&self.key, &over.key);
     }
 
-    /// The files' names in a node's own folder, where nothing is yet.
+    /// Returns the paths for a node's certificate, key and CA in `folder`. Creates no files.
     pub fn below(folder: &Path) -> Self {
         Self {
             certificate: folder.join("peer.crt"),
@@ -87,7 +87,7 @@ impl NodeCertificate {
     }
 }
 
-/// Puts a copy of one file over another, by renaming.
+/// Replaces the file `to` by a copy of `from`, by renaming.
 pub fn put(from: &Path, to: &Path) {
     let parent = to.parent().expect("a file has a folder");
     std::fs::create_dir_all(parent).expect("the folder can be made");

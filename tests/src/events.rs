@@ -20,7 +20,7 @@ pub struct EventStream {
 }
 
 impl Http {
-    /// Opens a stream, after the event with `last_id` if there is one. Returns the answer if it is no stream.
+    /// Opens a stream of events, after the event `last_id` if given. If the node refuses, `Err` holds its answer.
     pub async fn watch(&self, query: &str, last_id: Option<&str>) -> Result<EventStream, Reply> {
         let mut http = self.clone();
         if let Some(id) = last_id {

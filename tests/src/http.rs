@@ -16,8 +16,8 @@ use tokio::time::timeout;
 /// Longer than any call should take.
 const CALL_LIMIT: Duration = Duration::from_secs(90);
 
-/// Opens a connection for each call. A kept connection would fail the first call after the node was killed. For
-/// kept connections see [`crate::raw`].
+/// A client that opens a new connection for each call. With a reused connection, the first call after the node was
+/// killed would fail. [`crate::raw`] has a client that reuses its connection.
 #[derive(Clone, Debug)]
 pub struct Http {
     client: Client<HttpConnector, Full<Bytes>>,
@@ -34,7 +34,7 @@ pub struct OpenReply(Response<Incoming>);
 pub struct Reply {
     pub status: u16,
     pub headers: HeaderMap,
-    /// A body that is not JSON is a string; an empty one is null.
+    /// The JSON of the body. A body that is not JSON becomes a string, and an empty body becomes null.
     pub body: Value,
 }
 
@@ -65,7 +65,7 @@ impl Http {
         http.with_header(lock_api::TIMEOUT_HEADER, timeout_ms)
     }
 
-    /// Fails when no complete answer arrived.
+    /// Sends a request and reads the answer. Fails if no complete answer arrives.
     pub async fn send(
         &self,
         method: Method,
@@ -124,7 +124,7 @@ impl Http {
         reply.expect(200)
     }
 
-    /// All `locks` or `leases`, page by page.
+    /// Reads all pages of a list. `what` is `locks` or `leases`.
     pub async fn list(&self, what: &str) -> Vec<Value> {
         let (mut all, mut cursor) = (Vec::new(), String::new());
         loop {
@@ -138,7 +138,7 @@ impl Http {
         }
     }
 
-    /// All locks and leases, without what changes with time.
+    /// Returns all locks and leases, without the fields that change with time.
     pub async fn state(&self) -> [Vec<Value>; 2] {
         let mut state = [self.list("locks").await, self.list("leases").await];
         state.iter_mut().flatten().for_each(forget_time);
@@ -152,12 +152,12 @@ impl Http {
 }
 
 fn forget_time(value: &mut Value) {
-    /// Of a waiting request, which can be away for a moment.
-    const OF_ATTEMPTS: [&str; 3] = ["away", "place", "first_waits_for"];
+    /// These fields of a waiting request change when its client is away for a moment.
+    const AWAY_FIELDS: [&str; 3] = ["away", "place", "first_waits_for"];
     match value {
         Value::Object(fields) => {
             let is_time = |name: &str| name.ends_with("_ms") && name != "ttl_ms";
-            fields.retain(|name, _| !is_time(name) && !OF_ATTEMPTS.contains(&name.as_str()));
+            fields.retain(|name, _| !is_time(name) && !AWAY_FIELDS.contains(&name.as_str()));
             fields.values_mut().for_each(forget_time);
         }
         Value::Array(items) => items.iter_mut().for_each(forget_time),
@@ -216,7 +216,7 @@ impl Reply {
         self.body
     }
 
-    /// The problem's code; empty when the answer is no problem.
+    /// Returns the error code, or an empty string if the answer is not an error.
     pub fn code(&self) -> &str {
         self.body["code"].as_str().unwrap_or_default()
     }

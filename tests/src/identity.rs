@@ -14,7 +14,7 @@ pub fn secret_id(secret: &str) -> String {
     secret.id().to_string()
 }
 
-/// An access token and its entry for the file, as `palisaded token` prints them. `options` begin with its name and role.
+/// Returns a new access token and its entry for `--auth-file`. `options` is its name, then flags of `palisaded token`.
 pub async fn make_token(options: &str) -> (String, String) {
     let (entry, token) = run_palisaded(&format!("token --name {options}"), 0).await;
     (token.trim().to_owned(), entry)

@@ -1,10 +1,10 @@
 //! Support for the black-box tests: clusters of built `palisaded` processes on loopback, a thin JSON client,
 //! and waiting for conditions with a deadline.
 //!
-//! It knows the service only by its binaries and its HTTP API. It does not link the server, and it never
-//! retries a request for a test: the test sees what the node answered.
+//! This crate knows the service only by its binaries and its HTTP API, and does not link the server. The JSON client
+//! never retries a request, so a test sees what the node answered.
 //!
-//! Functions panic when anything fails that a test does not ask about; that fails the test.
+//! The functions panic on any failure that the test does not expect, which fails the test.
 
 #![forbid(unsafe_code)]
 #![allow(

@@ -8,11 +8,11 @@ use tokio::net::TcpStream;
 use crate::Cluster;
 use crate::wait::eventually;
 
-/// Links to the nodes of a cluster. Dropping it closes the connections.
+/// One proxy in front of each node of a cluster. Dropping this value closes the connections.
 #[derive(Debug)]
 pub struct Links {
     proxies: Proxies,
-    /// By node.
+    /// The address of each node's proxy, by node number.
     pub addresses: Vec<SocketAddr>,
 }
 
@@ -22,7 +22,7 @@ impl Links {
         Self { proxies, addresses }
     }
 
-    /// Links from a client to the nodes.
+    /// Puts a proxy in front of each node's HTTP port.
     pub async fn to(cluster: &Cluster) -> Self {
         let nodes = (0..cluster.len()).map(|node| cluster.http_address(node));
         let links = Self::before(nodes.collect());
@@ -33,13 +33,13 @@ impl Links {
         links
     }
 
-    /// What the client uses as the nodes' endpoints.
+    /// Returns the URLs of the proxies, which a client uses as its endpoints.
     pub fn endpoints(&self) -> Vec<String> {
         let url = |address| format!("http://{address}");
         self.addresses.iter().map(url).collect()
     }
 
-    /// Sets a rule for what goes through the links to these nodes, in both directions. The others let everything pass.
+    /// Applies `rule` to the links to these nodes, in both directions. The other links let everything pass.
     pub fn set(&self, nodes: impl IntoIterator<Item = usize>, rule: Rule) {
         let client = End::Client(0);
         let both = |node| [(client, End::Node(node)), (End::Node(node), client)];
@@ -48,12 +48,12 @@ impl Links {
         self.proxies.set(&rules.collect());
     }
 
-    /// Stops everything, without closing a connection.
+    /// Holds back all traffic, without closing a connection.
     pub fn cut(&self) {
         self.set(0..self.addresses.len(), Rule::Blackhole);
     }
 
-    /// Delivers what was stopped, and everything from now on.
+    /// Delivers the traffic that was held back, and lets all new traffic pass.
     pub fn mend(&self) {
         self.set([], Rule::Pass);
     }

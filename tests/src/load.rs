@@ -1,5 +1,5 @@
-//! Writers that acquire and keep one lock after another while nodes come and go, and a check that no
-//! acknowledged grant is lost.
+//! Runs writers that acquire and keep one lock after another, while a test stops and starts nodes. Afterwards, checks
+//! that no acknowledged grant is lost.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -55,7 +55,7 @@ impl Load {
         *self.shared.nodes.write().unwrap() = nodes;
     }
 
-    /// Waits until so many more grants are acknowledged.
+    /// Waits until the number of acknowledged grants has grown by `more`.
     pub async fn until_acknowledged(&self, more: usize) {
         let acknowledged = || self.shared.acknowledged.load(Ordering::SeqCst);
         let expected = acknowledged() + more;
@@ -71,7 +71,7 @@ impl Load {
     }
 }
 
-/// Panics if a grant is refused for good.
+/// Acquires one lock after another until the load stops. Panics on a refusal that is not retryable.
 async fn write(number: usize, prefix: String, shared: Arc<Shared>) -> BTreeMap<String, u64> {
     let mut written = BTreeMap::new();
     let next = |lock: usize| Acquire::new(&format!("{prefix}{lock:08}")).ttl_ms(TTL_MS);

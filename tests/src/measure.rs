@@ -1,4 +1,4 @@
-//! What a process uses.
+//! Measures the memory, open files and processor time of a process.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ pub fn open_files(pid: u32) -> usize {
     files.expect("it runs").count()
 }
 
-/// Whether a process exists and is more than a zombie.
+/// Returns whether a process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name is in brackets and may hold anything.
+    // The process name is in parentheses and may contain any character.
     let state = stat.rsplit(") ").next().and_then(|it| it.chars().next());
     !matches!(state, Some('Z' | 'X') | None)
 }
@@ -28,7 +28,7 @@ pub fn processor_time(pid: u32) -> Duration {
     /// Linux has this value on all processors that Palisade supports.
     const TICKS_PER_SECOND: u64 = 100;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
-    // The name is in brackets and may hold anything. The first field after it has the number 3.
+    // The process name is in parentheses and may contain any character. The field after it is field 3.
     let fields = stat.rsplit_once(") ").map(|(_, fields)| fields.split(' '));
     let times = fields.expect("a name").skip(11).take(2);
     let ticks: u64 = times.map(|it| it.parse::<u64>().expect("a number")).sum();

@@ -1,4 +1,4 @@
-//! Waiting for conditions.
+//! Waits for conditions, with a deadline.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     eventually(what, async || holds().await.then_some(())).await;
 }
 
-/// [`eventually`] with another limit, which also applies to a probe that hangs.
+/// Like [`eventually`], but panics after `limit`. The limit also applies to a probe that hangs.
 pub async fn within<T>(
     limit: Duration,
     what: &str,

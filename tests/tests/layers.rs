@@ -1,7 +1,7 @@
-//! Packages use only those below them, and the modules of a package import each other without rings, so that each can
-//! be read without those above it.
+//! Checks the layers: a package uses only the packages below it, and the imports between its modules form no ring
+//! (cycle). So each package and module can be read without the layers above it.
 //!
-//! Reads the sources as text: what follows `crate::`, outside of tests. To see it without building anything else:
+//! The tests search the source text, except test code, for `crate::`. To run them without building anything else:
 //! `rustc --test tests/tests/layers.rs -o /tmp/layers && (cd tests && /tmp/layers)`.
 
 #![cfg(test)]
@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{read_dir, read_to_string};
 use std::path::Path;
 
-/// Which of our packages each may use, outside of its tests. Who judges the lock service uses the specification and
-/// the types, and nothing that it judges.
+/// Each package, and the Palisade packages that it may use outside of its tests. A package that checks the lock service
+/// may use the specification and the types, but not the code that it checks.
 const PACKAGES: &[(&str, &str)] = &[
     ("user-input", ""),
     ("raft-core", "user-input"),
@@ -37,14 +37,14 @@ const PACKAGES: &[(&str, &str)] = &[
     ),
 ];
 
-/// The layers of `raft-core`, from the top. A module may import those below it.
+/// The layers of `raft-core`, from the top. A module may import the modules that follow it in this list.
 const RAFT_CORE: &str = "node cluster consensus network inspection storage config status metrics machine membership \
                          types trace runtime error";
 
-/// Test support, which uses everything.
+/// This module supports tests and may import every other module, so it is not checked.
 const SIMULATION: &str = "simulation";
 
-/// The sources of each module of a package, without tests. That of the root has no name.
+/// The source text of each module of a package, without tests, by module name. The crate root has the empty name.
 type Sources = BTreeMap<String, String>;
 
 #[test]
@@ -112,7 +112,7 @@ fn read(package: &str) -> Sources {
     sources
 }
 
-/// Reads the files in a folder, which belong to `module` unless they are modules themselves.
+/// Adds the files below `folder` to the text of `module`. With `None`, each entry of `folder` is a module.
 fn read_folder(folder: &Path, module: Option<&str>, sources: &mut Sources) {
     for entry in read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -137,7 +137,7 @@ fn read_folder(folder: &Path, module: Option<&str>, sources: &mut Sources) {
     }
 }
 
-/// Which modules import which others.
+/// Returns all imports between modules, as pairs of the importing and the imported module.
 fn imports(sources: &Sources) -> BTreeSet<(String, String)> {
     let mut imports = BTreeSet::new();
     for (module, text) in sources.iter().filter(|(module, _)| !module.is_empty()) {
@@ -180,7 +180,7 @@ fn first_names(import: &str) -> Vec<&str> {
     names
 }
 
-/// The module with this name, or from which the root exports it.
+/// Returns the module that has this name, or else the module from which the crate root re-exports this name.
 fn owner(name: &str, sources: &Sources) -> Option<String> {
     if sources.contains_key(name) {
         return Some(name.to_owned());
@@ -194,7 +194,7 @@ fn owner(name: &str, sources: &Sources) -> Option<String> {
 
 fn ring(mut imports: BTreeSet<(String, String)>) -> BTreeSet<(String, String)> {
     loop {
-        // A module that imports none of the rest, or that none of the rest imports, is in no ring.
+        // A module cannot be in a ring if it imports no remaining module, or if no remaining module imports it.
         let (importers, imported): (BTreeSet<_>, BTreeSet<_>) = imports.iter().cloned().unzip();
         let before = imports.len();
         imports.retain(|(from, to)| importers.contains(to) && imported.contains(from));

@@ -1,5 +1,5 @@
-//! Three simulated nodes with the lock table, under faults. Every response and event on every node must be the
-//! specification's, and no acknowledged command may be lost.
+//! Runs the lock table on three simulated nodes, under faults. Every response and event on every node must match the
+//! specification, and no acknowledged command may be lost.
 //!
 //! `PALISADE_SIMULATION_SEED` and `PALISADE_SIMULATION_SEEDS` say where to begin and how many seeds to run.
 
@@ -32,7 +32,7 @@ struct LockMachine {
     late_ms: u64,
 }
 
-/// Stamps are microseconds.
+/// Converts a log entry's index and stamp to the model's `Entry`. The stamp is in microseconds.
 fn entry(entry: EntryContext, late_ms: u64) -> Entry {
     Entry {
         index: entry.index,
@@ -63,11 +63,11 @@ impl StateMachine for LockMachine {
     }
 }
 
-/// Clients with random commands, judged by the specification.
+/// Sends random commands, and compares their outcomes with the specification.
 struct Locks {
     workload: Workload,
     specification: Specification,
-    /// What the specification says, by log index and number in the entry.
+    /// The outcomes that the specification expects, by log index and by the command's number within its entry.
     expected: BTreeMap<(u64, u32), EntryOutcome>,
     late: Option<NodeId>,
 }
@@ -119,7 +119,7 @@ impl Subject for Locks {
 /// The number of trace lines to print if a run fails.
 const TAIL: usize = 200;
 
-/// The seeds to run: `PALISADE_SIMULATION_SEEDS` of them from `PALISADE_SIMULATION_SEED` on.
+/// Returns the seeds to run: `count` seeds from 1, unless the environment sets another count or first seed.
 fn seeds(count: u64) -> Range<u64> {
     let first = number_from("PALISADE_SIMULATION_SEED").unwrap_or(1);
     first..first + number_from("PALISADE_SIMULATION_SEEDS").unwrap_or(count)

@@ -1,4 +1,4 @@
-//! Data directories and backups of released builds open in this one. `scripts/stored-data` says what is in them.
+//! Tests that this build opens the data directories and backups of released builds. See `scripts/stored-data`.
 #![cfg(test)]
 
 use std::path::Path;

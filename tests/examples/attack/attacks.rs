@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The locks of the other clients.
+/// The prefix of the locks that the other healthy clients acquire.
 pub const PREFIX: &str = "others/";
 /// A connection that the node has closed is opened again after this time.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
@@ -36,11 +36,10 @@ pub struct Attack {
     pub https: bool,
     /// Whether requests need access tokens, which have quotas.
     pub tokens: bool,
-    /// Returns once the attack is in full swing. It lasts until the tasks are dropped.
+    /// Begins the attack, and returns once it has reached its full load. The attack lasts until the tasks are dropped.
     begin: fn(Target) -> Begun,
 }
 
-/// The fields of an attack, unless it sets them.
 const DEFAULTS: Attack = Attack {
     name: "",
     others: 0,
@@ -187,14 +186,14 @@ impl Target {
         (cluster, target)
     }
 
-    /// As `number` rises, this is one node after the other.
+    /// Returns the address of a node. Consecutive numbers cycle through the nodes.
     fn node(&self, number: usize) -> SocketAddr {
         self.nodes[number % self.nodes.len()]
     }
 }
 
-/// Begins the attack on a thread of its own with a lower priority: attackers have their own machines, and
-/// must not take the processors from nodes and healthy clients here. It ends when the returned value is dropped.
+/// Begins the attack on its own thread. The thread has a lower priority, because real attackers have their own machines
+/// and take no processor time from nodes and healthy clients. Dropping the result ends the attack.
 pub async fn begin_attack(attack: &Attack, target: &Target) -> oneshot::Sender<()> {
     let (begun, has_begun) = oneshot::channel();
     let (stop, stopped) = oneshot::channel();
@@ -271,13 +270,13 @@ async fn open_stream(node: SocketAddr, prefix: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// A request for locks that is answered soon, and then stays in the queue.
+/// Builds an acquire request that is answered after 100 ms, and then stays in the queue.
 fn queue_up(body: &Value) -> Vec<u8> {
     let headers = "content-type: application/json\r\npalisade-timeout-ms: 100\r\n";
     post(path::ACQUIRE, headers, body.to_string().as_bytes())
 }
 
-/// Has 1,000 requests wait for the same 1,000 locks, and lists these locks.
+/// Queues 1,000 requests for the same 1,000 locks, and then lists these locks repeatedly.
 async fn list_long_queues(target: Target, clients: usize) -> JoinSet<()> {
     const LOCKS: usize = 1_000;
     const WAITERS: usize = 1_000;
@@ -298,7 +297,7 @@ async fn list_long_queues(target: Target, clients: usize) -> JoinSet<()> {
     (0..clients).map(lister).collect()
 }
 
-/// Has many requests wait for one lock, and repeats them.
+/// Queues many requests for one lock, and repeats the requests.
 async fn wait_in_queue(target: Target, count: usize) -> JoinSet<()> {
     let queued = Arc::new(Semaphore::new(0));
     let mut attackers = JoinSet::new();

@@ -13,8 +13,8 @@ use tokio::time::{Instant, interval};
 const TTL: Duration = Duration::from_secs(5);
 const CYCLES_PER_SECOND: u32 = 20;
 
-/// A client that keeps one lease and acquires another lock many times a second, and others that acquire locks as fast
-/// as they can.
+/// The healthy clients. One client keeps a lease, and acquires further locks many times a second. The other clients
+/// acquire locks as fast as they can.
 pub struct Healthy {
     seen: Arc<Mutex<Seen>>,
     _clients: JoinSet<()>,
@@ -22,14 +22,14 @@ pub struct Healthy {
     loss: JoinHandle<Option<String>>,
 }
 
-/// What the clients have noticed since the last look.
+/// What the clients have noticed since the last call of [`Healthy::take`].
 pub struct Seen {
     since: Instant,
     pub took: Duration,
     /// How long it took to acquire and release another lock, counted from the planned start.
     pub cycles: Latencies,
     pub errors: Vec<String>,
-    /// How often the others have taken and released a lock.
+    /// How often the other clients have acquired and released a lock.
     pub others: u64,
 }
 
@@ -78,7 +78,6 @@ impl Healthy {
         }
     }
 
-    /// What the clients have noticed since the last call.
     pub fn take(&self) -> Seen {
         let mut seen = std::mem::take(&mut *self.seen.lock());
         seen.took = seen.since.elapsed();
@@ -93,7 +92,7 @@ impl Healthy {
     }
 }
 
-/// Each cycle has a lock of its own, so that a slow one does not hold up the next.
+/// Acquires and releases locks at a fixed rate. Each cycle has its own lock, so a slow cycle does not delay the next.
 async fn cycle_regularly(client: Client, seen: Arc<Mutex<Seen>>) {
     let mut ticks = interval(Duration::from_secs(1) / CYCLES_PER_SECOND);
     let mut cycles = JoinSet::new();

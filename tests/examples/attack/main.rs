@@ -1,5 +1,5 @@
-//! Attacks real clusters while a healthy client uses them, and prints what the client notices. Fails if it loses
-//! its lease, or if a leader is deposed.
+//! Attacks real clusters while a healthy client uses them, and prints what the client notices. Fails if the client
+//! loses its lease, or if an attack causes an election.
 
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, reason = "the table is its output")]

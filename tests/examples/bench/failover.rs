@@ -1,5 +1,5 @@
-//! Measures failover: ends the leader, again and again, and times how long the next write takes on a node that
-//! is left. A benchmark, not a test: it asserts nothing about time.
+//! Measures failover: ends the leader repeatedly, and times the next write on a remaining node. This is a benchmark,
+//! not a test: it asserts nothing about time.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 /// The shortest and the longest pause before a kill. It is random, so that kills are not in step with heartbeats.
 const SETTLE_MS: std::ops::Range<u64> = 1_500..2_500;
 
-/// A kernel that has not accepted a connection after this time does not answer.
+/// If a connection is not accepted within this time, the port's queue is taken to be full.
 const NO_ANSWER: Duration = Duration::from_millis(50);
 
 /// Time from the end of the leader to the next write that succeeds, on three nodes on loopback
@@ -26,7 +26,7 @@ pub struct Arguments {
     silent: bool,
 }
 
-/// Stops a node and fills the queue of its port for peers, so that its kernel answers nobody there. Returns what fills it.
+/// Pauses a node and fills the queue of its peer port, so that the kernel stops answering. Returns the connections.
 async fn silence(cluster: &mut Cluster, node: usize) -> Vec<TcpStream> {
     cluster.stop(node);
     let mut waiting = Vec::new();

@@ -60,7 +60,7 @@ pub fn slow_syncs(command: &mut Command, data: &Path, pause: Duration) {
     disk.with_fsync(Fsync::Slow(pause)).env_for(command);
 }
 
-/// Starts `other` instead, with the arguments and the environment of `command`.
+/// Replaces `command` by `other`, which gets the arguments and the environment of `command`.
 pub fn replace_program(command: &mut Command, mut other: Command) {
     other.args(command.get_args());
     for (name, value) in command.get_envs() {
@@ -79,7 +79,7 @@ impl ClusterBuilder {
         self
     }
 
-    /// Does not check the model's invariants after every entry, as in production.
+    /// Turns off the check of the model's invariants after every entry. Production runs without this check too.
     pub fn unchecked(mut self) -> Self {
         self.checks_invariants = false;
         self
@@ -209,19 +209,19 @@ impl Cluster {
         }
     }
 
-    /// Three nodes with default settings, ready.
+    /// Starts three nodes with default settings, and waits until they are ready.
     pub async fn start() -> Self {
         Self::builder(3).start().await
     }
 
-    /// Starts another node with further arguments, which joins through all others. Returns its number without waiting
-    /// for it.
+    /// Starts a new node with additional arguments. The node joins through all existing nodes. Returns the node's
+    /// number, without waiting until it has joined.
     pub fn join(&mut self, arguments: &[&str]) -> usize {
         let [http, peer] = self.free_addresses();
         self.join_at(http, peer, arguments)
     }
 
-    /// [`Cluster::join`] at these addresses.
+    /// Like [`Cluster::join`], but the node listens at these addresses.
     pub fn join_at(&mut self, http: SocketAddr, peer: SocketAddr, arguments: &[&str]) -> usize {
         let number = self.nodes.len();
         let origin = Origin::Join(self.nodes.iter().map(|node| node.peer).join(","));
@@ -240,7 +240,7 @@ impl Cluster {
         (node.http, node.peer, node.origin) = (http, peer, Origin::Existing);
     }
 
-    /// Puts links before the nodes' ports for peers. Call it before the first start.
+    /// Puts a proxy in front of each node's peer port. Call this before the nodes first start.
     pub fn link_peers(&mut self) -> Links {
         let links = Links::before(self.nodes.iter().map(|node| node.peer).collect());
         for (node, address) in self.nodes.iter_mut().zip(&links.addresses) {
@@ -256,7 +256,7 @@ impl Cluster {
         view["answered_by"].as_str().expect("an id").to_owned()
     }
 
-    /// What this node says of itself as a member.
+    /// Returns this node's own entry in the list of members that it reports.
     pub async fn member(&self, node: usize) -> Value {
         let mut view = self.http(node).cluster().await;
         let own = view["answered_by"].take();
@@ -451,7 +451,7 @@ impl Cluster {
         self.nodes[node].command()
     }
 
-    /// The nodes that have a process, even if it is under SIGSTOP.
+    /// Returns the nodes that have a process, including nodes that are paused by SIGSTOP.
     pub fn running(&self) -> Vec<usize> {
         let runs = |number: &usize| self.nodes[*number].is_running();
         (0..self.nodes.len()).filter(runs).collect()
@@ -474,8 +474,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until one of the `asked` nodes reports that it leads, and returns it. Nodes under SIGSTOP do not
-    /// answer.
+    /// Waits until one of the `asked` nodes reports that it leads, and returns that node. Do not ask a node that is
+    /// paused by SIGSTOP: it does not answer.
     pub async fn leader_among(&self, asked: &[usize]) -> usize {
         eventually("a node leads", async || {
             for &node in asked {

@@ -19,14 +19,14 @@ pub struct NodeFiles {
     pub data: PathBuf,
 }
 
-/// How a node gets its membership. It is passed in the environment, so that `customise` can change it.
+/// How a node gets its membership. The peers are passed in environment variables, so that `customise` can change them.
 #[derive(Clone, Debug)]
 pub enum Origin {
     /// Bootstraps the cluster with these peers.
     InitialPeers(String),
     /// Joins through these peers.
     Join(String),
-    /// Reads it from the data directory.
+    /// Reads the membership from the data directory.
     Existing,
 }
 
@@ -38,7 +38,7 @@ pub struct Node {
     pub files: NodeFiles,
     pub customise: Option<Customise>,
     pub process: Process,
-    /// The length of its log when it was started last.
+    /// The length of the node's log output at its last start.
     pub logged_before: usize,
 }
 
@@ -66,8 +66,8 @@ impl Node {
         if let Some(customise) = &self.customise {
             customise(&self.files, &mut command);
         }
-        // This process holds the node's standard input open. So the node ends when this process
-        // does, even if it is killed.
+        // The test process holds the node's standard input open. So the node ends when the test process ends, even if
+        // the test process is killed.
         command.stdin(Stdio::piped());
         command
     }

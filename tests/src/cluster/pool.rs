@@ -1,4 +1,4 @@
-//! Clusters that serve one test after another: starting one takes longer than most tests.
+//! Reuses clusters from test to test, because starting a cluster takes longer than most tests.
 
 use std::cell::RefCell;
 use std::ops::Deref;
@@ -36,10 +36,10 @@ struct Idle {
 pub struct PooledCluster(Option<Idle>);
 
 impl Cluster {
-    /// Three nodes with default settings, ready, without any lock or lease. Earlier tests may have used
-    /// them, so their logs, metrics and tokens do not start from nothing.
+    /// Returns three ready nodes with default settings, without any lock or lease. Earlier tests may have used the
+    /// nodes, so their logs, metrics and fencing tokens do not start from zero.
     ///
-    /// Use it for tests of the API. Tests that stop nodes, or change members or settings, start their own.
+    /// Use this for tests of the API. A test that stops nodes, or changes members or settings, starts its own cluster.
     pub async fn pooled() -> PooledCluster {
         loop {
             let returned = RETURNED.with_borrow_mut(|returned| returned.0.pop());
@@ -54,7 +54,7 @@ impl Cluster {
         }
     }
 
-    /// Returns whether every lock is free now. A lock that is held back after a forced release is not.
+    /// Revokes all leases, and returns whether every lock is free now. A lock may stay blocked after a forced release.
     async fn end_all_leases(&self) -> bool {
         let http = self.http(0);
         for lease in http.list("leases").await {
@@ -62,7 +62,7 @@ impl Cluster {
             // The answer is 404 if the lease has expired meanwhile.
             http.post(lock_api::path::REVOKE_LEASE, &body).await;
         }
-        // A node that lags would show the next test what this one did.
+        // Wait for all nodes, because a node that lags would show the locks of the last test to the next test.
         self.wait_ready().await;
         http.list("locks").await.is_empty()
     }
@@ -82,15 +82,15 @@ impl Drop for PooledCluster {
         let Some(mut idle) = self.0.take() else {
             return;
         };
-        // Otherwise dropping the cluster prints its logs, and fails this test if a node is to blame.
+        // A cluster that is not reused is dropped. That prints its logs, and fails this test if a node has failed.
         if !std::thread::panicking() && idle.cluster.is_sound() {
             RETURNED.with_borrow_mut(|returned| returned.0.push(idle));
         }
     }
 }
 
-/// Starts a process that deletes this folder when its standard input closes, which happens when this process ends for
-/// any reason. Nothing else would delete it, because static variables are not dropped. The nodes end in the same way.
+/// Starts a process that deletes `folder` when this test process ends for any reason. Like the nodes, it waits for its
+/// standard input to close. Nothing else would delete the folder, because static variables are not dropped.
 fn delete_after_this_process(folder: &Path) -> Child {
     // The nodes may write for a moment longer.
     let script = "trap '' HUP INT TERM; read -r _

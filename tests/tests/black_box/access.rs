@@ -29,11 +29,11 @@ async fn token_file_can_be_read_only_by_its_owner() {
     assert_eq!(std::fs::read_to_string(&file).unwrap().trim().len(), 64);
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    // The file of an access token that somebody uses is never replaced.
+    // The command never overwrites the file, because somebody may use the access token in it.
     run_palisaded(&make, 2).await;
 }
 
-/// Makes the first node read its files again, and waits until it logs these words.
+/// Sends SIGHUP, so that the first node reads its files again. Waits until the node logs these words.
 async fn reload(cluster: &Cluster, words: &str) {
     tests::send_signal(cluster.pid(0), Signal::SIGHUP);
     cluster.until_logged(0, &[words]).await;
@@ -100,7 +100,7 @@ enum Needs {
     Nothing,
     /// The role `backup`, or `admin` on every lock.
     Backups,
-    /// This role on some lock.
+    /// This role, with any prefix.
     Somewhere(&'static str),
     /// This role on the locks that the request names, all of them below [`PREFIX`].
     OnTheLock(&'static str),
@@ -110,9 +110,9 @@ enum Needs {
 
 struct Rule {
     method: Method,
-    /// As in the API description.
+    /// The path as the OpenAPI document writes it.
     path: &'static str,
-    /// The path to send, if it differs.
+    /// The path and query to send, if they differ from `path`.
     sent: Option<String>,
     body: Option<Value>,
     needs: Needs,
@@ -140,8 +140,8 @@ fn post(path: &'static str, body: Value, needs: Needs) -> Rule {
     }
 }
 
-/// Every route, with the rules of docs/operating/security.md. An authorized request with these bodies changes nothing that matters here. Access to the cluster's
-/// administration is checked before the body is read.
+/// Lists every route with the access that docs/operating/security.md requires. These bodies change nothing that matters
+/// to the test. The routes that administer the cluster check access before they read the body.
 fn rules(lease: &Value) -> Vec<Rule> {
     use Needs::{Backups, Everywhere, Nothing, OnTheLock, Somewhere};
     let (secret, lease_id) = (&lease["lease"], &lease["lease_id"]);
@@ -213,7 +213,7 @@ fn rules(lease: &Value) -> Vec<Rule> {
     ]
 }
 
-/// Whether a token with `role`, limited to `prefix` if there is one, is enough for `needs`.
+/// Returns whether an access token with this `role` and optional `prefix` is enough for `needs`.
 fn fulfils(role: &str, prefix: Option<&str>, needs: Needs) -> bool {
     if role == "backup" {
         return matches!(needs, Needs::Nothing | Needs::Backups);
@@ -275,7 +275,7 @@ async fn quota_counts_requests_through_all_nodes() {
 /// An access token, its role, and the prefix to which it is limited.
 type Token = (String, &'static str, Option<&'static str>);
 
-/// A token of each role and prefix, in the file of a node.
+/// Creates an access token for each role and prefix. Returns the access tokens, and the text for `--auth-file`.
 async fn file_tokens() -> (Vec<Token>, String) {
     let (mut tokens, mut entries) = (Vec::new(), String::new());
     let prefixes = [Some("elsewhere/"), Some(PREFIX), None];
@@ -291,7 +291,7 @@ async fn file_tokens() -> (Vec<Token>, String) {
     (tokens, entries)
 }
 
-/// Adds access tokens like these to the lock table, which has no role `backup`.
+/// Stores in the cluster a new access token for each role and prefix in `like`. The cluster has no role `backup`.
 async fn add_cluster_tokens(admin: &Http, like: &[Token]) -> Vec<Token> {
     let mut added = Vec::new();
     // In reverse order, because the first access token must be an administrator's.
@@ -309,7 +309,7 @@ async fn add_cluster_tokens(admin: &Http, like: &[Token]) -> Vec<Token> {
     added
 }
 
-/// Access tokens that nobody may use any more: one that was removed, and one that was replaced.
+/// Returns two access tokens that are no longer valid: the first was removed, and the second was rotated.
 async fn end_cluster_tokens(admin: &Http) -> [&'static str; 2] {
     let ended = ["removed-token", "replaced-token"];
     for token in ended {
@@ -349,7 +349,7 @@ async fn routes_check_the_role_and_the_prefix() {
         .map(|rule| (rule.method.to_string(), rule.path.to_owned()));
     assert_eq!(described, ruled.collect(), "every route has its rule");
 
-    // Only the head is read, because a stream of events has no end.
+    // Read only the status and the headers, because a stream of events has no end.
     let ask = async |rule: &Rule, http: Http| {
         let path = rule.sent.as_deref().unwrap_or(rule.path);
         let sent = http.open(rule.method.clone(), path, rule.body.as_ref());
@@ -390,7 +390,7 @@ async fn revoking_by_id_needs_the_role_admin_on_all_its_locks() {
     let guarded = Guarded::start(1, &[&entry, &jobs_entry]).await;
     let (admin, jobs) = (guarded.http(&admin), guarded.http(&jobs));
     Acquire::new("other").granted(&admin).await;
-    // One also holds a lock outside of the prefix, another waits for it.
+    // In the first round, the lease also holds a lock outside of the prefix. In the second, it waits for such a lock.
     for elsewhere in ["elsewhere", "other"] {
         let held = Acquire::new("jobs/held").granted(&admin).await;
         let more = Acquire::new(elsewhere)
@@ -524,7 +524,7 @@ async fn sighup_reloads_the_certificate_of_https() {
     let listens = async || TcpStream::connect(address).await.is_ok();
     until("the node listens", listens).await;
 
-    // Connections without a handshake do not block others.
+    // Connections that never begin the TLS handshake do not block other connections.
     let mut silent = Vec::new();
     for _ in 0..32 {
         silent.push(TcpStream::connect(address).await.unwrap());

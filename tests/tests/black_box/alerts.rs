@@ -1,5 +1,5 @@
-//! The alerts and the dashboard in `docs/deploy`. The metrics of a real cluster are recorded during outages, and promtool
-//! evaluates the rules as if each outage lasted for half an hour.
+//! Tests the alerts and the dashboard in `docs/deploy`. The tests record the metrics of a real cluster during outages.
+//! Then promtool evaluates the alert rules as if each outage lasted for half an hour.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,20 +19,20 @@ const RULES: &str = concat!(
     "/../docs/deploy/prometheus/alerts.yaml"
 );
 const DASHBOARD: &str = include_str!("../../../docs/deploy/grafana/palisade.json");
-/// Only exported by nodes with a certificate for clients.
+/// Only nodes that serve HTTPS export this metric, and the nodes of these tests do not.
 const HTTPS_ONLY: &str = "palisade_certificate_expiry_timestamp_seconds";
 const DAY: f64 = 86_400.0;
 
 #[derive(Clone)]
 struct Recording {
-    /// The value of each series that the rules or the dashboard use, with the labels that Prometheus adds.
+    /// The value of each series that the alert rules or the dashboard use. The key includes `job` and `instance`.
     series: BTreeMap<String, f64>,
-    /// How fast the nodes' clocks run.
+    /// The speed of the nodes' clocks, relative to the clock of Prometheus. 1.0 is the same speed.
     clock_rate: f64,
 }
 
 impl Recording {
-    /// Scrapes all nodes at once, as Prometheus does.
+    /// Records the current metrics of all running nodes, and the metric `up` that Prometheus adds for each node.
     async fn of(cluster: &Cluster) -> Self {
         let rules = std::fs::read_to_string(RULES).unwrap();
         let used = metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD));
@@ -56,7 +56,7 @@ impl Recording {
         Self { series, clock_rate }
     }
 
-    /// Scrapes until a recording shows what the test waits for.
+    /// Records the metrics repeatedly, and returns the first recording for which `shows` is true.
     async fn when(what: &str, cluster: &Cluster, shows: impl Fn(&Self) -> bool) -> Self {
         eventually(what, async || Some(Self::of(cluster).await).filter(&shows)).await
     }
@@ -67,7 +67,7 @@ impl Recording {
         series.map(|(_, value)| *value)
     }
 
-    /// Changes a metric of all nodes.
+    /// Returns a copy in which `change` is applied to every series of `metric`.
     fn with(&self, metric: &str, change: impl Fn(f64) -> f64) -> Self {
         assert!(self.values(metric).count() > 0, "no node exports {metric}");
         let mut changed = self.clone();
@@ -79,7 +79,7 @@ impl Recording {
         changed
     }
 
-    fn with_one(&self, metric: &str, value: f64) -> Self {
+    fn with_first(&self, metric: &str, value: f64) -> Self {
         let mut changed = self.clone();
         let mut series = changed.series.iter_mut();
         let one = series.find(|(name, _)| metric_of(name) == metric);
@@ -92,15 +92,16 @@ impl Recording {
         Self { series, clock_rate }
     }
 
-    /// A test for promtool: after half an hour, exactly these alerts fire, whose names begin with `Palisade`.
+    /// Builds a promtool test case with the name `what`: after half an hour, exactly the `alerts` must fire. `alerts`
+    /// is a list of names, separated by spaces and without their prefix `Palisade`.
     fn test(&self, what: &str, alerts: &str) -> Value {
-        // In promtool's tests, time begins at 0.
+        // In promtool's tests, time begins at 0. So `now` is subtracted from the timestamps below.
         #[expect(clippy::disallowed_methods, reason = "Prometheus uses the wall clock")]
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let series = self.series.iter().map(|(name, value)| {
             let (start, step) = match metric_of(name) {
                 "palisade_uptime_seconds" => (*value, 60.0 * self.clock_rate),
-                // Restarted nodes have forgotten their backups, but Prometheus has not.
+                // 0 means that the node knows of no backup, for example after a restart. It must stay 0.
                 "palisade_backup_timestamp_seconds" if *value == 0.0 => (0.0, 0.0),
                 name if name.ends_with("_timestamp_seconds") => (value - now.as_secs_f64(), 0.0),
                 _ => (*value, 0.0),
@@ -135,7 +136,7 @@ async fn evaluate(tests: &[Value], folder: &Path) {
         "evaluation_interval": "1m",
         "tests": tests,
     });
-    // promtool reads YAML, and JSON is YAML.
+    // promtool expects YAML, and JSON is valid YAML.
     std::fs::write(&file, content.to_string()).unwrap();
     promtool("test rules", &file).await;
 }
@@ -160,7 +161,7 @@ async fn alerts_fire_only_for_their_outage() {
             }
         })
         .arguments(arguments)
-        // On a busy machine, leaders would otherwise change before they miss anybody.
+        // With a shorter timeout, a busy machine would change leaders before a leader reports a lost peer.
         .arguments(["--election-timeout-ms", "3000"])
         .start()
         .await;
@@ -185,8 +186,8 @@ async fn alerts_fire_only_for_their_outage() {
 
     back_up(&http, cluster.folder()).await;
     let backup = "palisade_backup_timestamp_seconds";
-    let knows = async || Scrape::of(&http).await.get(backup, &[]) > Some(0.0);
-    until("the node knows of the backup", knows).await;
+    let is_known = async || Scrape::of(&http).await.get(backup, &[]) > Some(0.0);
+    until("the node knows of the backup", is_known).await;
 
     let healthy = Recording::of(&cluster).await;
     let rules = std::fs::read_to_string(RULES).unwrap();
@@ -204,7 +205,7 @@ async fn alerts_fire_only_for_their_outage() {
         clocks(0.992).test("a slow clock", "ClockRate"),
         clocks(1.002).test("clocks within the rules", ""),
         healthy
-            .with_one("palisade_auth_file_hash", 1.0)
+            .with_first("palisade_auth_file_hash", 1.0)
             .test("an old file of tokens", "TokensDiffer"),
         aged("palisade_oldest_lock_seconds", 8.0).test("an old lock", "OldLock"),
         aged("palisade_longest_wait_seconds", 0.1).test("a wait", "LongWait"),
@@ -222,19 +223,19 @@ async fn alerts_fire_only_for_their_outage() {
     tests.push(held_back.test("a hold-back", "LocksHeldBack"));
 
     cluster.kill9(cluster.leader().await);
-    let is_missed = |recording: &Recording| {
+    let is_silent = |recording: &Recording| {
         let mut silences = recording.values("raft_peer_acknowledged_seconds");
         silences.any(|silence| silence > 10.0)
     };
-    let one_lost = Recording::when("a new leader misses the old one", &cluster, is_missed).await;
+    let one_lost = Recording::when("the old leader is long silent", &cluster, is_silent).await;
     tests.push(one_lost.test("one node lost", "LocksHeldBack NodeLost"));
 
-    // Only the leader stays, and believes for a moment that it still leads.
+    // Kill all nodes except the leader. For a moment, the leader believes that it still leads.
     cluster.kill9_others(cluster.leader().await);
     let is_zero = |recording: &Recording, metric| recording.values(metric).all(|it| it == 0.0);
     let is_lost = |it: &Recording| is_zero(it, "raft_has_quorum") && is_zero(it, "raft_is_leader");
-    let mut no_quorum = Recording::when("the survivor misses the quorum", &cluster, is_lost).await;
-    // The leader reports its peers until it gives up its term.
+    let mut no_quorum = Recording::when("the survivor has no quorum", &cluster, is_lost).await;
+    // The old leader exports `raft_peer_` metrics until it gives up its term, so remove them from the recording.
     let series = &mut no_quorum.series;
     series.retain(|name, _| !name.starts_with("raft_peer_"));
     let expected = "LocksHeldBack NoQuorum";
@@ -244,7 +245,7 @@ async fn alerts_fire_only_for_their_outage() {
     let follower = cluster.follower().await;
     cluster.kill9_others(follower);
     let is_lost = |recording: &Recording| is_zero(recording, "raft_has_quorum");
-    let follower_is_left = Recording::when("a follower misses the quorum", &cluster, is_lost).await;
+    let follower_is_left = Recording::when("a follower has no quorum", &cluster, is_lost).await;
     tests.push(follower_is_left.test("only a follower is left", expected));
 
     cluster.kill9_all();
@@ -266,12 +267,12 @@ async fn alert_fires_for_nodes_that_wait_for_peers() {
     cluster.kill9(0);
 }
 
-/// The names of all metrics that a text of PromQL uses.
+/// Returns the names of all Palisade and Raft metrics that occur in `text`.
 fn metrics_in(text: &str) -> Vec<&str> {
     let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     let words = text.split(|letter| !is_name(letter));
-    let of_ours = |word: &&str| word.starts_with("raft_") || word.starts_with("palisade_");
-    words.filter(of_ours).collect()
+    let is_metric = |word: &&str| word.starts_with("raft_") || word.starts_with("palisade_");
+    words.filter(is_metric).collect()
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! With missing nodes, requests succeed, fail or have an unknown outcome, and the answer is always true.
+//! Tests requests while nodes are missing. The answer must report the true outcome: success, failure, or unknown.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -53,8 +53,7 @@ async fn leader_without_a_quorum_answers_unknown() {
     released.release(&http).await.expect(200);
 
     cluster.kill9_others(leader);
-    // The leader has not noticed yet that the others are gone, and still writes requests to its
-    // log.
+    // The leader has not noticed yet that the other nodes are gone, and still writes requests to its log.
     let renewal = json!({"lease": acknowledged[0].request.lease()});
     let release = json!({
         "lease": acknowledged[1].request.lease(), "token": acknowledged[1].token,
@@ -111,13 +110,13 @@ async fn leader_without_a_quorum_answers_unknown() {
         assert!(is_free(&http, released.request.lock()).await);
         assert!(is_free(&http, never.lock()).await);
         for (number, granted) in acknowledged.iter().enumerate() {
-            // The release of the second had an unknown outcome.
+            // The release of the second lock had an unknown outcome, so that lock may be free.
             if number != 1 || !is_free(&http, granted.request.lock()).await {
                 granted.assert_held(&http).await;
             }
         }
     }
-    // A repeat resolves the unknown outcome. Either way there is one grant.
+    // Repeating the request resolves its unknown outcome. In both cases, there is exactly one grant.
     let granted = open.granted(&cluster.http((leader + 1) % 3)).await;
     for node in 0..3 {
         granted.assert_held(&cluster.http(node)).await;
@@ -149,7 +148,7 @@ async fn request_forwarded_to_a_hanging_node_is_unknown() {
 #[derive(Debug, Default)]
 struct Answers {
     succeeded: AtomicU64,
-    /// Refused, or with an unknown outcome.
+    /// Counts the requests that were refused or have an unknown outcome.
     failed: AtomicU64,
 }
 

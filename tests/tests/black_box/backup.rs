@@ -16,7 +16,7 @@ pub async fn back_up(http: &Http, folder: &Path) -> PathBuf {
     file
 }
 
-/// Runs `palisaded restore`, which must end with this status, and returns what it says.
+/// Runs `palisaded restore`, which must end with this status, and returns its standard error.
 pub async fn restore(backup: &Path, data: &Path, options: &str, status: i32) -> String {
     let (backup, data) = (backup.display(), data.display());
     let line = format!("restore --backup {backup} --data-dir {data} {options}");
@@ -39,7 +39,8 @@ async fn backup_has_everything_that_was_acknowledged() {
         assert!(told["last"]["index"].as_u64().unwrap() >= newest, "{told}");
         assert!(told["taken_unix_ms"].as_u64().unwrap() > 1_600_000_000_000);
     }
-    // Cron mails what a script prints, and the handbook's discards the output.
+    // Problems must go to standard error: the handbook's backup script discards standard output, and cron mails the
+    // rest.
     let [damaged, new] = ["damaged", "new"].map(|name| folder.path().join(name));
     let mut flipped = std::fs::read(folder.path().join("palisade.backup")).unwrap();
     let middle = flipped.len() / 2;

@@ -1,5 +1,5 @@
-//! Invalid requests are rejected by name. The connection stays usable and the state does not change. `Cluster` checks
-//! that no node panics. `lock-api` tests what each body must look like.
+//! Tests invalid requests. The error must name what is wrong, the connection must stay usable, and the state must not
+//! change. `Cluster` checks that no node panics. `lock-api` tests what each body must look like.
 
 use serde_json::Value;
 use tests::raw::{RawConnection, RawReply, get, post, post_json};
@@ -17,8 +17,8 @@ const ROUTES: [&str; 6] = [
     "/v1/leases/revoke",
 ];
 
-/// A state that invalid requests must not change, and a connection that must survive all of them.
-struct Tried {
+/// A cluster whose state invalid requests must not change, and a connection that must survive these requests.
+struct Fixture {
     cluster: tests::PooledCluster,
     connection: RawConnection,
     lease: String,
@@ -26,7 +26,7 @@ struct Tried {
     before: [Vec<Value>; 2],
 }
 
-impl Tried {
+impl Fixture {
     async fn start() -> Self {
         let cluster = Cluster::pooled().await;
         let held = Acquire::new("held").granted(&cluster.http(0)).await;
@@ -77,7 +77,7 @@ impl Tried {
     }
 }
 
-/// Route, body, and the field that is wrong. `LEASE` is one that holds a lock.
+/// Route, body, and the field that is wrong. `LEASE` stands for the secret of a lease that holds a lock.
 const WRONG_FIELDS: [(&str, &str, &str); 35] = [
     ("acquire", r#"{}"#, "lock"),
     ("acquire", r#"{"lock":""}"#, "lock"),
@@ -126,7 +126,7 @@ const WRONG_FIELDS: [(&str, &str, &str); 35] = [
 
 #[tokio::test]
 async fn fields_are_refused_by_name() {
-    let mut tried = Tried::start().await;
+    let mut tried = Fixture::start().await;
     let (long, many) = ("v".repeat(4097), ["1"; 1025].join(","));
     for (route, body, field) in WRONG_FIELDS {
         let body = body.replace("LEASE", &tried.lease);
@@ -162,10 +162,10 @@ async fn routes_accept_the_largest_valid_numbers() {
 
 #[tokio::test]
 async fn routes_refuse_bodies_that_are_no_json() {
-    let mut tried = Tried::start().await;
+    let mut tried = Fixture::start().await;
     for path in ROUTES {
         for body in [&b""[..], b"{\"lock\":", b"[]", b"\xff\xfe\x00"] {
-            // The error names a field only if the text is complete up to it.
+            // The error names a field only if the JSON is complete up to that field.
             let reply = tried.call(&post_json(path, body), path).await;
             let text = String::from_utf8_lossy(&reply.body);
             assert_eq!(reply.status, 400, "{path} {body:?}: {text}");
@@ -180,7 +180,7 @@ async fn routes_refuse_bodies_that_are_no_json() {
         let request = post(path, &headers, b"\x1f\x8b\x08");
         let code = "unsupported_media_type";
         tried.refused(&request, 415, code, None).await;
-        // This is JSON: only the body is wrong.
+        // This content type is accepted as JSON, so only the body is wrong.
         let json = "Content-Type: Application/JSON; charset=utf-8\r\n";
         let reply = tried.call(&post(path, json, b"["), path).await;
         assert_eq!(reply.status, 400);
@@ -188,7 +188,7 @@ async fn routes_refuse_bodies_that_are_no_json() {
     tried.assert_unchanged().await;
 }
 
-/// The same bytes in chunks, without a content length.
+/// Builds a POST request that sends `body` in chunks, without a content length.
 fn chunked(path: &str, body: &[u8]) -> Vec<u8> {
     let head =
         format!("POST {path} HTTP/1.1\r\nhost: a\r\n{JSON}transfer-encoding: chunked\r\n\r\n");
@@ -204,7 +204,7 @@ fn chunked(path: &str, body: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn refused_large_body_leaves_the_connection_usable() {
-    let mut tried = Tried::start().await;
+    let mut tried = Fixture::start().await;
     let path = "/v1/acquire";
     let mut large = b"{\"lock\":\"".to_vec();
     large.resize(10_000_000, b'a');
@@ -224,7 +224,7 @@ async fn refused_large_body_leaves_the_connection_usable() {
 
 #[tokio::test]
 async fn queries_are_refused_by_parameter() {
-    let mut tried = Tried::start().await;
+    let mut tried = Fixture::start().await;
     let long = "a".repeat(513);
     for (query, field) in [
         ("locks?name=LONG", "name"),
@@ -263,7 +263,7 @@ async fn queries_are_refused_by_parameter() {
 
 #[tokio::test]
 async fn headers_are_refused_by_name() {
-    let mut tried = Tried::start().await;
+    let mut tried = Fixture::start().await;
     let timeouts = ["0", "-1", "60001", "1.5", "", "99999999999999999999", "é"];
     let positions = ["x", "5", ".5", "-1.0", "", "99999999999999999999.0", "é"];
     for (name, values) in [
@@ -284,7 +284,7 @@ async fn headers_are_refused_by_name() {
 
 #[tokio::test]
 async fn unknown_paths_and_methods_are_refused() {
-    let mut tried = Tried::start().await;
+    let mut tried = Fixture::start().await;
     let body = b"{\"lock\":\"new\"}";
     for path in ["/", "/v1/acquire/", "/v2/acquire", "/v1/locks/held"] {
         for request in [get(path, ""), post_json(path, body)] {
@@ -311,7 +311,7 @@ async fn unknown_paths_and_methods_are_refused() {
 
 #[tokio::test]
 async fn malformed_http_affects_only_its_own_connection() {
-    let tried = Tried::start().await;
+    let tried = Fixture::start().await;
     let head = format!("POST /v1/acquire HTTP/1.1\r\nhost: a\r\n{JSON}");
     let garbage = [
         "\u{16}\u{3}\u{1}\u{2}\0\u{1}\0".to_owned(),

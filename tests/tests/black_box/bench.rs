@@ -49,7 +49,7 @@ async fn bench_prints_its_results_after_ctrl_c() {
     let bench = cluster.palisade(line).spawn().unwrap();
     let all_hold = async || cluster.http(0).list("locks").await.len() == 3;
     until("all clients hold their locks", all_hold).await;
-    // Some of their reads are counted.
+    // Give the clients time for some reads, so that the results count them.
     sleep(Duration::from_millis(200)).await;
     tests::send_signal(bench.id().unwrap(), Signal::SIGINT);
     let output = timeout(PATIENCE, bench.wait_with_output()).await;

@@ -1,4 +1,4 @@
-//! Bootstrap of a cluster, and what prevents a second one in its place.
+//! Tests the bootstrap of a cluster, and the checks that prevent a second cluster from replacing the first.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -150,7 +150,7 @@ async fn nodes_that_all_lost_their_data_wait_for_a_restored_backup() {
     cluster.wipe(1);
     restore(&backup, &cluster.files(1).data, "--hold-ms 0", 0).await;
     cluster.restart(1);
-    // The others join by themselves.
+    // The other nodes join the restored node by themselves.
     cluster.wait_ready().await;
     let next = Acquire::new("job").granted(&cluster.http(0)).await;
     assert!(next.token > held.token);
@@ -165,7 +165,7 @@ async fn restored_backup_makes_no_second_cluster() {
     cluster.wipe(0);
     restore(&backup, &cluster.files(0).data, "--hold-ms 0", 0).await;
     cluster.restart_and_wait(0).await;
-    // Somebody has forgotten to delete the data of the others, which are the old cluster.
+    // The operator has forgotten to delete the data of the other two nodes, so they still form the old cluster.
     cluster.restart(1);
     cluster.restart(2);
     for _ in 0..2 {
@@ -224,7 +224,7 @@ async fn node_that_may_not_bootstrap_says_what_to_do() {
     let own = "serve --listen-peer 127.0.0.1:0 --advertise-peer 127.0.0.1:1";
     let not_alone = "cluster of this node alone";
     for (options, status, words) in [
-        // Otherwise each machine would have a cluster of its own, and all could hold the same lock.
+        // `init` refuses peers. Otherwise each machine would have its own cluster, and each could grant the same lock.
         ("init --initial-peers 127.0.0.1:1,127.0.0.2:1", 2, not_alone),
         ("init --join 127.0.0.1:1,127.0.0.2:1", 2, not_alone),
         (own, 1, "mount its disk or restore a backup"),

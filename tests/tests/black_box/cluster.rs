@@ -119,7 +119,7 @@ async fn node_serves_stale_reads_while_the_others_hang() {
         assert_eq!(members(&view).len(), 3, "{view}");
         assert!(member_of(&view, 0)["reported_ms_ago"].is_u64(), "{view}");
     }
-    // A request that waits for the other nodes takes this long.
+    // Each request would take 350 ms if it waited for the other nodes.
     assert!(began.elapsed() < REQUESTS * Duration::from_millis(350));
     until("the others are unreachable", async || {
         let view = http.cluster().await;
@@ -184,7 +184,7 @@ async fn min_position_makes_own_writes_visible_on_any_node() {
     reply.expect_problem(503, "no_leader");
 }
 
-/// The position of an answer, which its header repeats.
+/// Returns the position in the body of an answer, and checks that the header has the same position.
 fn position_of(reply: &tests::Reply) -> lock_api::Position {
     let header = reply.header(lock_api::POSITION_HEADER);
     assert_eq!(reply.body["position"].as_str(), header, "{}", reply.body);

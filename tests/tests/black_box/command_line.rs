@@ -1,5 +1,5 @@
-//! `palisade` against real clusters. What it does without one, and how it ends the command of a lost lock, is tested in
-//! `lock-service/cli/tests`.
+//! Tests `palisade` against real clusters. `lock-service/cli/tests` tests what it does without a cluster, and how it
+//! stops a command whose lock is lost.
 
 use std::process::Stdio;
 
@@ -62,7 +62,7 @@ async fn held_locks_are_listed_checked_watched_and_released_by_force() {
     assert!(ended.contains("free now"), "{ended}");
     assert_eq!(status_of(holder).await, Some(70));
 
-    // Since the watch reported its start, no event is missing.
+    // The watch had reported its start before the lock was acquired, so it misses no event.
     let mut types = Vec::new();
     while types.last().is_none_or(|last| last != "forced") {
         let line = timeout(PATIENCE, events.next_line()).await;
@@ -119,7 +119,7 @@ async fn minimum_hold_runs_a_job_on_one_machine() {
     assert!(said.contains("--at-least"), "{said}");
 }
 
-/// Waits until the lease that holds the job is renewed. Until then the node may fail to answer.
+/// Waits until the lease that holds the lock `job` is renewed. Until then, the node may fail to answer.
 async fn wait_until_renewed(http: &Http) {
     let mut before = u64::MAX;
     eventually("the lease is renewed", async || {
@@ -133,7 +133,7 @@ async fn wait_until_renewed(http: &Http) {
     .await;
 }
 
-/// Each node in turn, the leader first, so the one that palisade talks to is among them.
+/// Kills each node in turn, the leader first. So the test also kills the node that `palisade` talks to.
 #[tokio::test]
 async fn lock_command_survives_the_loss_of_each_node() {
     let mut cluster = Cluster::start().await;
@@ -145,7 +145,7 @@ async fn lock_command_survives_the_loss_of_each_node() {
         wait_until_renewed(&cluster.http((node + 1) % 3)).await;
         cluster.restart_all_and_wait().await;
     }
-    // `cat` ends with its input, unless palisade has ended it before.
+    // `cat` ends when its input closes, unless `palisade` has already stopped it.
     drop(palisade.stdin.take());
     assert_eq!(status_of(palisade).await, Some(0));
 }

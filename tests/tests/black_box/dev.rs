@@ -22,7 +22,7 @@ fn ports(http_port: u16, peer_port: u16) -> String {
     format!("--http-port {http_port} --peer-port {peer_port} --redis-port {redis_port}")
 }
 
-/// Runs `palisaded dev`, which must end with this status, and returns its output.
+/// Runs `palisaded dev`, which must end with this status, and returns its standard error.
 async fn refused(data: &Path, options: &str, status: i32) -> String {
     let (_, said) = run_to_end(&mut dev(data, options), status).await;
     said
@@ -126,7 +126,7 @@ async fn dev_continues_without_a_node_that_ended() {
 #[tokio::test]
 async fn dev_names_a_node_that_cannot_start() {
     let folder = tempfile::tempdir().unwrap();
-    // A data directory that holds something else is refused.
+    // A node refuses a data directory that contains unknown files.
     std::fs::create_dir(folder.path().join("n2")).unwrap();
     std::fs::write(folder.path().join("n2/diary"), "").unwrap();
     let mut dev = Dev::launch(folder.path(), free_in_a_row(3), free_in_a_row(3)).await;

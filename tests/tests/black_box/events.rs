@@ -13,7 +13,7 @@ fn assert_in_order(events: &[SentEvent]) {
 }
 
 /// Acquires and releases a lock, which makes two events.
-async fn once(cluster: &Cluster, node: usize, lock: &str) {
+async fn lock_once(cluster: &Cluster, node: usize, lock: &str) {
     let granted = Acquire::new(lock).granted(&cluster.http(node)).await;
     granted.release(&cluster.http(node)).await.expect(200);
 }
@@ -72,7 +72,7 @@ async fn watch_resumes_on_any_node_after_its_last_event() {
     let start = whole.next().await.unwrap();
     assert_eq!(start.name, "heartbeat");
     for round in 0..20 {
-        once(&cluster, round % 3, "job").await;
+        lock_once(&cluster, round % 3, "job").await;
     }
     let whole = whole.take(40).await;
     let mut id = start.id;
@@ -84,7 +84,7 @@ async fn watch_resumes_on_any_node_after_its_last_event() {
         pieces.extend(piece);
     }
     assert_eq!(pieces, whole);
-    // The query also sets the position, and the header takes precedence.
+    // The query parameter `after` also sets the position. If both are given, the header takes precedence.
     let tenth = whole[9].data["position"].as_str().unwrap();
     let after = format!("lock=job&after={tenth}");
     let mut stream = watch(&cluster, 1, &after).await;
@@ -103,18 +103,18 @@ async fn watch_resumes_on_a_node_with_a_new_snapshot() {
     let away = cluster.follower().await;
     let mut whole = watch(&cluster, leader, "prefix=").await;
     let start = whole.next().await.unwrap().id;
-    once(&cluster, leader, "job").await;
-    // The others are not held up by a node that hangs.
+    lock_once(&cluster, leader, "job").await;
+    // A paused node does not delay the other nodes.
     cluster.stop(away);
     for round in 0..ROUNDS {
-        once(&cluster, leader, &format!("job-{}", round % 3)).await;
+        lock_once(&cluster, leader, &format!("job-{}", round % 3)).await;
     }
     let is_purged = async || cluster.member(leader).await["purged_index"].as_u64() > Some(100);
     until("the log behind the snapshot is gone", is_purged).await;
     cluster.cont(away);
     cluster.wait_ready().await;
     let mut resumed = resume(&cluster, away, "prefix=", start.as_deref()).await;
-    once(&cluster, leader, "job").await;
+    lock_once(&cluster, leader, "job").await;
     let all = 2 * (ROUNDS + 2);
     let whole = whole.take(all).await;
     assert_eq!(resumed.take(all).await, whole);
@@ -129,7 +129,7 @@ async fn watch_names_the_oldest_position() {
     let settings = http.post("/v1/cluster/settings", &body).await.expect(200);
     assert_eq!(settings["settings"]["events_max"], 10);
     for round in 0..15 {
-        once(&cluster, round % 3, "job").await;
+        lock_once(&cluster, round % 3, "job").await;
     }
     let reply = http.watch("lock=job&after=1.0", None).await.unwrap_err();
     let problem = reply.expect_problem(410, "position_gone");

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 /// Cluster time has whole milliseconds, and several timestamps are rounded.
 const ROUNDING_MS: u64 = 5;
 
-/// Asks one of the nodes after the other for the grant, in the background. Returns once the request is in the queue.
+/// Sends the request to one node after the other, in the background. Returns once `other` shows it in the queue.
 async fn queue_up(request: &Acquire, nodes: Vec<Http>, other: &Http) -> JoinHandle<Granted> {
     let asking = request.clone();
     let waiting = tokio::spawn(async move { asking.granted_by_any(&nodes).await });
@@ -26,7 +26,7 @@ async fn waiters_are_granted_once_when_the_leader_dies() {
         let leader = cluster.leader().await;
         let [through, other] = others(leader).map(|node| cluster.http(node));
         let held = Acquire::new("job").granted(&through).await;
-        // One waits in a single request, the other polls.
+        // The first waiter waits in a single request. The second waiter polls.
         let parked = Acquire::new("job").wait_ms(120_000);
         let parked_waits = parked.spawn(&through);
         parked.seen_queued(&other).await;
@@ -117,7 +117,7 @@ async fn everything_is_as_it_was_after_kill9_of_all_nodes() {
     }
 }
 
-/// The remaining time of a lease at some instant between two known ones.
+/// The remaining time of a lease, read at some moment between `not_before` and `not_after`.
 #[derive(Clone, Copy, Debug)]
 struct Remaining {
     not_before: Instant,
@@ -140,7 +140,7 @@ impl Remaining {
         }
     }
 
-    /// Checks the remaining time after `self` if at most `counted` passed in cluster time.
+    /// Checks that the remaining time has not grown from `self` to `later`, and has shrunk by at most `counted`.
     fn assert_right_before(&self, later: &Self, counted: Duration) {
         let counted_ms = u64::try_from(counted.as_millis()).unwrap() + ROUNDING_MS;
         assert!(
@@ -174,14 +174,15 @@ async fn remaining_time_neither_shrinks_nor_comes_back_over_failovers() {
     until("cluster time advances", advances).await;
 }
 
-/// Short, because outages must outlast it; long enough for a renewal after a restart on a busy machine.
+/// This TTL is short, because each outage must last longer. It still allows a renewal after a restart on a busy
+/// machine.
 const OUTAGE_TTL_MS: u64 = 6_000;
 
 #[tokio::test]
 async fn time_during_which_nothing_can_be_written_does_not_count() {
     let mut cluster = Cluster::start().await;
     let clients = cluster.clients(0..3);
-    // A leader counts a second without a commit, and no more.
+    // While a leader cannot commit, it advances cluster time by at most one second.
     for (outage, counted_ms) in [
         ("all are down", 0),
         ("no quorum", 1_000),
@@ -197,7 +198,7 @@ async fn time_during_which_nothing_can_be_written_does_not_count() {
             "no quorum" => cluster.kill9_others(leader),
             _ => {
                 cluster.stop_others(leader);
-                // The leader writes an entry twice a second, so one is on its way when it stops.
+                // The leader writes an entry twice a second, so an entry is uncommitted when the leader is paused.
                 sleep(Duration::from_millis(700)).await;
                 cluster.stop(leader);
             }

@@ -1,5 +1,5 @@
-//! The guard of docs/how-it-works/fencing.md in a real PostgreSQL, which the test starts. Skipped where
-//! PostgreSQL's server is not installed (Debian: `apt-get install postgresql`).
+//! Tests the guard of docs/how-it-works/fencing.md in a real PostgreSQL server, which each test starts. The tests are
+//! skipped if the server is not installed (Debian: `apt-get install postgresql`).
 
 use std::fs::{self, DirEntry};
 use std::os::unix::process::CommandExt;
@@ -14,14 +14,14 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
 
 const GUARD: &str = include_str!("../../../docs/recipes/guard.sql");
-/// What the guard raises for a stale token.
+/// The SQLSTATE that the guard raises for a stale fencing token.
 const STALE: &str = "PF001";
 /// The SQLSTATE of a command in a transaction that was aborted.
 const ABORTED: &str = "25P02";
 /// What `psql` prints after each answer.
 const END: &str = "end of the answer";
 
-/// A server of this test's own: no TCP, a socket in its folder, stopped when dropped.
+/// A PostgreSQL server for one test. It listens only on a Unix socket in its folder, and stops when dropped.
 struct Postgres {
     server: Child,
     programs: PathBuf,
@@ -117,7 +117,7 @@ impl Postgres {
 }
 
 impl Session {
-    /// Runs commands and returns what the last one printed; `Err` is the SQLSTATE, or why there is no connection.
+    /// Runs SQL commands and returns the last line of output. `Err` holds the SQLSTATE, or why there is no connection.
     async fn run(&mut self, sql: &str) -> Result<String, String> {
         let script = format!("{sql};\n\\echo {END}\n");
         // If `psql` has ended, it has printed why.
@@ -135,7 +135,7 @@ impl Session {
         Err(last)
     }
 
-    /// Enters the guard.
+    /// Calls the guard with this fencing token.
     async fn pass(&mut self, token: i64) -> Result<String, String> {
         let pass = format!("SELECT palisade_pass('billing', {token})");
         self.run(&pass).await
@@ -189,7 +189,7 @@ async fn guard_rejects_a_smaller_fencing_token() {
     assert_eq!(client.run(READ).await.unwrap(), "90");
 }
 
-/// The control: what happens without a guard, and what the guard makes of the same steps.
+/// Runs the same steps twice: first without the guard, as a control experiment, and then with the guard.
 #[tokio::test]
 async fn guard_must_also_check_reads() {
     let Some(postgres) = Postgres::start().await else {
@@ -197,7 +197,7 @@ async fn guard_must_also_check_reads() {
     };
     let (mut old, mut new) = (postgres.connect(), postgres.connect());
 
-    // Unguarded: both have read 0 when both write 1. One of two increments is lost.
+    // Without the guard, both holders read 0, and then both write 1. One of the two increments is lost.
     for session in [&mut old, &mut new] {
         assert_eq!(session.run(READ).await.unwrap(), "0");
     }
@@ -205,8 +205,8 @@ async fn guard_must_also_check_reads() {
         session.run(&set(1)).await.unwrap();
     }
 
-    // Guarded: the old holder reads and is paused; the new one reads, with its token, before it
-    // writes; from then on the old one's write is refused, even though the new one has written nothing.
+    // With the guard, the old holder reads and is paused. The new holder reads with its higher fencing token. From then
+    // on, the guard refuses the old holder's write, although the new holder has written nothing yet.
     assert_eq!(old.run_guarded(1, READ).await.unwrap(), "1");
     assert_eq!(new.run_guarded(2, READ).await.unwrap(), "1");
     let stale = old.run_guarded(1, &set(2)).await;

@@ -1,5 +1,5 @@
-//! Locks and leases over HTTP: each route passes its fields on to the lock table and tells the outcome, and clients and
-//! nodes that go away leave nothing behind. The rules of locks themselves are tested in the model.
+//! Tests locks and leases over HTTP. Each route must pass its fields to the lock table and report the outcome. Clients
+//! and nodes that disappear must leave nothing behind. The model's tests cover the rules of locks.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use crate::storage_faults::files;
 
-/// Checks these fields of an object, and no others.
+/// Checks that `object` has the fields of `expected`. Ignores its other fields.
 #[track_caller]
 fn assert_fields(object: &Value, expected: &Value) {
     for (field, value) in expected.as_object().unwrap() {
@@ -172,7 +172,7 @@ async fn cancelled_wait_ends_without_the_lock() {
     let waiter = Acquire::new("job").wait_ms(120_000);
     let waiting = waiter.spawn(&two);
     waiter.seen_queued(&two).await;
-    // This request comes after its own cancel.
+    // The request `late` arrives after it was cancelled.
     let late = Acquire::new("free").wait_ms(120_000);
     for (request, result) in [
         (&waiter, "cancelled"),
@@ -207,7 +207,7 @@ async fn permits_and_delays_reach_the_lock_table() {
 
     let by_id = json!({"lease_id": held.request.lease_id()});
     let revoked = two.post(path::REVOKE_LEASE, &by_id).await.expect(200);
-    // The rest of the TTL, and the delay.
+    // The lock is blocked for the rest of the TTL plus the lock delay.
     let held_back_ms = revoked["held_back_ms"].as_u64().unwrap();
     assert!((60_001..=65_000).contains(&held_back_ms), "{revoked}");
     let refused = two_of(3).send(&three).await;
@@ -218,7 +218,7 @@ async fn permits_and_delays_reach_the_lock_table() {
     two_of(3).granted(&two).await;
 }
 
-/// Only the node's own timer writes an entry here.
+/// No client writes while the lease runs out, so only the node's own timer can expire it.
 #[tokio::test]
 async fn lock_of_a_silent_holder_is_free_after_its_ttl() {
     let cluster = Cluster::pooled().await;
@@ -234,7 +234,7 @@ async fn lock_of_a_silent_holder_is_free_after_its_ttl() {
     assert!(problem.contains("expired"), "{problem}");
 }
 
-/// For 36 KB of secrets, the response would have 100 MB.
+/// Without this limit, a request with 36 KB of lease secrets would get a response of 100 MB.
 #[tokio::test]
 async fn renewals_with_too_many_locks_for_one_response_are_refused() {
     let cluster = Cluster::pooled().await;
@@ -254,7 +254,7 @@ async fn renewals_with_too_many_locks_for_one_response_are_refused() {
 }
 
 /// Sends an acquire on a connection of its own and does not read the answer.
-async fn send_unheard(cluster: &Cluster, node: usize, body: &Value) -> RawConnection {
+async fn send_and_hold(cluster: &Cluster, node: usize, body: &Value) -> RawConnection {
     let connection = RawConnection::open(cluster.http_address(node)).await;
     let mut connection = connection.unwrap();
     let request = post_json(path::ACQUIRE, body.to_string().as_bytes());
@@ -262,7 +262,7 @@ async fn send_unheard(cluster: &Cluster, node: usize, body: &Value) -> RawConnec
     connection
 }
 
-/// Waits until so many requests wait for the job, and returns their leases.
+/// Waits until exactly `count` requests wait for the lock `job`, and returns their lease ids.
 async fn wait_until_queued(http: &Http, count: usize) -> Vec<String> {
     eventually("the queue has changed", async || {
         let queue = queue(&http.lock("job").await);
@@ -277,17 +277,17 @@ async fn wait_without_ids_ends_with_its_connection() {
     let http = cluster.http(0);
     let held = Acquire::new("job").granted(&http).await;
     let named = Acquire::new("job").wait_ms(120_000);
-    let connection = send_unheard(&cluster, 1, named.body()).await;
+    let connection = send_and_hold(&cluster, 1, named.body()).await;
     named.seen_queued(&http).await;
     drop(connection);
-    // Once the node has noticed the loss of a later connection, it has also noticed this one.
+    // When the node has noticed that a later connection closed, it has also noticed that the connection above closed.
     for mut body in [
         json!({}),
         json!({"lease": new_secret()}),
         json!({"request_id": "mine"}),
     ] {
         (body["lock"], body["wait_ms"]) = (json!("job"), json!(120_000));
-        let connection = send_unheard(&cluster, 1, &body).await;
+        let connection = send_and_hold(&cluster, 1, &body).await;
         wait_until_queued(&http, 2).await;
         drop(connection);
         assert_eq!(wait_until_queued(&http, 1).await, [named.lease_id()]);
@@ -316,13 +316,12 @@ async fn dead_waiters_do_not_delay_the_next() {
     let mut connections = Vec::new();
     for number in 0..DEAD {
         let waiter = Acquire::new("job").wait_ms(600_000);
-        connections.push(send_unheard(&cluster, number % 3, waiter.body()).await);
+        connections.push(send_and_hold(&cluster, number % 3, waiter.body()).await);
     }
     wait_until_queued(&one, DEAD).await;
     let alive = Acquire::new("job").wait_ms(600_000).queue_up(&two).await;
     drop(connections);
-    // The test does not wait until the nodes notice the dead clients. So one of them may be granted
-    // the lock.
+    // The test does not wait until the nodes notice the dead clients, so a dead client may get the lock.
     held.release(&one).await.expect(200);
     let released = Instant::now();
     let next = alive.await.unwrap();
@@ -347,13 +346,13 @@ async fn clients_that_leave_a_dead_node_have_their_old_places() {
     let waiters = [(); DEAD].map(|()| Acquire::new("job").wait_ms(600_000));
     let mut connections = Vec::new();
     for waiter in &waiters {
-        connections.push(send_unheard(&cluster, lost, waiter.body()).await);
+        connections.push(send_and_hold(&cluster, lost, waiter.body()).await);
     }
     wait_until_queued(&one, DEAD).await;
     let next = Acquire::new("job").wait_ms(600_000).queue_up(&one).await;
     cluster.kill9(lost);
     wait_until_away(&one, DEAD).await;
-    // All but one stay away, and do not delay the others.
+    // One client returns. The other clients stay away, and must not delay the clients that still wait.
     let back = waiters[DEAD / 2].queue_up(&two).await;
     wait_until_away(&one, DEAD - 1).await;
     held.release(&two).await.expect(200);
@@ -367,10 +366,10 @@ async fn clients_that_leave_a_dead_node_have_their_old_places() {
 async fn client_that_dies_before_its_grant_leaves_no_lock() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
-    // Without the others, nothing is granted.
+    // While the other nodes are paused, nothing is granted.
     cluster.stop_others(leader);
     let dead = Acquire::new("job").wait_ms(600_000);
-    let connection = send_unheard(&cluster, leader, dead.body()).await;
+    let connection = send_and_hold(&cluster, leader, dead.body()).await;
     sleep(Duration::from_millis(300)).await;
     drop(connection);
     sleep(Duration::from_millis(100)).await;
@@ -420,12 +419,12 @@ async fn dead_clients_leave_the_queue() {
     let http = cluster.http(0);
     let held = Acquire::new("job").granted(&http).await;
     let dead = Acquire::new("job").wait_ms(600_000);
-    let connection = send_unheard(&cluster, 0, dead.body()).await;
+    let connection = send_and_hold(&cluster, 0, dead.body()).await;
     dead.seen_queued(&http).await;
     drop(connection);
-    // The node of this request dies, and nobody else knows its ids.
+    // The node that receives this request will die, and only that node knows the request's ids.
     let unnamed = json!({"lock": "job", "wait_ms": 600_000});
-    let _connection = send_unheard(&cluster, 2, &unnamed).await;
+    let _connection = send_and_hold(&cluster, 2, &unnamed).await;
     wait_until_queued(&http, 2).await;
     let alive = Acquire::new("job").wait_ms(600_000);
     let alive = alive.queue_up(&cluster.http(1)).await;

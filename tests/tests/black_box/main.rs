@@ -1,5 +1,5 @@
-//! Tests of the built programs: clusters of `palisaded` on loopback, `palisade`, and programs that use the
-//! Rust client. One module for each subject, in one binary, which links once.
+//! Tests the built programs: clusters of `palisaded` on loopback, `palisade`, and programs that use the Rust client.
+//! Each subject has a module. All modules are in one test binary, so that the linker runs only once.
 
 #![cfg(test)]
 

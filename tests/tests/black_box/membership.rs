@@ -50,7 +50,7 @@ async fn post(http: &Http, what: &str, body: Value) -> Reply {
     http.post(&format!("/v1/cluster/{what}"), &body).await
 }
 
-/// A change that must be refused like this. Returns why.
+/// Sends a membership change that must be refused with this status and code. Returns the reason.
 async fn refused(http: &Http, what: &str, body: Value, status: u16, code: &str) -> String {
     let problem = post(http, what, body).await.expect_problem(status, code);
     problem["detail"].to_string()
@@ -106,9 +106,9 @@ async fn removed_node_stops_with_advice_when_it_returns() {
     let (http, peer) = (cluster.http_address(dead), cluster.peer_address(dead));
     cluster.kill9(dead);
 
-    // The same machine with an empty disk.
+    // Start a node with the dead node's addresses and an empty disk.
     let wiped = cluster.join_at(http, peer, &[]);
-    // Repeated, because a process can abort if it ends while it closes its database.
+    // Try several times, because a process can abort if it ends while it closes its database.
     for _ in 0..10 {
         let advice = ["peer address", &dead_id, "remove that member first"];
         cluster.wait_failure(wiped, &advice).await;
@@ -127,7 +127,7 @@ async fn removed_node_stops_with_advice_when_it_returns() {
 
     // The dead node comes back with its old data, in a term that it does not know.
     change(&cluster.http(new), "transfer", json!({})).await;
-    // Afterwards, the node remembers the removal.
+    // At the second restart, the node itself remembers that it was removed.
     for words in [
         "it was removed from cluster",
         "was removed from its cluster",
@@ -136,7 +136,7 @@ async fn removed_node_stops_with_advice_when_it_returns() {
         cluster.wait_failure(dead, &[words]).await;
     }
     wait_until_voters(&cluster.http(new), &voters).await;
-    // With its disk empty, it can join as a new member.
+    // The node with the empty disk can now join as a new member.
     cluster.restart(wiped);
     wait_until_member(&cluster, wiped).await;
 }
@@ -176,7 +176,7 @@ async fn join_can_be_interrupted() {
         for node in others(old_leader) {
             cluster.restart(node);
         }
-        // Until then the old leader still takes itself for the leader.
+        // Until a restarted node is ready, the old leader still believes that it leads.
         cluster.wait_node_ready(others(old_leader)[0]).await;
         old_leader = leave_the_leader_alone(&mut cluster).await;
         cluster.restart(joining);
@@ -305,7 +305,7 @@ async fn interrupted_membership_change_blocks_others() {
         cluster.cont(second);
         cluster.wait_node_ready(second).await;
     }
-    // The leader dies before the change ends, so the next one finds it unfinished.
+    // The leader dies before the change ends, so the next leader finds the change unfinished.
     cluster.kill9(0);
     cluster.cont(second);
     cluster.restart_all_and_wait().await;
@@ -341,7 +341,7 @@ async fn membership_change_that_endangers_the_quorum_is_rejected() {
     refused(&http, "transfer", body, 409, "member_not_ready").await;
     let body = json!({"node_id": alive_id, "if_membership": "9-9"});
     refused(&http, "remove", body, 409, "membership_changed").await;
-    // At once, although the leader has heard the dead voter within the last second.
+    // The removal is refused at once, although the leader has heard from the dead voter within the last second.
     let body = json!({"node_id": alive_id});
     let detail = refused(&http, "remove", body, 409, "change_refused").await;
     assert!(detail.contains("only 1 are alive"), "{detail}");

@@ -1,4 +1,4 @@
-//! Nodes to which the others cannot open connections, although they can open connections themselves.
+//! Tests a node that can open connections to its peers, while its peers cannot open connections to it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,10 +9,10 @@ use serde_json::Value;
 use tests::{Acquire, Cluster, Http, Links, others, until};
 use tokio::task::JoinSet;
 
-/// Connections that get no answer are noticed after 2 s.
+/// The longest allowed time without a grant. A node needs 2 s to notice that a connection gets no answer.
 const LONGEST_GAP: Duration = Duration::from_secs(5);
 
-/// How many connections between nodes are impossible, as `http` shows it.
+/// Counts the connections between nodes that the node at `http` reports as impossible.
 async fn count_blocked(http: &Http) -> usize {
     let view = http.cluster().await;
     let members = view["members"].as_array().unwrap().iter();
@@ -20,7 +20,7 @@ async fn count_blocked(http: &Http) -> usize {
     blocked.sum()
 }
 
-/// Acquires locks through a node until the task is dropped. Returns the longest time without one, in milliseconds.
+/// Spawns a task that acquires locks through a node. The result tracks the longest time between two grants, in ms.
 fn lock_again_and_again(http: Http, tasks: &mut JoinSet<()>) -> Arc<AtomicU64> {
     let longest_ms = Arc::new(AtomicU64::new(0));
     let found = longest_ms.clone();
@@ -40,8 +40,7 @@ fn lock_again_and_again(http: Http, tasks: &mut JoinSet<()>) -> Arc<AtomicU64> {
     longest_ms
 }
 
-/// Blocks all connections to a node for a while. Returns the longest time that each other node
-/// granted nothing.
+/// Blocks all connections to a node for a while. Returns each other node's longest time without a grant.
 async fn shut_out_the_others(cluster: &Cluster, links: &Links, node: usize) -> [Duration; 2] {
     let others = others(node);
     let mut tasks = JoinSet::new();

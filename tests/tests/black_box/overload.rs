@@ -1,4 +1,4 @@
-//! Overload: the excess is rejected at once, holders keep their locks, and memory stays bounded.
+//! Tests overload: excess requests are rejected at once, holders keep their locks, and memory stays bounded.
 //!
 //! Every fsync takes longer by [`SYNC_MS`], and few proposals may be in flight, so that a few clients are enough.
 
@@ -19,17 +19,17 @@ const IN_FLIGHT_BYTES: [&str; 2] = ["--max-in-flight-bytes", "65536"];
 const HOLDERS: usize = 6;
 const TTL_MS: u64 = 4_000;
 const CLIENTS: usize = 60;
-/// So short that most clients give up before their request is applied, and send another. Abandoned requests must
-/// not accumulate.
+/// This timeout is so short that most clients give up before their request is applied, and send a new request.
+/// Abandoned requests must not accumulate.
 const CLIENT_TIMEOUT_MS: u64 = 60;
-/// Between a client's requests. Without it the CPU would be the bottleneck.
+/// The pause between a client's requests. Without it, the CPU would be the bottleneck.
 const PAUSE: Duration = Duration::from_millis(15);
 const VALUE_BYTES: usize = 4_000;
-/// The flood ends when this many times more was offered than accepted, and after this many TTLs.
+/// The flood lasts at least until `EXCESS` times more requests were sent than accepted, and `TTLS` TTLs have passed.
 const EXCESS: u64 = 10;
 const TTLS: u32 = 4;
-/// How much a node's memory may grow, in addition to twice the accepted bytes, which are in the log's tail and in
-/// RocksDB's memtable. Each node is offered more than that.
+/// A node's memory may grow by this much, plus twice the accepted bytes: these bytes are in the log's tail and in
+/// RocksDB's memtable. The flood sends each node more bytes than this sum.
 const GROWTH_LIMIT_KIB: u64 = 32 << 10;
 const LIMIT: Duration = Duration::from_secs(300);
 
@@ -82,7 +82,7 @@ async fn keep(granted: Granted, nodes: Vec<Http>, flood: Arc<Flood>) -> (Granted
                 renewals += 1;
                 tokio::time::sleep(Duration::from_millis(TTL_MS / 3)).await;
             }
-            // Never `overloaded`: a share is kept for renewals.
+            // A renewal is never rejected as `overloaded`, because the node reserves capacity for renewals.
             503 | 504 => assert_ne!(reply.code(), "overloaded", "{}", reply.body),
             status => panic!("a holder's renewal was answered {status}: {}", reply.body),
         }
@@ -180,7 +180,7 @@ async fn overload_ends_no_lease() {
 
 #[tokio::test]
 async fn overloaded_node_says_when_to_retry() {
-    // Nothing is applied without a majority, so two requests fill what one node takes.
+    // Nothing is applied without a majority, so two requests use up the node's limit of proposals in flight.
     let mut cluster = Cluster::builder(3)
         .arguments(["--max-in-flight-proposals", "2"])
         .start()
@@ -201,7 +201,7 @@ async fn overloaded_node_says_when_to_retry() {
     assert_eq!(problem["outcome"], "not_applied");
     cluster.cont_others(leader);
     for reply in waiting {
-        // Any answer will do.
+        // The test accepts any answer.
         reply.await.unwrap();
     }
 }

@@ -16,7 +16,7 @@ struct TlsCluster {
 impl TlsCluster {
     async fn start() -> Self {
         let ca = Authority::create();
-        // One is for a node that joins.
+        // The fourth certificate is for a node that joins.
         let certificates: Vec<_> = (0..4).map(|n| ca.issue(&format!("n{n}"), HERE)).collect();
         let cluster = Cluster::builder(3)
             .customise(move |files, command| {
@@ -47,7 +47,7 @@ impl TlsCluster {
     }
 }
 
-/// Beside the data directory, which must be empty at first.
+/// Returns the paths of a node's certificate files. They are beside the data directory, which must be empty at first.
 fn own_files(data: &std::path::Path) -> NodeCertificate {
     NodeCertificate::below(&data.with_extension("tls"))
 }
@@ -118,7 +118,7 @@ async fn renewed_certificates_show_in_the_metrics() {
         Scrape::of(&http).await.get(metric, &[]).unwrap()
     };
     let before = expiry().await;
-    // Certificates end at whole seconds.
+    // Expiry times are whole seconds, so wait until a new certificate gets a later expiry time.
     sleep(Duration::from_millis(1_100)).await;
     let renewed = tls.ca.issue("renewed", HERE);
     let own = own_files(&tls.cluster.files(0).data);
@@ -141,7 +141,7 @@ async fn peer_ca_can_be_replaced_without_a_restart() {
     let both = folder.path().join("both.crt");
     let texts = [&tls.ca.ca(), &new_ca.ca()].map(|path| std::fs::read(path).unwrap());
     std::fs::write(&both, texts.concat()).unwrap();
-    // Both CAs everywhere, then the new certificates, then the old CA goes.
+    // First all nodes trust both CAs. Then they get the new certificates. Then the old CA is removed.
     for node in 0..3 {
         let own = own_files(&tls.cluster.files(node).data);
         put(&both, &own.ca);
@@ -156,7 +156,7 @@ async fn peer_ca_can_be_replaced_without_a_restart() {
     for (node, renewed) in renewed.iter().enumerate() {
         tls.install(node, renewed);
     }
-    // Forces new connections, to and from nodes that were never restarted.
+    // The restart forces new connections, to and from nodes that were never restarted.
     let node = tls.cluster.follower().await;
     tls.restart(node);
     tls.cluster.wait_node_ready(node).await;

@@ -1,4 +1,4 @@
-//! The port for clients that speak the Redis protocol. `scripts/test-redis-clients` tests real ones.
+//! Tests the Redis port with a minimal client. `scripts/test-redis-clients` tests real Redis clients.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Three nodes, and the first of their ports for Redis.
+/// Starts three nodes with consecutive Redis ports. Returns the cluster and the first of these ports.
 async fn start(builder: ClusterBuilder) -> (Cluster, u16) {
     let first = free_in_a_row(3);
     let builder = builder.customise(move |files, command| {
@@ -69,7 +69,7 @@ impl Client {
         timeout(PATIENCE, read).await.expect("a reply")
     }
 
-    /// Waits until the node closes the connection. Returns what it says before.
+    /// Reads until the node closes the connection, and returns what the node sent.
     async fn rest(&mut self) -> String {
         let mut rest = String::new();
         let end = timeout(PATIENCE, self.0.read_to_string(&mut rest)).await;
@@ -151,7 +151,7 @@ async fn set_gets_the_lock_again_after_a_timeout() {
     tokio::time::sleep(Duration::from_millis(800)).await;
     cluster.cont_others(0);
     assert_eq!(again.reply().await, "+OK");
-    // This command was answered, so nobody else gets the lock.
+    // The `SET` was answered, so the same `SET` from another client does not get the lock.
     for node in 0..3 {
         let mut other = Client::connect(port, node).await;
         assert_eq!(other.run(take).await, "$-1");
@@ -177,8 +177,7 @@ async fn set_without_timeout_lasts_until_a_force_release() {
     let forced = http.post("/v1/locks/force-release", &body).await;
     assert_eq!(forced.expect(200)["held_back_ms"], 0);
     assert_eq!(client.run("SET job next NX PX 1").await, "+OK");
-    // Clients of Redis often let locks expire on purpose, so the alert for expired locks does not
-    // count theirs.
+    // Redis clients often let locks expire on purpose, so the alert for expired locks does not count their locks.
     until("it expires", async || {
         let scrape = Scrape::of(&http).await;
         let expired = |labels| scrape.get("palisade_lost_locks_total", labels);

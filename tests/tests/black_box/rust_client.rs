@@ -28,7 +28,7 @@ async fn acquire_takes_no_lock_from_another_guard() {
         let refused = request.acquire().await.unwrap_err();
         assert_eq!(refused.code(), Some(&ErrorCode::AlreadyHeld));
     }
-    // The guard keeps the session's lease.
+    // The guard keeps the session's lease alive after the session is dropped.
     drop(session);
 
     let candidate = client.election("leader".parse().unwrap());

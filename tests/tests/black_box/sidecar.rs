@@ -18,10 +18,10 @@ use tokio::process::{Child, Command};
 
 const TTL: Duration = Duration::from_secs(4);
 const TTL_OPTIONS: [&str; 4] = ["--ttl", "4s", "--stop-time", "500ms"];
-/// The promised time to the next leader after the TTL, or after a resignation.
+/// The promised maximum time until a new leader is elected, after the TTL has passed or the leader has resigned.
 const PROMISED: Duration = Duration::from_secs(1);
 
-/// A sidecar that runs. Dropping it kills it.
+/// A running sidecar process, which is killed when this value is dropped.
 struct Sidecar {
     child: Child,
     http: Http,
@@ -47,7 +47,7 @@ impl Sidecar {
         let first = first.expect("it says where").unwrap().expect("a line");
         let (_, base) = first.split_once("serving ").expect("an address");
         let http = Http::new(base);
-        // Without a reader the sidecar would block.
+        // Keep reading the sidecar's standard error, or the sidecar would block when it writes.
         let id = id.to_owned();
         let said = Arc::new(Mutex::new(String::new()));
         let heard = Arc::clone(&said);
@@ -83,14 +83,14 @@ impl Sidecar {
     }
 }
 
-/// The process that the sidecar represents.
+/// Starts a process that plays the sidecar's app.
 fn app() -> Child {
     let mut app = Command::new("sleep");
     app.arg("600").kill_on_drop(true).spawn().unwrap()
 }
 
 /// Starts a leader and a second candidate, which waits.
-async fn pair(cluster: &Cluster, options: &[&str]) -> (Sidecar, Sidecar) {
+async fn start_pair(cluster: &Cluster, options: &[&str]) -> (Sidecar, Sidecar) {
     let leader = Sidecar::start(cluster, "one", options).await;
     leader.wait_to_lead().await;
     (leader, waiter(cluster).await)
@@ -128,7 +128,7 @@ async fn mark(cluster: &Cluster) {
     Acquire::new("e-mark").granted(&cluster.http(0)).await;
 }
 
-/// How long after the mark the current leadership was granted. Both ages come from one listing, which is consistent.
+/// Returns the time from [`mark`] to the grant of the current leadership. One consistent listing gives both ages.
 async fn granted_after_mark(cluster: &Cluster) -> Duration {
     let locks = cluster.http(0).list("locks").await;
     let age = |name: &str| {
@@ -142,7 +142,7 @@ async fn granted_after_mark(cluster: &Cluster) -> Duration {
 #[tokio::test]
 async fn sidecars_name_the_same_leader() {
     let cluster = Cluster::pooled().await;
-    let (one, two) = pair(&cluster, &["--value", "10.0.0.1:80"]).await;
+    let (one, two) = start_pair(&cluster, &["--value", "10.0.0.1:80"]).await;
     for sidecar in [&one, &two] {
         let name = sidecar.http.get("/").await.expect(200);
         assert_eq!(name, json!({"name": "one"}), "like leader-elector");
@@ -168,7 +168,7 @@ async fn sidecar_leads_a_ttl_after_the_leader_was_killed() {
     let cluster = Cluster::pooled().await;
     let mut app = app();
     let pid = app.id().unwrap().to_string();
-    let (mut one, two) = pair(&cluster, &["--pid", &pid]).await;
+    let (mut one, two) = start_pair(&cluster, &["--pid", &pid]).await;
     let older = one.wait_to_lead().await["token"].as_u64();
     mark(&cluster).await;
     one.child.start_kill().unwrap();
@@ -191,7 +191,7 @@ async fn sidecar_hands_over_at_sigterm() {
     let leader = file("leader");
     let commands = ["--on-elected", &elected, "--on-lost", &lost];
     let options = [&commands[..], &["--leader-file", &leader]].concat();
-    let (mut one, two) = pair(&cluster, &options).await;
+    let (mut one, two) = start_pair(&cluster, &options).await;
     let token = one.wait_to_lead().await["token"].to_string();
     let read = |name: &str| std::fs::read_to_string(file(name)).ok();
     eventually("--on-elected has run, and the file is there", async || {
@@ -213,19 +213,19 @@ async fn sidecar_hands_over_at_sigterm() {
 #[tokio::test]
 async fn sidecar_keeps_leading_if_the_raft_leader_is_killed() {
     let mut cluster = Cluster::start().await;
-    let (one, two) = pair(&cluster, &[]).await;
+    let (one, two) = start_pair(&cluster, &[]).await;
     let token = one.wait_to_lead().await["token"].clone();
     let old = cluster.leader().await;
     cluster.kill9(old);
     let left = others(old);
-    let looks = async {
+    let keeps_leading = async {
         loop {
             assert!(one.leads().await, "it must not lose its leadership");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::select! {
-        () = looks => {}
+        () = keeps_leading => {}
         _ = cluster.leader_among(&left) => {}
     }
     // The sidecar's renewals now go to the new leader of the cluster. Without them, the lease would end within the TTL.
@@ -248,7 +248,7 @@ async fn watchdog_runs_on_lost_before_another_leads() {
         let folder = tempfile::tempdir().unwrap();
         let lost = folder.path().join("lost");
         let on_lost = format!("echo $PALISADE_FENCING_TOKEN >> {}", lost.display());
-        let (mut one, two) = pair(&cluster, &["--on-lost", &on_lost]).await;
+        let (mut one, two) = start_pair(&cluster, &["--on-lost", &on_lost]).await;
         let token = one.wait_to_lead().await["token"].as_u64().unwrap();
         // The watchdog must also know about renewals.
         let is_renewed = async || leadership(&cluster).await.unwrap().1 > TTL;
@@ -278,7 +278,7 @@ async fn sidecar_resigns_without_its_watchdog() {
     let folder = tempfile::tempdir().unwrap();
     let lost = folder.path().join("lost");
     let on_lost = format!("echo lost >> {}", lost.display());
-    let (one, two) = pair(&cluster, &["--on-lost", &on_lost]).await;
+    let (one, two) = start_pair(&cluster, &["--on-lost", &on_lost]).await;
     let pid = one.pid();
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
     let watchdog = children.trim().parse().expect("one child");
@@ -324,7 +324,7 @@ async fn sidecar_stops_leading_in_time_when_it_is_cut_off() {
 
     links.cut();
     wait_for_leader_after(&cluster, older).await;
-    // The first must have stopped before the grant, so there is nothing to wait for.
+    // Sidecar `one` must have stopped leading before the new grant, so the test checks this without waiting.
     for path in ["/is-leader", "/leader", "/"] {
         assert_eq!(one.http.get(path).await.status, 503);
     }
@@ -357,7 +357,7 @@ async fn sidecar_resigns_when_its_app_ends() {
     let cluster = Cluster::pooled().await;
     let mut app = app();
     let pid = app.id().unwrap().to_string();
-    let (mut one, two) = pair(&cluster, &["--pid", &pid]).await;
+    let (mut one, two) = start_pair(&cluster, &["--pid", &pid]).await;
     app.kill().await.unwrap();
     assert_eq!(one.wait_for_end().await, Some(70));
     two.wait_to_lead().await;
@@ -379,7 +379,7 @@ async fn sidecar_leads_only_for_a_healthy_app() {
     let app = Router::new().route("/health", health);
     tokio::spawn(axum::serve(listener, app).into_future());
     let options = ["--health-url", &url, "--health-interval", "1s"];
-    let (one, two) = pair(&cluster, &options).await;
+    let (one, two) = start_pair(&cluster, &options).await;
     well.send_replace(false);
     two.wait_to_lead().await;
     assert!(!one.leads().await);

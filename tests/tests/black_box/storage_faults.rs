@@ -1,5 +1,6 @@
-//! A node whose disk fails or has lost data stops or does not start, with a reason and advice. The other nodes continue,
-//! and nothing acknowledged is lost. What is damage is tested in `raft-core`, and full disks in the harness.
+//! Tests disks that fail or lose data. The node stops or does not start, and gives a reason and advice. The other nodes
+//! continue, and nothing acknowledged is lost.
+//! `raft-core` tests what counts as damage, and the harness tests disks that are really full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,7 +42,7 @@ async fn verify(directory: &Path, status: i32) -> Value {
     serde_json::from_str(&printed).unwrap()
 }
 
-/// The ending of a file's name, a change of its content, the status of `verify`, and words of the node's error.
+/// A test case: the suffix of a file, how to change the file, the exit status of `verify`, words of the node's error.
 type Damage = (&'static str, fn(&mut [u8]), i32, [&'static str; 2]);
 
 const DAMAGES: [Damage; 3] = [
@@ -131,11 +132,11 @@ impl Shims {
     }
 }
 
-/// `jepsen/harness/tests/harness.rs` has the control: with syncs that do nothing, acknowledged grants are lost.
+/// The control experiment is in `jepsen/harness/tests/harness.rs`: without real syncs, acknowledged grants are lost.
 #[tokio::test]
 async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
     let shims = Shims::default();
-    // So few that snapshots are taken, and the log is purged behind them, between any two cuts.
+    // With these low limits, the nodes take snapshots and purge their logs between any two power cuts.
     let arguments = ["--snapshot-after-entries", "100", "--keep-entries", "50"];
     let mut cluster = shims.cluster().arguments(arguments).start().await;
     let load = Load::start(12, cluster.clients(0..3));
@@ -170,7 +171,7 @@ async fn node_stops_if_fsync_fails() {
         let reason = ["this node has failed and stops", "Input/output error"];
         cluster.wait_failure(victim, &reason).await;
         let written = load.finish().await;
-        // The node comes back without the latest entries, which the others have.
+        // The node restarts without the latest entries, which the other nodes have.
         let report = shim.apply().unwrap();
         assert!(report.failed_syncs > 0, "{report}");
         cluster.restart_and_wait(victim).await;
@@ -178,7 +179,7 @@ async fn node_stops_if_fsync_fails() {
     }
 }
 
-/// An election waits for one sync of the candidate and one of a voter. Each must be quicker than the election timeout.
+/// An election waits for a sync on the candidate and on a voter. Each sync must take less than the election timeout.
 #[tokio::test]
 async fn election_succeeds_on_slow_disks() {
     for (timeout, sync) in [("200", 100), ("600", 250)] {
@@ -221,7 +222,7 @@ async fn full_disks_reject_new_locks_until_a_node_with_space_leads() {
         assert_eq!(problem["outcome"], "not_applied", "{problem}");
         assert_held(&cluster, node, &held).await;
         held[0].renew(&http).await.expect(200);
-        // A new leader hears of the others' disks only with their reports.
+        // A new leader learns about the disks of the other nodes only when their reports arrive.
         until("every member is shown as low on space", async || {
             let shown = http.cluster().await;
             let members = shown["members"].as_array().unwrap();

@@ -1,4 +1,4 @@
-//! Access tokens that live in the cluster.
+//! Tests the access tokens that the cluster stores.
 
 use lock_api::{TokenHash, path};
 use serde_json::{Value, json};
@@ -13,7 +13,6 @@ fn add(name: &str, role: &str, prefixes: Option<&[&str]>) -> Value {
     json!({"name": name, "sha256": TokenHash::of(name), "role": role, "prefixes": prefixes})
 }
 
-/// A cluster with an administrator.
 async fn start_with_administrator(nodes: usize) -> Cluster {
     let hash = TokenHash::of(ADMIN).to_string();
     let builder = Cluster::builder(nodes).arguments(["--initial-admin", &hash]);
@@ -38,7 +37,7 @@ async fn run(cluster: &Cluster, line: &str, status: i32) -> (String, String) {
     run_to_end(cluster.palisade(line).env("PALISADE_TOKEN", ADMIN), status).await
 }
 
-/// The statuses of the same request with this token on every node.
+/// Sends the same request with this access token to every running node, and returns the HTTP statuses.
 async fn statuses(cluster: &Cluster, token: &str) -> Vec<u16> {
     let mut statuses = Vec::new();
     for node in cluster.running() {
@@ -130,7 +129,7 @@ async fn rotated_access_token_keeps_places_in_queues() {
     }
     let ended = waiting.await.unwrap();
     ended.expect_problem(401, "unauthenticated");
-    // The client reads its token file again, and asks another node.
+    // Act like a client that reads its access token file again, and asks another node.
     let waiting = first.spawn(&cluster.http(2).with_token("newest"));
     until("the client is back in its place", async || {
         let places = queue(&http.lock("job").await);
@@ -154,7 +153,7 @@ async fn access_tokens_survive_the_death_of_all_nodes() {
     assert_eq!(statuses(&cluster, "billing").await, [200; 3]);
     assert_eq!(statuses(&cluster, "").await, [401; 3]);
 
-    // A new node whose settings say nothing of tokens.
+    // A new node must require access tokens too, although its own settings name none.
     let mut open = Cluster::start().await;
     let http = open.http(0);
     let body = add("ops", "admin", None);

@@ -10,7 +10,7 @@ use tests::{Acquire, Cluster, Http, Reply, Scrape, eventually, run_to_end, until
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
-/// A trace that somebody else began, and the span that sends our request.
+/// The id of a trace that the caller began. `PARENT` is the id of the caller's span that sends the request.
 const TRACE: &str = "0123456789abcdef0123456789abcdef";
 const PARENT: &str = "00f067aa0ba902b7";
 
@@ -184,7 +184,7 @@ async fn trace_ratio_selects_requests() {
 
 #[tokio::test]
 async fn hanging_collector_delays_no_request() {
-    // The system accepts connections, and nobody reads them.
+    // The kernel accepts connections to this listener, but no program reads from them.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let arguments = ["--otlp-endpoint", &url];

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 
 const TTL: Duration = Duration::from_secs(5);
-/// Each contends for one of the locks, which are fewer.
+/// Each worker competes for one lock. There are fewer locks than workers.
 const WORKERS: usize = 24;
 const LOCKS: usize = 12;
 const WORKER_INTERVAL: Duration = Duration::from_millis(20);
@@ -34,7 +34,7 @@ async fn rolling_upgrade_loses_no_lock() {
     let (old, new) = (old_bin_dir(), bin_dir());
     let programs = Arc::new(Mutex::new([&old; 3].map(Clone::clone)));
     let current = programs.clone();
-    // So few that nodes also get snapshots of the other version.
+    // The nodes keep so few log entries that they also receive snapshots from nodes of the other version.
     let mut cluster = Cluster::builder(3)
         .arguments(["--snapshot-after-entries", "300", "--keep-entries", "20"])
         .customise(move |files, command| {
@@ -46,7 +46,7 @@ async fn rolling_upgrade_loses_no_lock() {
     cluster.restart_all_and_wait().await;
     let clients = Clients::start(&cluster, &old.join("palisade")).await;
 
-    // The second step undoes the first, as an operator may do who doubts the new version.
+    // The second step undoes the first step, like an operator who does not trust the new version.
     for (node, folder) in [(0, &new), (0, &old), (0, &new), (1, &new), (2, &new)] {
         cluster.terminate(node).await;
         programs.lock()[node].clone_from(folder);
@@ -88,7 +88,7 @@ async fn transfer_leadership(cluster: &Cluster, to: usize) {
 struct Clients {
     /// Guards of locks that are kept during the whole upgrade.
     kept: Vec<lock_client::LockGuard>,
-    /// Runs under the old `palisade lock`, which also keeps its lock.
+    /// The old `palisade lock`, which runs a command and must also keep its lock.
     command: Child,
     workers: JoinSet<()>,
     seen: Arc<Mutex<Seen>>,
@@ -97,9 +97,9 @@ struct Clients {
 #[derive(Default)]
 struct Seen {
     errors: Vec<String>,
-    /// The tokens of the locks that workers have held.
+    /// The fencing tokens of the locks that workers have held.
     held: BTreeSet<u64>,
-    /// The tokens in a stream of events.
+    /// The fencing tokens that the stream of events has reported.
     watched: BTreeSet<u64>,
 }
 
@@ -165,14 +165,14 @@ impl Clients {
                 assert_eq!(holder(&view)["token"], token, "{view}");
             }
         }
-        // `cat` ends with its input, unless `palisade lock` has ended it before.
+        // `cat` ends when its input closes, unless `palisade lock` has already stopped it.
         drop(self.command.stdin.take());
         let status = self.command.wait().unwrap();
         assert!(status.success(), "{status}");
     }
 }
 
-/// Acquires a lock for a moment. Nobody else may have it.
+/// Holds a lock for a moment. Fails if another worker holds it at the same time.
 async fn work(
     endpoints: &[String],
     lock: usize,
@@ -180,7 +180,7 @@ async fn work(
     seen: &Mutex<Seen>,
 ) -> Result<(), String> {
     let failed = |error: Error| error.to_string();
-    // A new client begins with any of the nodes, so all of them always have clients.
+    // A new client begins with any node, so every node always has clients.
     let client = Client::builder().endpoints(endpoints).build();
     let lock = client.map_err(failed)?.lock(format!("shared/{lock}"));
     let acquire = lock.ttl(TTL).wait(Duration::from_secs(20)).acquire();
@@ -195,7 +195,7 @@ async fn work(
     Ok(())
 }
 
-/// Notes every grant, which must come once and in order.
+/// Records the fencing token of every grant. Each event must arrive once and in order.
 async fn watch(events: lock_client::WatchRequest, seen: Arc<Mutex<Seen>>) {
     let mut events = pin!(events.stream());
     let mut last = None;
@@ -221,7 +221,7 @@ fn record(files: &NodeFiles) -> PathBuf {
     files.data.with_extension("applied")
 }
 
-/// Checks that every command had the same outcome on all nodes, whatever their versions, and the right one.
+/// Checks that on all nodes, whatever their versions, every command had the outcome that the specification expects.
 fn check_records(cluster: &Cluster) {
     let mut log = AppliedLog::default();
     for node in 0..3 {

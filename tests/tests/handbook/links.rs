@@ -1,4 +1,4 @@
-//! Links within the repository lead to files and headings that exist.
+//! Checks that links within the repository lead to files and headings that exist.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -19,8 +19,8 @@ pub fn of(text: &str) -> Vec<String> {
     links.map(|link| link[1].to_owned()).collect()
 }
 
-/// The links that are broken, a line each. Every link must lead to a file and a heading. Links between pages of
-/// the book must also stay inside it.
+/// Returns one line for each broken link. Every link must lead to a file and a heading. A link on a page of the book
+/// must also stay inside the book.
 pub fn broken(root: &Path, book: &[PathBuf], others: &[PathBuf]) -> Vec<String> {
     let mut broken = Vec::new();
     for page in book.iter().chain(others) {
@@ -37,7 +37,7 @@ pub fn broken(root: &Path, book: &[PathBuf], others: &[PathBuf]) -> Vec<String> 
     broken
 }
 
-/// What is wrong with a link of this page.
+/// Returns what is wrong with a link of this page, or `None` if the link is good.
 fn problem(root: &Path, book: &[PathBuf], page: &Path, link: &str) -> Option<&'static str> {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let from = root.join(page);

@@ -1,13 +1,13 @@
-//! The handbook does what it says: every command block of the README and of the book's pages runs, in
-//! order, against the built programs and a real cluster, and prints what the page shows. Rust is quoted
-//! from files that are compiled. Links lead somewhere.
+//! Tests the README and the handbook. Every command block runs, in order, against the built programs and a real
+//! cluster, and must print what the page shows. Rust blocks must be quoted from files that are compiled. Links must
+//! lead to files and headings that exist.
 //!
-//! Each page has a shell of its own, in an empty folder, in a network and process namespace of its
-//! own: `localhost:7101` is the page's cluster, `pkill` finds only the page's processes, and all of
-//! them end with the page. Where namespaces are not allowed the pages are `SKIPPED`; the other tests
-//! run. How pages are written is in docs/internals/testing.md.
+//! Each page has its own shell, empty folder, network namespace and process namespace. So `localhost:7101` is the
+//! page's cluster, `pkill` finds only the page's processes, and these processes end with the page's test. If the system
+//! allows no namespaces, the pages are `SKIPPED`, but the other tests run. docs/internals/testing.md explains how to
+//! write a page.
 //!
-//! `UPDATE_HANDBOOK=1` writes what was printed into the pages wherever they show something else.
+//! With `UPDATE_HANDBOOK=1`, the tests replace each output in a page that differs from the real output.
 
 #![cfg(test)]
 

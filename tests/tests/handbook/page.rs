@@ -1,16 +1,15 @@
-//! The blocks of a Markdown page that are checked, and the comments before them that say how.
+//! Parses the code blocks of a Markdown page, and the HTML comments that say how to check each block.
 
 use std::ops::Range;
 use std::sync::LazyLock;
 
 use regex_lite::{Captures, Regex};
 
-/// How a block is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Language {
     /// `console`: commands after `$ `, each with what it prints.
     Console,
-    /// `sh`: a script, of which nothing is shown.
+    /// `sh`: a script whose output the page does not show.
     Sh,
     /// `rust`: a part of a file that is compiled.
     Rust,
@@ -19,12 +18,12 @@ pub enum Language {
 #[derive(Debug)]
 pub struct Block {
     pub language: Language,
-    /// Line of its fence, from 1.
+    /// The line number of the opening fence, counted from 1.
     pub line: usize,
     pub text: String,
     pub quotes: Option<String>,
     pub is_run: bool,
-    /// Scripts that set the scene.
+    /// Scripts that run before the block, to prepare it.
     pub before: Vec<String>,
     pub output_varies: bool,
     pub numbers_vary: bool,
@@ -38,7 +37,7 @@ pub struct Step {
     pub line: usize,
     pub command: String,
     pub shown: String,
-    /// Where that is: indexes of lines.
+    /// The lines of the page that contain `shown`, counted from 0.
     pub shown_lines: Range<usize>,
 }
 
@@ -61,13 +60,13 @@ static COMMENT: LazyLock<Regex> =
 /// All `console`, `sh` and `rust` blocks, in order.
 ///
 /// # Panics
-/// On a comment that is not known, and on a reason that is missing.
+/// Panics if an HTML comment is unknown or lacks its reason.
 pub fn blocks(text: &str) -> Vec<Block> {
     let blocks = BLOCK.captures_iter(text);
-    blocks.map(|found| block(text, &found)).collect()
+    blocks.map(|found| parse_block(text, &found)).collect()
 }
 
-fn block(page: &str, found: &Captures<'_>) -> Block {
+fn parse_block(page: &str, found: &Captures<'_>) -> Block {
     let body = found.name("text").unwrap();
     // The index of the first line of the body is the number of the fence's line.
     let line = page[..body.start()].lines().count();
@@ -113,7 +112,7 @@ impl Step {
     }
 }
 
-/// The commands of a `console` block, whose first line has the index `first`.
+/// Parses the commands of a `console` block. `first` is the index of the block's first line in the page.
 fn steps(text: &str, first: usize) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for (at, line) in (first..).zip(text.lines()) {
@@ -138,7 +137,7 @@ fn steps(text: &str, first: usize) -> Vec<Step> {
     steps
 }
 
-/// Whether the lines stand in the file one after the other, wherever they are indented to.
+/// Returns whether `file` contains the lines of `quote` one after the other, with any common indentation.
 pub fn is_quoted_from(quote: &str, file: &str) -> bool {
     let (quote, file): (Vec<_>, Vec<_>) = (quote.lines().collect(), file.lines().collect());
     let Some(first) = quote.first() else {

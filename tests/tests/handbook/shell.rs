@@ -1,5 +1,5 @@
-//! One bash for a page, in namespaces of its own. It runs scripts one after the other, each with a
-//! deadline; what they define stays defined.
+//! Runs the scripts of one page in one bash process, which has its own namespaces. The scripts run one after the other,
+//! each with a deadline. Later scripts see the variables and functions of earlier scripts.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -13,7 +13,7 @@ use tests::bin_dir;
 /// A command of the handbook that takes longer is stuck.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// What pages may use in their `before:` comments.
+/// Shell functions that pages may use in their `before:` comments.
 const PRELUDE: &str = r#"
 wait_for() {  # COMMAND: until it succeeds
     for _ in $(seq 600); do
@@ -45,7 +45,7 @@ pub struct Shell {
 }
 
 impl Shell {
-    /// `None` where the system allows no namespaces.
+    /// Starts the shell. Returns `None` if the system allows no namespaces.
     pub fn start(repository: &Path) -> Option<Self> {
         let tried = unshare().arg("true").status();
         if !tried.is_ok_and(|status| status.success()) {
@@ -93,8 +93,8 @@ impl Shell {
         Some(shell)
     }
 
-    /// Runs a script in this shell. With `every_status`, the first of its commands that fails decides
-    /// about its status, else the last of all.
+    /// Runs a script in this shell. With `every_status`, the status is that of the first command that fails. Otherwise,
+    /// it is the status of the last command.
     pub fn run(&mut self, script: &str, every_status: bool) -> Done {
         self.scripts += 1;
         let file = |kind: &str| self.private.path().join(format!("{}.{kind}", self.scripts));
@@ -129,7 +129,7 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // The first process of the namespace dies with the shell, and then all others die.
+        // The first process of the namespace dies with the shell. That ends all other processes in the namespace.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

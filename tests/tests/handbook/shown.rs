@@ -1,9 +1,9 @@
-//! Compares what a page shows with what was printed.
+//! Compares the output that a page shows with the output that a command printed.
 //!
-//! Ids and tokens differ from run to run, so the first time that a page shows one it is bound to what
-//! was printed in its place, and from then on it stands for that, in outputs and in commands. Numbers
-//! of milliseconds, positions and process ids match any. `...` matches the rest of a word or more,
-//! within its line; on a line of its own it matches any lines. A run of blanks matches any other.
+//! Ids and tokens differ from run to run. When a page first shows such a value, it is bound to the value that was
+//! printed in its place. From then on, it stands for the printed value, in outputs and in commands.
+//! Milliseconds, positions and process ids match any number. Within a line, `...` matches any text of that line. On a
+//! line of its own, `...` matches any lines. Any number of blanks matches any other number of blanks.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -14,7 +14,7 @@ use regex_lite::{Regex, escape};
 /// Random values: hexadecimal of 12 or 32 digits, or a number of 15 digits or more.
 const ID: &str = r"\b(?:[0-9a-f]{32}|[0-9a-f]{12}|[0-9]{15,})\b";
 
-/// What does not stand for itself.
+/// Finds the parts of the shown output that need not match literally.
 static SPECIAL: LazyLock<Regex> = LazyLock::new(|| {
     let lines = r"(?P<lines>(?m:^ *\.\.\.$))";
     let varying = r#"(?P<before>_ms":|osition":"|\bpid )[0-9.]+"#;
@@ -23,21 +23,21 @@ static SPECIAL: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(&special).unwrap()
 });
 
-/// What the values that a page shows stand for.
+/// Maps each id that a page shows to the id that was printed in this run.
 #[derive(Clone, Default)]
 pub struct Bindings {
     printed_of: HashMap<String, String>,
 }
 
 impl Bindings {
-    /// The command with the values of this run.
+    /// Returns the command with each shown id replaced by the id of this run.
     pub fn put_into(&self, command: &str) -> String {
         let replace =
             |text: String, (shown, printed): (&String, &String)| text.replace(shown, printed);
         self.printed_of.iter().fold(command.to_owned(), replace)
     }
 
-    /// Whether this was shown; binds the ids in it if it was.
+    /// Returns whether `printed` matches `shown`. If so, binds the ids in `shown` to the printed ids.
     pub fn matches(&mut self, shown: &str, printed: &str, numbers_vary: bool) -> bool {
         let [shown, printed] = [shown, printed].map(trim_lines);
         let (mut pattern, mut ids, mut end) = ("^".to_owned(), Vec::new(), 0);
@@ -75,7 +75,7 @@ impl Bindings {
         is_same
     }
 
-    /// One shown value stands for one printed value, and no other shown value does.
+    /// Binds `shown` to `printed`. Returns false if either of them is already bound to a different value.
     fn bind(&mut self, shown: &str, printed: &str) -> bool {
         let is_taken = self.printed_of.values().any(|bound| bound == printed);
         match self.printed_of.get(shown) {

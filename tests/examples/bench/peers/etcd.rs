@@ -18,7 +18,7 @@ const LEASE_SECONDS: u64 = 3_600;
 /// etcd's limit for the operations of one transaction is 128.
 const KEYS_PER_TRANSACTION: usize = 125;
 
-/// A running cluster, which ends with this value.
+/// A running etcd cluster. Dropping this value kills the nodes.
 pub struct Etcd {
     nodes: Vec<Child>,
     clients: Vec<SocketAddr>,
@@ -64,7 +64,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Finds the leader: the number of its node.
+    /// Returns the number of the node that leads.
     pub async fn leader(&self) -> io::Result<usize> {
         for (number, client) in self.clients.iter().enumerate() {
             let mut connection = Grpc::connect(*client).await?;
@@ -132,7 +132,7 @@ fn put(key: &str, lease: u64) -> Message {
 pub enum Task {
     /// Takes and releases a lock of its own: a transaction and a deletion, as `concurrency.Mutex` does.
     Own,
-    /// Takes turns with all others, by etcd's lock service, which waits on the server.
+    /// Competes with all other clients for one lock. Uses etcd's lock service, which waits on the server.
     Shared,
     /// Reads its own lock.
     Read,
@@ -172,7 +172,7 @@ impl EtcdClient {
         Ok(answer)
     }
 
-    /// Creates the client's key and asks for the oldest key of the lock, whose owner holds it.
+    /// Creates the client's key and asks for the lock's oldest key. The owner of the oldest key holds the lock.
     async fn acquire(&mut self) -> io::Result<()> {
         let prefix = format!("{}/", self.lock);
         let key = format!("{prefix}{:x}", self.lease);
@@ -187,7 +187,7 @@ impl EtcdClient {
             .number(6, 2);
         let oldest = Message::default().bytes(1, oldest);
         let own = Message::default().bytes(1, Message::default().bytes(1, &key));
-        // The key's revision of creation (1) is 0: it does not exist.
+        // Compares the key's creation revision (target 1) with 0. They are equal if the key does not exist.
         let is_new = Message::default().number(2, 1).bytes(3, &key).number(5, 0);
         let transaction = Message::default()
             .bytes(1, is_new)

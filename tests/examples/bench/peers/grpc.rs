@@ -1,4 +1,4 @@
-//! gRPC calls one at a time: a client of etcd's fastest interface.
+//! A gRPC client that makes one call at a time. gRPC is etcd's fastest interface.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,7 +8,6 @@ use hyper::Request;
 use hyper::body::Bytes;
 use tokio::net::TcpStream;
 
-/// One connection.
 pub struct Grpc {
     requests: SendRequest<Bytes>,
     address: SocketAddr,
@@ -93,7 +92,7 @@ pub enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// Finds the first field with this number. `None` if there is none, which means its default.
+/// Finds the first field with this number. `None` means that the field is absent, and so has its default value.
 pub fn field(mut message: &[u8], wanted: u64) -> Option<Value<'_>> {
     while !message.is_empty() {
         let key = varint(&mut message)?;

@@ -19,13 +19,13 @@ use tests::{Cluster, new_secret};
 use self::etcd::{Etcd, EtcdClient, Task};
 use crate::load::{self, Noticed};
 
-/// The load before each measurement.
+/// How long the load runs before each measurement begins.
 const WARM_UP: Duration = Duration::from_millis(400);
 /// How much longer than planned a measurement may take.
 const RESERVE: Duration = Duration::from_secs(30);
 const ATTEMPTS: usize = 3;
 const LOCKS_PER_REQUEST: usize = 1_000;
-/// The number of clients when something else varies.
+/// The number of clients in the series that do not vary it.
 const CLIENTS: usize = 64;
 
 /// Palisade and etcd on this machine, in alternating rounds
@@ -52,7 +52,6 @@ pub struct Arguments {
     docs: PathBuf,
 }
 
-/// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Series {
     /// Each client takes and releases its own lock.
@@ -61,12 +60,12 @@ pub enum Series {
     Read { clients: usize },
     /// All clients wait for one lock.
     Shared { clients: usize },
-    /// Clients take and release locks of their own while so many others are held.
+    /// Each client acquires and releases its own lock, while `locks` other locks are held.
     Live { locks: usize },
 }
 
 impl Series {
-    /// What its clients do, and how many they are.
+    /// Returns the task of the clients in this series, and their number.
     fn task(self) -> (Task, usize) {
         match self {
             Self::Own { clients } => (Task::Own, clients),
@@ -77,7 +76,7 @@ impl Series {
     }
 }
 
-/// What one round found.
+/// The measurements of one system in one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub noticed: Noticed,
@@ -86,7 +85,7 @@ pub struct Sample {
     pub others_us: f64,
 }
 
-/// The rounds of both, in the same order.
+/// The samples of both systems, in the order of the rounds.
 #[derive(Clone, Debug, Default)]
 pub struct Rounds {
     pub palisade: Vec<Sample>,
@@ -166,7 +165,7 @@ impl Both {
         Ok(all)
     }
 
-    /// Measures again if it fails, for example because of an election, so that the whole run is not lost.
+    /// Repeats a measurement that fails, for example because of an election, so that the whole run is not lost.
     async fn repeat(
         &self,
         measure: impl AsyncFn(&Self, Series) -> io::Result<Sample>,
@@ -259,7 +258,7 @@ impl Both {
     }
 }
 
-/// The processor time of a cluster's nodes so far.
+/// The processor time that each node of a cluster had used when a measurement began.
 struct Processors {
     nodes: Vec<u32>,
     leader: usize,
@@ -275,7 +274,7 @@ impl Processors {
         }
     }
 
-    /// What the leader has used since then, and all others together.
+    /// Returns the processor time used since the measurement began: by the leader, and by all other nodes together.
     fn used(&self) -> [Duration; 2] {
         let mut used = [Duration::ZERO; 2];
         for (number, (pid, before)) in self.nodes.iter().zip(&self.before).enumerate() {

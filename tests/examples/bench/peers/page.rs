@@ -1,4 +1,4 @@
-//! The page about speed: its table, its charts and its text.
+//! Writes the handbook's page about performance: its table, its charts and its text.
 
 use std::io;
 use std::io::Write;
@@ -12,11 +12,11 @@ use super::{CLIENTS, Results, Rounds, Sample, Series};
 
 const TEMPLATE: &str = include_str!("page.md");
 const SYNCS: usize = 101;
-/// The part of the leader's processor time in steps of which only one runs at a time: the log's writer, consensus and
-/// applying. From a profile of a leader with 64 clients.
+/// The share of the leader's processor time that cannot run in parallel: writing the log, consensus and applying. The
+/// figure comes from a profile of a leader with 64 clients.
 const SEQUENTIAL: f64 = 0.28;
 
-/// What the page says of the machine and the programs, and what prints it.
+/// The page's placeholders for the machine and the programs, each with the shell command that prints its value.
 const FACTS: [(&str, &str); 9] = [
     ("date", "date +%F"),
     ("processors", "nproc"),
@@ -41,7 +41,7 @@ const FACTS: [(&str, &str); 9] = [
     ),
 ];
 
-/// Where it was measured.
+/// Facts about the machine on which the benchmark ran.
 pub struct Machine {
     facts: Vec<(&'static str, String)>,
 }
@@ -86,7 +86,7 @@ fn median(mut values: Vec<f64>) -> Point {
     }
 }
 
-/// The medians of both, and that of the ratios of each round.
+/// The medians of Palisade and of etcd, and the median of the ratios between them in each round.
 pub struct Comparison {
     pub palisade: Point,
     pub etcd: Point,
@@ -171,7 +171,7 @@ fn text(machine: &Machine, seconds: f64, results: &Results) -> String {
     })
 }
 
-/// Rounds to two digits that count.
+/// Rounds to two significant digits.
 fn two_digits(value: f64) -> f64 {
     let unit = 10_f64.powf(value.log10().floor() - 1.0);
     (value / unit).round() * unit
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn ratios_are_those_of_rounds_and_not_of_medians() {
-        // The machine was slow in the last round, for both.
+        // In the last round, the machine was slow for both systems.
         let rounds = Rounds {
             palisade: samples(&[800.0, 600.0, 80.0]),
             etcd: samples(&[100.0, 200.0, 20.0]),
