@@ -32,7 +32,7 @@
 //! - **Local deadlines** are counted from the moment when the client *sent* the last confirmed renewal. No HTTP call
 //!   can delay them. They use `CLOCK_BOOTTIME`, which also runs while the machine is suspended. The clock can still be
 //!   wrong if a hypervisor freezes the virtual machine: only fencing tokens protect against that.
-//! - **Retries in one layer.** A retry goes to the next endpoint. Pauses grow exponentially, with full jitter. All
+//! - **Retries.** A retry goes to the next endpoint. Pauses grow exponentially, with full jitter. All
 //!   calls of a client share one budget of retries, and every call has a deadline.
 //! - **Cancellation.** Every future can be dropped at any await point. Each method says what the cluster may
 //!   have done by then.

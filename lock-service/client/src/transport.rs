@@ -26,7 +26,7 @@ use crate::{AttemptFailure, Clock, Endpoint, Error};
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
 /// The limit for concurrent calls, and so for their connections. Further calls wait inside the client. Repeatable calls
 /// and other calls each have this limit.
-const MAX_CALLS: usize = 64;
+const MAX_CALLS: usize = 32;
 /// After this time without an answer, the client assumes that a request waits in a queue, if the request allows that.
 /// The request then no longer counts for [`MAX_CALLS`].
 const QUEUED_AFTER: Duration = Duration::from_millis(100);
