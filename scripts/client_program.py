@@ -4,7 +4,6 @@ jepsen/harness/src/clients/README.md."""
 from __future__ import annotations
 
 import contextlib
-import contextlib
 import json
 import os
 import shlex

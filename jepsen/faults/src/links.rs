@@ -22,8 +22,8 @@ pub enum Rule {
     Delay { least: Duration, jitter: Duration },
     /// Existing and new connections are reset.
     Reset,
-    /// The receiver's end of the connection is closed without telling the sender, whose bytes are
-    /// discarded. When the rule ends, the connection is reset.
+    /// The end of the node that accepted the connection is closed. The dialler is not told, and its
+    /// bytes are discarded. When the rule ends, the connection is reset.
     HalfOpen,
 }
 

@@ -81,7 +81,7 @@ declare! {
     describe_gauge BACKUP_TIME = "palisade_backup_timestamp_seconds", Seconds:
         "When this node last sent a complete backup, in Unix time; 0 if it has sent none since its start.";
     describe_gauge AUTH_FILE_HASH = "palisade_auth_file_hash", Count:
-        "A hash of the valid access tokens; the same on all nodes that accept the same ones, 0 without --auth-file.";
+        "A hash of the access tokens in --auth-file; equal on all nodes whose files have the same ones, 0 without a file.";
     describe_counter GRANTS = "palisade_grants_total", Count:
         "Grants applied by this node, including those that it applies again after a restart.";
     describe_counter LOST_LOCKS = "palisade_lost_locks_total", Count:

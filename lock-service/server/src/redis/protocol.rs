@@ -306,7 +306,6 @@ mod tests {
         for (sent, problem) in [
             ("*99999999\r\n", "too long"),
             ("*1\r\n$2147483647\r\n", "too long"),
-            ("*2\r\n$400000\r\n", ""),
             ("*1\r\n+OK\r\n", "length of a string"),
             ("*1\r\n$-1\r\n", "length of a string"),
             ("*one\r\n", "invalid length"),
@@ -314,14 +313,13 @@ mod tests {
             ("host: a\r\n\r\nDEL a\r\n", "not HTTP"),
             (&"x".repeat(MAX_LINE_BYTES), "line is too long"),
         ] {
-            match read(&[sent.as_bytes()]) {
-                Ok(_) => assert_eq!(problem, "", "{sent}"),
-                Err(error) => assert!(error.to_string().contains(problem), "{error}"),
-            }
+            let error = read(&[sent.as_bytes()]).unwrap_err();
+            assert!(error.to_string().contains(problem), "{error}");
         }
-        let half = format!("*2\r\n$400000\r\n{}\r\n$200000\r\n", "x".repeat(400_000));
-        let is_accepted = read(&[half.as_bytes()]).is_ok();
-        assert!(!is_accepted, "each is short enough, and both are not");
+        // Each string is short enough, but both together are too long.
+        let first = format!("*2\r\n$40000\r\n{}\r\n", "x".repeat(40_000));
+        assert!(read(&[first.as_bytes()]).is_ok());
+        assert!(read(&[first.as_bytes(), b"$40000\r\n"]).is_err());
     }
 
     #[test]
