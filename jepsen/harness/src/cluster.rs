@@ -51,6 +51,8 @@ pub(crate) struct Cluster {
     /// For each client, the addresses that it dials to reach the nodes.
     pub(crate) client_addresses: Vec<Vec<SocketAddr>>,
     states: Arc<Mutex<Vec<ProcessState>>>,
+    /// Unexpected exits stay here until they are reported, even if a fault starts the node again.
+    unreported_exits: Vec<String>,
 }
 
 impl Cluster {
@@ -97,6 +99,7 @@ impl Cluster {
             network,
             system,
             client_addresses: layout.clients,
+            unreported_exits: Vec::new(),
         })
     }
 
@@ -163,9 +166,13 @@ impl Cluster {
     }
 
     pub(crate) fn kill(&mut self, number: usize) -> Result<(), String> {
-        let process = &mut self.nodes[number].process;
-        let pid = process.pid();
-        process.kill()?;
+        let pid = self.nodes[number].process.pid();
+        // The kill must not hide that the node has just crashed.
+        self.record_exit(number);
+        if pid.is_some() && self.state(number) == ProcessState::Down {
+            return Ok(());
+        }
+        self.nodes[number].process.kill()?;
         self.clean_up_after(number, pid);
         Ok(())
     }
@@ -173,6 +180,9 @@ impl Cluster {
     /// Sends SIGTERM and waits until the node exits. Fails if the node crashes or does not exit. An exit status other
     /// than 0 is only described in the result, because programs choose it freely (Java uses 143).
     pub(crate) async fn terminate(&mut self, number: usize) -> Result<Option<String>, String> {
+        if let Some(problem) = self.record_exit(number) {
+            return Err(problem);
+        }
         self.network.set_node_process(number, None);
         let process = &mut self.nodes[number].process;
         let pid = process.pid();
@@ -202,17 +212,18 @@ impl Cluster {
 
     /// Describes the nodes that have exited although no fault allowed it. Each exit is reported only once.
     pub(crate) fn describe_unexpected_exits(&mut self) -> Vec<String> {
-        let exits = self.take_unexpected_exits().into_iter();
-        let words = |(number, problem): (usize, String)| {
-            let log = self.nodes[number].process.log();
-            let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
-            let last = lines[lines.len().saturating_sub(LAST_LINES)..].join(" / ");
-            match &*last {
-                "" => format!("{problem}, and printed nothing"),
-                last => format!("{problem}; its last lines: {last}"),
-            }
-        };
-        exits.map(words).collect()
+        self.record_exits();
+        std::mem::take(&mut self.unreported_exits)
+    }
+
+    fn add_last_lines(&self, number: usize, problem: &str) -> String {
+        let log = self.nodes[number].process.log();
+        let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
+        let last = lines[lines.len().saturating_sub(LAST_LINES)..].join(" / ");
+        match &*last {
+            "" => format!("{problem}, and printed nothing"),
+            last => format!("{problem}; its last lines: {last}"),
+        }
     }
 
     /// If a node listens at other ports instead of its port for clients, describes those ports.
@@ -228,25 +239,33 @@ impl Cluster {
         })
     }
 
-    /// Returns the number of each node that exited unexpectedly, and a description with the exit status.
-    fn take_unexpected_exits(&mut self) -> Vec<(usize, String)> {
-        let mut unexpected = Vec::new();
+    /// Calls [`Self::record_exit`] for all nodes. Returns the first node that has just exited unexpectedly, and how.
+    pub(crate) fn record_exits(&mut self) -> Option<(usize, String)> {
+        let mut first = None;
         for number in 0..self.nodes.len() {
-            let process = &mut self.nodes[number].process;
-            let pid = process.pid();
-            let Some(status) = process.take_exit_status() else {
-                continue;
-            };
-            self.clean_up_after(number, pid);
-            if !self.nodes[number].may_exit {
-                let name = self.name(number);
-                let disk = self.nodes[number].preload.disk();
-                let asked = disk.is_ok_and(|disk| disk.refused_asynchronous_io());
-                let why = if asked { NO_URING } else { "" };
-                unexpected.push((number, format!("{name} exited unexpectedly: {status}{why}")));
-            }
+            let problem = self.record_exit(number);
+            first = first.or(problem.map(|problem| (number, problem)));
         }
-        unexpected
+        first
+    }
+
+    /// Marks a node as down if it has exited. If no fault allowed that, describes the exit, and also keeps it for
+    /// [`Self::describe_unexpected_exits`].
+    fn record_exit(&mut self, number: usize) -> Option<String> {
+        let process = &mut self.nodes[number].process;
+        let pid = process.pid();
+        let status = process.take_exit_status()?;
+        self.clean_up_after(number, pid);
+        if self.nodes[number].may_exit {
+            return None;
+        }
+        let disk = self.nodes[number].preload.disk();
+        let asked = disk.is_ok_and(|disk| disk.refused_asynchronous_io());
+        let why = if asked { NO_URING } else { "" };
+        let problem = format!("{} exited unexpectedly: {status}{why}", self.name(number));
+        let described = self.add_last_lines(number, &problem);
+        self.unreported_exits.push(described);
+        Some(problem)
     }
 
     /// Starts all members and waits until they serve.
@@ -283,8 +302,7 @@ impl Cluster {
             {
                 return Err(problem);
             }
-            let exited = self.take_unexpected_exits().into_iter().next();
-            let (number, problem) = match exited {
+            let (number, problem) = match self.record_exits() {
                 Some(exited) => exited,
                 None if self.nodes[number].process.is_late(began, limit) => {
                     let name = self.name(number);

@@ -291,6 +291,22 @@ fn run_accepts_any_exit_status_after_a_stop() {
 }
 
 #[test]
+fn run_reports_a_crash_during_a_rolling_restart() {
+    let folder = fixed_adapter();
+    let crashes_once = r#"
+starts = pathlib.Path(sys.argv[1] + ".starts")
+starts.write_text(starts.read_text() + "x" if starts.exists() else "x")
+if starts.read_text() == "xx":
+    sys.exit("crashed at the second start")
+main("#;
+    let server = folder.path().join("kv_server.py");
+    edit(&server, &[("\nmain(", crashes_once)]);
+    let arguments = "--nemesis restart-rolling --time 10s --seed 1";
+    let run = run_adapter(folder.path(), arguments);
+    run.must_end(1, "its last lines: crashed at the second start");
+}
+
+#[test]
 fn run_is_unknown_if_the_system_was_always_down() {
     let folder = fixed_adapter();
     // The adapter's clients stay silent for longer than the faults last.

@@ -201,7 +201,7 @@ impl Injector<'_> {
 
     /// Frees the disks and restarts the nodes. Returns a description of the effect that the full disks had.
     pub(super) fn free_disks(&mut self, nodes: &[usize], before: u64) -> Result<String> {
-        self.cluster.describe_unexpected_exits();
+        self.cluster.record_exits();
         let refused = self.sum(nodes, Cut::refused_writes)? - before;
         let mut stopped = Vec::new();
         for node in nodes.iter().copied() {
@@ -241,7 +241,7 @@ impl Injector<'_> {
         self.cluster.start(node)?;
         // A partition may keep the node from serving, so a timeout does not mean that the node rejects the data.
         let _ = self.cluster.wait_until_ready(node, BIT_FLIP_LIMIT).await;
-        self.cluster.describe_unexpected_exits();
+        self.cluster.record_exits();
         let is_down = self.cluster.state(node) == ProcessState::Down;
         // The node may find the damage only later, when it reads the data.
         let mut injected = Injected::new(target, vec![node], Heal::BitFlip(flip));

@@ -153,6 +153,7 @@ impl Injector<'_> {
         self.cluster.send_admin_request(spare, &request).await?;
         self.cluster.members.retain(|node| *node != leaving);
         // A removed node may have exited.
+        self.cluster.nodes[leaving].may_exit = true;
         let _ = self.cluster.terminate(leaving).await;
         Ok(())
     }
