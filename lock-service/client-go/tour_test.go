@@ -69,7 +69,7 @@ func lead(ctx context.Context, client *palisade.Client) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	return client.Lead(ctx, "billing/leader", func(ctx context.Context, lock *palisade.Lock) error {
-		return work(ctx, lock.Token()) // again after each loss, until it returns
+		return work(ctx, lock.Token()) // The work starts again if the leadership is lost and won back.
 	}, palisade.Value("10.0.0.1:80"), palisade.OnLeader(func(other *palisade.Holder) {
 		if other != nil {
 			log.Print("led by ", other.Value)
@@ -97,7 +97,7 @@ func serveAndLead(ctx context.Context, client *palisade.Client) error {
 	return group.Wait()
 }
 
-// oneAtATime lets one request for a path through at a time, on all machines together.
+// oneAtATime handles only one request at a time for each URL path, even if the server runs on many machines.
 func oneAtATime(client *palisade.Client, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(answer http.ResponseWriter, request *http.Request) {
 		err := client.WithLock(request.Context(), request.URL.Path, func(ctx context.Context, _ *palisade.Lock) error {
@@ -105,7 +105,7 @@ func oneAtATime(client *palisade.Client, next http.Handler) http.Handler {
 			return nil
 		}, palisade.Wait(5*time.Second), palisade.MaximumHold(time.Minute))
 		if errors.Is(err, palisade.ErrLost) {
-			log.Print(err) // next has answered
+			log.Print(err) // next.ServeHTTP has already written the response.
 		} else if err != nil {
 			http.Error(answer, "try again later", http.StatusServiceUnavailable)
 		}

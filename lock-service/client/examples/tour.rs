@@ -45,7 +45,7 @@ async fn billing(client: &Client) -> Step {
         .wait(Duration::from_secs(30))
         .acquire()
         .await?;
-    // Drops the work as soon as the lock is lost.
+    // `run` drops the future of `bill` as soon as the lock is lost.
     guard.run(bill(guard.token()?)).await?;
     guard.release().await?;
     Ok(())
@@ -64,11 +64,11 @@ async fn modes(client: &Client) -> Step {
 async fn refusal(client: &Client) -> Step {
     let guard = client.lock("orders").acquire().await?;
     match client.lock("orders").acquire().await {
-        // The cluster has refused the request. It had no effect, and a repeat with the same ids has none either.
+        // The cluster has refused the request. It had no effect, and never will.
         Err(Error::Refused { problem }) => println!("refused: {}", problem.code),
         // No node could serve the request in time. It had no effect.
         Err(Error::Unavailable { failures }) => println!("nobody answers: {failures:?}"),
-        // The request may have been granted. Then the lock becomes free after the TTL.
+        // Perhaps the request was granted. If so, the lock becomes free after the TTL.
         Err(Error::Unknown { request_id, .. }) => println!("what became of {request_id:?}?"),
         Err(other) => return Err(other.into()),
         Ok(_) => println!("never: somebody else holds it"),
@@ -83,7 +83,7 @@ async fn sessions(client: &Client) -> Step {
     let writer = session.lock("orders").and("invoices").acquire().await?;
     println!("one lease: {}", reader.lease_id() == writer.lease_id());
     writer.release().await?;
-    session.close().await?; // releases the rest
+    session.close().await?; // This also releases the lock of `reader`.
     Ok(())
 }
 
