@@ -173,7 +173,7 @@ export class Cluster {
       const failure = failures.get(node) ?? node.failure;
       return failure ? `${node.endpoint.url}: ${failure.message}` : [];
     });
-    return new UnavailableError(reasons.join("; ") || "there was no time left to ask one", maybeApplied);
+    return new UnavailableError(reasons.join("; ") || "there was no time left to ask a node", maybeApplied);
   }
 
   /** Whether an access token that was just rejected may be accepted later, or has been replaced meanwhile. */

@@ -128,7 +128,7 @@ impl Specification {
         self.check_restore_hold()?;
         self.check_room_for_leases(leases.len() as u64)?;
         self.check_room_for_locks(&names, self.principal.as_ref())?;
-        self.check_tokens(names.len() as u64)
+        self.check_token_limit(names.len() as u64)
     }
 }
 

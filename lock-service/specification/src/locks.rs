@@ -109,7 +109,7 @@ impl Specification {
         })
     }
 
-    pub(crate) fn check_tokens(&self, new: u64) -> Result<(), Refusal> {
+    pub(crate) fn check_token_limit(&self, new: u64) -> Result<(), Refusal> {
         check_limit(Limit::Tokens, self.last_token.0 + new, Token::MAX.0)
     }
 

@@ -54,7 +54,9 @@ impl Specification {
         };
         self.is_live(wait)
             && wait.acquire.locks.iter().all(can_have)
-            && self.check_tokens(wait.acquire.locks.len() as u64).is_ok()
+            && self
+                .check_token_limit(wait.acquire.locks.len() as u64)
+                .is_ok()
     }
 
     /// Grants every waiting request that can get its locks now, in the order of the lock names.
@@ -233,7 +235,7 @@ impl Specification {
         let names: Vec<_> = acquire.locks.iter().map(|lock| &lock.lock).collect();
         self.check_room_for_locks(&names, principal)?;
         if !must_wait {
-            return self.check_tokens(new);
+            return self.check_token_limit(new);
         }
         for lock in names {
             let length = self.waiters(lock).len() as u64;

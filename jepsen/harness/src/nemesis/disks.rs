@@ -146,7 +146,7 @@ impl Injector<'_> {
     }
 
     /// Says how many syncs were slow or failed since their count was `before`. Fails if there were none.
-    pub(super) fn disturbed_since(&self, nodes: &[usize], before: u64) -> Result<String> {
+    pub(super) fn describe_disturbed_syncs(&self, nodes: &[usize], before: u64) -> Result<String> {
         match self.sum(nodes, Cut::disturbed_syncs)? - before {
             0 => Err("no sync was slow or failed meanwhile".to_owned()),
             count => Ok(format!("{count} syncs were slow or failed")),

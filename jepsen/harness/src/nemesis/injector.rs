@@ -139,11 +139,11 @@ impl Injector<'_> {
                 for node in nodes {
                     self.disk(*node)?.set_fsync(Fsync::Honest);
                 }
-                return self.disturbed_since(nodes, before).map(Some);
+                return self.describe_disturbed_syncs(nodes, before).map(Some);
             }
             Heal::FailedSyncs(before) => {
                 self.replace_failed_disk(nodes[0]).await?;
-                return self.disturbed_since(nodes, before).map(Some);
+                return self.describe_disturbed_syncs(nodes, before).map(Some);
             }
             Heal::BitFlip(flip) => self.restore_bit(nodes[0], &flip)?,
             Heal::Snapshots(task) => task.abort(),

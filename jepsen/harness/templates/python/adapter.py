@@ -9,7 +9,7 @@ import sys
 
 
 def info():
-    """What your system can do. The handbook's page "Test another system" lists features and faults.
+    """What your system can do. The handbook's page "Test your own system" lists features and faults.
 
     Optional: "nodes": 1, if it always has this many; "one_port": True, if it serves clients and other nodes on one
     port; "peer_ports": 2, if it needs several for other nodes: that in `listen_peer` and in `peers`, and the next ones.

@@ -284,4 +284,4 @@ def _describe_failures(failures: dict[Node, NoAnswer]) -> str:
         reasons.append("nodes use the ports from 7201 on for each other; clients use those from 7101 on")
     if any(node.url.endswith((":7301", ":7302", ":7303")) for node in failures):
         reasons.append("the ports from 7301 on are for clients of Redis; this client uses those from 7101 on")
-    return "; ".join(reasons) or "there was no time left to ask one"
+    return "; ".join(reasons) or "there was no time left to ask a node"

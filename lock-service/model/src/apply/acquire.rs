@@ -315,7 +315,7 @@ impl Transition<'_> {
         };
         self.check_room_for_locks(new_locks, principal, wanted)?;
         if !must_wait {
-            self.check_tokens(wanted)?;
+            self.check_token_limit(wanted)?;
             return Ok(AcquireAction::Grant);
         }
         check_limit(Limit::Queue, longest_queue + 1, settings.queue_max)?;

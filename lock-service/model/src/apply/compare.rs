@@ -142,7 +142,7 @@ impl Transition<'_> {
         let wanted = leases.len() as u64;
         self.check_room_for_leases(wanted)?;
         self.check_room_for_locks(new_locks, self.principal.as_ref(), wanted)?;
-        self.check_tokens(wanted)
+        self.check_token_limit(wanted)
     }
 
     fn grant_compared(

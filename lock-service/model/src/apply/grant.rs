@@ -77,7 +77,7 @@ impl Transition<'_> {
         let head = self.table.locks.get(lock)?.head()?;
         let wait = self.table.waits.get(&head)?;
         let is_grantable = self.table.is_grantable(head, wait);
-        (is_grantable && self.check_tokens(wait.locks.len() as u64).is_ok()).then_some(head)
+        (is_grantable && self.check_token_limit(wait.locks.len() as u64).is_ok()).then_some(head)
     }
 
     /// Grants the locks and renews the lease. Returns the grants, and the milliseconds until the lease expires.

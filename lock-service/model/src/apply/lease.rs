@@ -121,7 +121,7 @@ impl Transition<'_> {
         }
     }
 
-    pub(super) fn check_tokens(&self, new: u64) -> Result<(), Refusal> {
+    pub(super) fn check_token_limit(&self, new: u64) -> Result<(), Refusal> {
         let last = self.table.token_counter.0 + new;
         check_limit(Limit::Tokens, last, Token::MAX.0)
     }

@@ -143,7 +143,7 @@ impl Session {
         self.token = String::from_utf8_lossy(token).into_owned();
         if self.caller().is_none() {
             // This node may not have received the access token yet.
-            self.shared.service.catch_up_with_tokens().await?;
+            self.shared.service.catch_up_on_access_tokens().await?;
         }
         let caller = self.caller();
         self.has_authenticated = caller.is_some();

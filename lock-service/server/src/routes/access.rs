@@ -25,7 +25,7 @@ impl Shared {
             // There is no lock table yet. The handlers reject all requests that need the table.
             (None, _, None) => return Ok(Caller::Anyone),
             // This node may not have received the access token yet, or not even the lock table.
-            _ => self.service()?.catch_up_with_tokens().await?,
+            _ => self.service()?.catch_up_on_access_tokens().await?,
         }
         match (self.auth.caller(token), self.auth.requires_token()) {
             (Some(caller), _) => Ok(caller),

@@ -52,9 +52,9 @@ impl<T> Call<T> {
     }
 
     /// Fails unless the lock table has the model version `needed` or a newer version.
-    pub async fn require(&self, needed: ModelVersion) -> Result<(), Failure> {
+    pub async fn require_version(&self, needed: ModelVersion) -> Result<(), Failure> {
         let (service, deadline) = (self.service()?, self.options.deadline());
-        service.require(needed, deadline).await
+        service.require_version(needed, deadline).await
     }
 }
 

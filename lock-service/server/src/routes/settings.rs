@@ -68,7 +68,7 @@ pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse
         return Err(invalid_field(field, why));
     }
     if change.locks_max.is_some() {
-        call.require(ModelVersion::V4).await?;
+        call.require_version(ModelVersion::V4).await?;
     }
     let service = call.service()?;
     service.node().read_barrier(call.options.deadline()).await?;
@@ -139,7 +139,7 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
 }
 
 pub async fn end_restore_hold(call: Call<EndRestoreHoldRequest>) -> Reply<EndDelayResponse> {
-    call.require(ModelVersion::V6).await?;
+    call.require_version(ModelVersion::V6).await?;
     let command = Command::EndRestoreHold;
     let (Response::RestoreHoldEnded { remaining_ms }, position) = call.propose(&command).await?
     else {

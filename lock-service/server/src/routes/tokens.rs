@@ -94,7 +94,7 @@ async fn change_and_confirm<T>(
     call: &Call<T>,
     change: &TokenChange,
 ) -> Result<TokensChangedResponse, Failure> {
-    call.require(ModelVersion::V6).await?;
+    call.require_version(ModelVersion::V6).await?;
     let (response, position) = call.propose(&Command::ChangeTokens(change.clone())).await?;
     let Response::TokensChanged { repeated } = response else {
         return Err(unexpected(&response));

@@ -128,7 +128,11 @@ impl Service {
 
     /// Checks that the lock table has model version `needed` or newer. A command must not be proposed before the table
     /// has the model version of that command, because a node with an older build would stop.
-    pub async fn require(&self, needed: ModelVersion, deadline: Instant) -> Result<(), Failure> {
+    pub async fn require_version(
+        &self,
+        needed: ModelVersion,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
         if self.read(LockTable::model_version) >= Some(needed) {
             return Ok(());
         }
@@ -146,7 +150,7 @@ impl Service {
     }
 
     /// Waits until this node has applied all changes to access tokens that were acknowledged before this call.
-    pub async fn catch_up_with_tokens(&self) -> Result<(), Failure> {
+    pub async fn catch_up_on_access_tokens(&self) -> Result<(), Failure> {
         let version = self.read(LockTable::model_version);
         if version.is_none_or(|version| version >= ModelVersion::V6) {
             let deadline = Instant::now() + ACCESS_TOKENS_TIMEOUT;

@@ -285,7 +285,7 @@ final class Call {
             reasons += "; by default, this client's ports are those from 7101 on; those from 7201 are for nodes, and those from"
                     + " 7301 for clients of Redis";
         }
-        return reasons.isEmpty() ? "there was no time left to ask one" : reasons;
+        return reasons.isEmpty() ? "there was no time left to ask a node" : reasons;
     }
 
     /** Says in a few words why a node did not answer. */

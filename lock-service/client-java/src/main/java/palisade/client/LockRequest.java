@@ -82,7 +82,7 @@ public final class LockRequest {
     private LockRequest mode(Map<String, Object> mode) {
         Map<String, Object> lock = locks.get(locks.size() - 1);
         if (lock.size() > 1) {
-            throw new IllegalArgumentException("a lock is either shared or has permits, and that is said once");
+            throw new IllegalArgumentException("call shared() or permits(...) at most once for each lock");
         }
         lock.putAll(mode);
         return this;
