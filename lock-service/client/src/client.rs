@@ -48,7 +48,7 @@ impl fmt::Debug for Client {
 pub struct Renewed {
     /// The cluster's answer.
     pub response: RenewResponse,
-    /// When the attempt that was answered began: local deadlines are counted from here.
+    /// The start time of the attempt that the cluster answered. The client counts its deadlines from this time.
     pub sent: BootTime,
 }
 
@@ -72,8 +72,8 @@ impl Client {
     }
 
     /// Returns a clone of this client whose requests belong to a trace. Nodes that export traces add their spans to it.
-    /// The renewals of held locks are not part of the trace, because they may continue for days. Without a trace, the
-    /// nodes decide whether to begin one.
+    /// The renewals of held locks are not part of the trace, because they may continue for days. If `trace_parent` is
+    /// `None`, the nodes decide whether to begin a trace.
     #[must_use]
     pub fn with_trace(&self, trace_parent: impl Into<Option<TraceParent>>) -> Self {
         Self {
@@ -87,8 +87,9 @@ impl Client {
         &self.transport.endpoints
     }
 
-    /// Dropped futures and guards start cancels and releases in the background. This method waits at most `timeout` for
-    /// these requests, and returns whether all of them have finished. Call it before the runtime stops.
+    /// Waits at most `timeout` for the background requests, and returns whether all of them have finished. The client
+    /// sends such a request (a cancel, a release or a revocation) when you drop a future or a guard. Call this method
+    /// before the runtime stops.
     ///
     /// Cancellation safe: the requests continue if this future is dropped.
     pub async fn settle(&self, timeout: Duration) -> bool {
@@ -110,7 +111,7 @@ impl Client {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let task = async move {
                 if let Err(error) = request.await {
-                    tracing::warn!(%error, "cannot {what}; that ends with its lease");
+                    tracing::warn!(%error, "cannot {what}; locks and waiting requests end when their lease expires");
                 }
             };
             self.background.spawn_on(task, &runtime);
@@ -119,7 +120,7 @@ impl Client {
 
     /// Runs a release, cancel or revocation, and waits for its result for at most the request timeout. After the
     /// timeout, or if this future is dropped, the request continues in the background.
-    pub(crate) async fn give_back<T: Send + 'static>(
+    pub(crate) async fn clean_up_and_wait<T: Send + 'static>(
         &self,
         what: &'static str,
         request: impl Future<Output = Result<T, Error>> + Send + 'static,
@@ -189,7 +190,7 @@ impl Client {
 
     /// Sends a renewal, release, cancel or revocation, which is safe to repeat at any later time. Returns the response,
     /// and the start time of the attempt that was answered.
-    async fn repeat<T: ResponseBody>(
+    async fn send_repeatable<T: ResponseBody>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -214,7 +215,9 @@ impl Client {
             lease: Some(lease.clone()),
             leases: None,
         };
-        let (response, sent) = self.repeat(path::RENEW, &body, lease, None).await?;
+        let (response, sent) = self
+            .send_repeatable(path::RENEW, &body, lease, None)
+            .await?;
         Ok(Renewed { response, sent })
     }
 
@@ -241,7 +244,10 @@ impl Client {
             token,
             tokens,
         };
-        Ok(self.repeat(path::RELEASE, &body, lease, None).await?.0)
+        Ok(self
+            .send_repeatable(path::RELEASE, &body, lease, None)
+            .await?
+            .0)
     }
 
     /// Cancels an acquire. A waiting request leaves the queue. If the request was already granted, its locks are
@@ -259,7 +265,7 @@ impl Client {
             lease: lease.clone(),
             request_id: *request_id,
         };
-        let cancelled = self.repeat(path::CANCEL, &body, lease, Some(*request_id));
+        let cancelled = self.send_repeatable(path::CANCEL, &body, lease, Some(*request_id));
         Ok(cancelled.await?.0)
     }
 
@@ -273,7 +279,10 @@ impl Client {
             lease: Some(lease.clone()),
             ..RevokeLeaseRequest::default()
         };
-        Ok(self.repeat(path::REVOKE_LEASE, &body, lease, None).await?.0)
+        Ok(self
+            .send_repeatable(path::REVOKE_LEASE, &body, lease, None)
+            .await?
+            .0)
     }
 
     /// Returns a lease: its owner, what it holds and what it waits for. Cancellation safe.

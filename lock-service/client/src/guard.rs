@@ -188,7 +188,7 @@ impl LockGuard {
         self.give_up();
         let release = self.begin_release();
         let client = &self.keep_alive.client;
-        client.give_back("release a lock", release).await
+        client.clean_up_and_wait("release a lock", release).await
     }
 
     /// Releases locks that you did not use. Unlike [`LockGuard::release`], this also ends their minimum hold.
@@ -201,7 +201,7 @@ impl LockGuard {
         let request_id = self.request_id;
         let cancel = async move { client.cancel(&lease, &request_id).await };
         let client = &self.keep_alive.client;
-        client.give_back("give back a lock", cancel).await
+        client.clean_up_and_wait("give back a lock", cancel).await
     }
 
     /// Stops the renewals but does not release the lock, which becomes free after its TTL. Call this if something may

@@ -248,7 +248,7 @@ impl Auth {
 
     /// Returns the change that adds the --initial-admin to the lock table. Returns `None` without this setting, or if
     /// the lock table already has access tokens.
-    pub fn first_token(&self) -> Option<TokenChange> {
+    pub fn initial_admin_change(&self) -> Option<TokenChange> {
         let tokens = self.tokens.borrow();
         let admin = tokens.initial_admin.as_ref();
         admin
@@ -540,8 +540,8 @@ mod tests {
         assert!(auth.caller(None).is_none());
         let first = auth.caller(Some("first")).unwrap();
         assert!(first.may(Role::Admin, ""));
-        apply(Command::ChangeTokens(auth.first_token().unwrap()));
-        assert!(auth.first_token().is_none());
+        apply(Command::ChangeTokens(auth.initial_admin_change().unwrap()));
+        assert!(auth.initial_admin_change().is_none());
         assert_eq!(auth.recheck(&first).unwrap().name(), first.name());
         apply(Command::ChangeTokens(TokenChange::Rotate {
             name: first.principal().unwrap(),

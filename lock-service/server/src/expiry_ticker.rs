@@ -88,7 +88,7 @@ impl Ticker {
             (true, true) => {}
         }
         if version >= Some(ModelVersion::V6)
-            && let Some(change) = self.auth.first_token()
+            && let Some(change) = self.auth.initial_admin_change()
         {
             return Action::Propose(Command::ChangeTokens(change));
         }

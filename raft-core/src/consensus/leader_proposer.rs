@@ -1,13 +1,14 @@
 //! Passes proposals to openraft, in one task on the leader.
 //!
-//! The task takes all waiting commands, gives them one stamp (see [`Stamper`]), and submits them as one entry for the
-//! term of that stamp. openraft rejects the entry if that term has ended. The task never retries. It reports the
-//! commands that certainly did not enter the log.
+//! The task takes all waiting commands and submits them as one entry. The entry gets one *stamp*, a number such as the
+//! time (see [`Stamper`]). openraft rejects the entry if the term in which the entry was stamped has ended. The task
+//! never retries. It reports the commands that certainly did not enter the log.
 //!
 //! An entry with a hundred commands costs about as much as an entry with one command. So the task collects commands
 //! while the previous entry is in flight. It does so only for a short time: on a slow network, waiting for the previous
-//! entry would double the latency. When that entry is applied, the task waits a moment so that its callers can propose
-//! again. Otherwise, half of the callers would always be too late for the next entry.
+//! entry would double the latency. When the previous entry is applied, the task waits a moment, so that the callers
+//! whose commands were in that entry can propose again. Otherwise, half of the callers would always be too late for the
+//! next entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,13 +33,13 @@ use crate::types::{Callback, Proposal, ProposalId, TypeConfig};
 const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long commands wait for the first entry of a new leader.
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
-/// While the previous entry is in flight, the task collects commands for the time of two syncs, because the disk is
-/// busy meanwhile. This constant is the minimum of that time. Without the minimum, throughput falls to 0.66 times with
-/// 16 clients, and to 0.69 times with 64 clients: `palisade bench --keep-lease --endpoints LEADER`.
+/// The shortest time limit for collecting commands while the previous entry is in flight. The limit is normally twice
+/// the duration of the last disk sync, because the disk is busy meanwhile. Without this minimum, throughput falls by
+/// 34% with 16 clients, and by 31% with 64 clients. Measured with `palisade bench --keep-lease --endpoints LEADER`.
 const MIN_BATCH_DELAY: Duration = Duration::from_micros(400);
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
-/// The task stops waiting for the callers of the previous entry after this many yields without a new command, which
-/// take about 50 µs. Without this wait, throughput falls to 0.92 times with 16 clients, and to 0.89 times with 64
+/// The task stops waiting for the callers of the previous entry after this many yields without a new command. These
+/// yields take about 50 µs in total. Without this wait, throughput falls by 8% with 16 clients, and by 11% with 64
 /// clients.
 const MAX_IDLE_YIELDS: usize = 40;
 /// The longest wait for the callers of the previous entry.
@@ -69,7 +70,8 @@ pub(crate) struct Proposer<R: Runtime = Tokio> {
     pub stamper: Box<dyn Stamper>,
     /// The term in which this node is the leader. Set when the node has applied the first entry of this term.
     pub leading_term: Option<u64>,
-    /// The newest term in which this node was elected, and when it began to wait for the first entry of that term.
+    /// The newest term in which this node was elected, and the time at which this node began to wait for the first
+    /// entry of that term.
     pub election: Option<(u64, InstantOf<R>)>,
     /// The value of `AppliedProgress::stalls` when the stamper was last rebased.
     pub stalls: u64,
@@ -221,7 +223,8 @@ impl<R: Runtime> Proposer<R> {
                 let applied = self.applied.borrow_watched();
                 (applied.stalls, applied.at.elapsed() > REBASE_AFTER)
             };
-            // Also compare the counts: an entry that was stamped before a stall may have ended that stall already.
+            // A stall is a pause of more than `REBASE_AFTER` between two applied entries. An entry that was stamped
+            // before a stall may have ended that stall already, so also check whether the number of stalls has changed.
             if stalled || stalls != self.stalls {
                 self.stalls = stalls;
                 self.stamper.rebase();

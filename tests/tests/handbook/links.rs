@@ -12,8 +12,8 @@ static INCLUDE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{#include ([^}]+)\}\}").unwrap());
 static HEADING: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?m)^#+ +(.*)$").unwrap());
 
-/// Targets of a page's Markdown links, without those inside code.
-pub fn of(text: &str) -> Vec<String> {
+/// Returns the targets of a page's Markdown links, without the links inside code blocks.
+pub fn link_targets(text: &str) -> Vec<String> {
     let text = CODE.replace_all(text, "");
     let links = LINK.captures_iter(&text);
     links.map(|link| link[1].to_owned()).collect()
@@ -21,14 +21,14 @@ pub fn of(text: &str) -> Vec<String> {
 
 /// Returns one line for each broken link. Every link must lead to a file and a heading. A link on a page of the book
 /// must also stay inside the book.
-pub fn broken(root: &Path, book: &[PathBuf], others: &[PathBuf]) -> Vec<String> {
+pub fn broken_links(root: &Path, book: &[PathBuf], others: &[PathBuf]) -> Vec<String> {
     let mut broken = Vec::new();
     for page in book.iter().chain(others) {
         let text = std::fs::read_to_string(root.join(page)).unwrap_or_default();
         let included = INCLUDE.captures_iter(&text).map(|it| it[1].to_owned());
         let missing = included.filter(|file| !root.join(page).with_file_name(file).exists());
         let missing = missing.map(|file| (file, "there is no such file"));
-        let links = of(&text).into_iter();
+        let links = link_targets(&text).into_iter();
         let links = links.filter(|link| !link.contains("://") && !link.starts_with("mailto:"));
         let wrong = links.filter_map(|link| problem(root, book, page, &link).map(|it| (link, it)));
         let lines = missing.chain(wrong);
@@ -78,7 +78,7 @@ fn anchors(file: &Path) -> HashSet<String> {
 }
 
 #[test]
-fn broken_finds_a_link_to_nowhere() {
+fn broken_links_reports_invalid_targets() {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().canonicalize().unwrap();
     std::fs::create_dir(root.join("docs")).unwrap();
@@ -91,6 +91,6 @@ fn broken_finds_a_link_to_nowhere() {
     write("r.md", "");
     write("c.md", "[into the book](docs/b.md#c-d) [gone](docs/d.md)");
     let book = ["docs/a.md".into(), "docs/b.md".into()];
-    let broken = broken(&root, &book, &["c.md".into()]);
+    let broken = broken_links(&root, &book, &["c.md".into()]);
     assert_eq!(broken.len(), 5, "{broken:?}");
 }

@@ -69,7 +69,7 @@ fn root() -> PathBuf {
 fn book() -> Vec<PathBuf> {
     let summary = Path::new("docs/SUMMARY.md");
     let text = std::fs::read_to_string(root().join(summary)).expect("the book has a summary");
-    let chapters = links::of(&text).into_iter();
+    let chapters = links::link_targets(&text).into_iter();
     let chapters = chapters.map(|link| PathBuf::from("docs").join(link));
     let first = [PathBuf::from("README.md"), summary.to_owned()];
     first.into_iter().chain(chapters).collect()
@@ -129,7 +129,7 @@ fn pages_are_in_the_book_once() {
 
 #[test]
 fn links_lead_somewhere() {
-    let broken = links::broken(&root(), &book(), &contributors_pages());
+    let broken = links::broken_links(&root(), &book(), &contributors_pages());
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 

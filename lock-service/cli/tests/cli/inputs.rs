@@ -20,8 +20,8 @@ fn cluster() -> FakeServer {
     FakeServer::start(|_| problem("forbidden"))
 }
 
-/// `palisade leases`, for a user without a stored cluster.
-fn leases(server: &FakeServer, home: &Path) -> Command {
+/// Builds the command `palisade leases` for a user who has not stored a cluster with `palisade login`.
+fn leases_command(server: &FakeServer, home: &Path) -> Command {
     let mut command = palisade_of(home);
     command
         .arg("leases")
@@ -29,8 +29,8 @@ fn leases(server: &FakeServer, home: &Path) -> Command {
     command
 }
 
-/// Returns the access token of the newest request. If the command sent no request, returns its error message.
-fn sent(
+/// Returns the access token of the newest request. If the command sent no request, returns the command's error message.
+fn sent_access_token(
     server: &FakeServer,
     path: &str,
     seen: &mut usize,
@@ -53,16 +53,16 @@ fn access_tokens_are_read_as_in_the_shared_table() {
     let file = home.path().join("access.token");
     let mut seen = 0;
     for row in rows(ACCESS_TOKENS, "variable") {
-        let mut command = leases(&server, home.path());
+        let mut command = leases_command(&server, home.path());
         command.env("PALISADE_TOKEN", OsStr::from_bytes(&row.content));
         let output = command.output().unwrap();
-        row.check(sent(&server, "/v1/leases", &mut seen, &output));
+        row.check(sent_access_token(&server, "/v1/leases", &mut seen, &output));
     }
     for row in rows(ACCESS_TOKENS, "file") {
         std::fs::write(&file, &row.content).unwrap();
-        let mut command = leases(&server, home.path());
+        let mut command = leases_command(&server, home.path());
         let output = command.arg("--token-file").arg(&file).output().unwrap();
-        row.check(sent(&server, "/v1/leases", &mut seen, &output));
+        row.check(sent_access_token(&server, "/v1/leases", &mut seen, &output));
     }
     seen = 0;
     for row in rows(ACCESS_TOKENS, "standard input") {
@@ -70,7 +70,12 @@ fn access_tokens_are_read_as_in_the_shared_table() {
         let mut login = palisade_of(home.path());
         login.args(["login", &server.endpoint]);
         let output = login.stdin(File::open(&file).unwrap()).output().unwrap();
-        row.check(sent(&server, "/v1/cluster", &mut seen, &output));
+        row.check(sent_access_token(
+            &server,
+            "/v1/cluster",
+            &mut seen,
+            &output,
+        ));
     }
 }
 
@@ -82,9 +87,14 @@ fn names_of_files_are_read_as_in_the_shared_table() {
     let mut seen = 0;
     for row in rows(FILE_NAMES, "variable") {
         let name = row.text().replace("FILE", file.to_str().unwrap());
-        let output = leases(&server, home.path())
+        let output = leases_command(&server, home.path())
             .env("PALISADE_TOKEN_FILE", name)
             .output();
-        row.check(sent(&server, "/v1/leases", &mut seen, &output.unwrap()));
+        row.check(sent_access_token(
+            &server,
+            "/v1/leases",
+            &mut seen,
+            &output.unwrap(),
+        ));
     }
 }

@@ -13,7 +13,8 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::fake_server::{
-    FakeServer, TOKEN, cluster_with, granted, healthy, problem, problem_with, queued, renewed,
+    FakeServer, TOKEN, cluster_with_handlers, granted, healthy, problem, problem_with, queued,
+    renewed,
 };
 use crate::support::{
     Family, assert_ends, children, is_alive, lock, palisade, send, start, stderr, stdout,
@@ -48,8 +49,8 @@ fn lock_works_with_a_closed_stderr() {
     while writer.write(&[b'x'; 4096]).is_ok() {}
     fcntl(&writer, FcntlArg::F_SETFL(OFlag::empty())).unwrap();
     let is_stopped = || Stdio::from(writer.try_clone().unwrap());
-    let held = cluster_with(|_| problem("lock_held"), |_| renewed(15_000));
-    let ended = cluster_with(|request| granted(request, true), |_| problem("lease_ended"));
+    let held = cluster_with_handlers(|_| problem("lock_held"), |_| renewed(15_000));
+    let ended = cluster_with_handlers(|request| granted(request, true), |_| problem("lease_ended"));
     // The command leaves a process behind, which palisade reports.
     let leaves = ["sh", "-c", "sleep 1000 >/dev/null 2>&1 & exit 7"];
     for stderr in [&gone as &dyn Fn() -> Stdio, &full, &is_stopped] {
@@ -71,7 +72,7 @@ fn lock_works_with_a_closed_stderr() {
 #[test]
 fn lock_waits_for_a_lock_with_another_limit() {
     let count = AtomicUsize::new(0);
-    let server = cluster_with(
+    let server = cluster_with_handlers(
         move |request| match count.fetch_add(1, Ordering::SeqCst) {
             0 | 1 => problem("mode_mismatch"),
             _ => granted(request, true),
@@ -163,7 +164,7 @@ fn lock_explains_a_refusal() {
         ),
     ] {
         let refused = move |_: &_| problem_with(code, fields.clone());
-        let server = cluster_with(refused, |_| renewed(15_000));
+        let server = cluster_with_handlers(refused, |_| renewed(15_000));
         assert_ends(&lock(&server, &[option], &["true"]), status, &said);
         let quiet = lock(&server, &[option, "--quiet"], &["true"]);
         assert_ends(&quiet, status, &[]);
@@ -177,7 +178,7 @@ fn lock_explains_a_refusal() {
 #[test]
 fn lock_renews_a_queued_grant_before_the_command() {
     let count = AtomicUsize::new(0);
-    let server = cluster_with(
+    let server = cluster_with_handlers(
         move |request| match count.fetch_add(1, Ordering::SeqCst) {
             0 => queued(request),
             _ => granted(request, false),
@@ -352,7 +353,7 @@ fn lock_ignores_the_same_signals_as_its_command() {
 
 #[test]
 fn lock_cancels_its_wait_after_a_signal() {
-    let server = cluster_with(queued, |_| renewed(15_000));
+    let server = cluster_with_handlers(queued, |_| renewed(15_000));
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         let before = server.requests("/v1/cancel").len();
         let child = start(&server, &["--wait", "1h"], &["true"]);

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nix::sys::signal::Signal;
 
 use crate::fake_server::{
-    FakeServer, Reaction, TOKEN, cluster, cluster_with, granted, healthy, problem, renewed,
+    FakeServer, Reaction, TOKEN, cluster, cluster_with_handlers, granted, healthy, problem, renewed,
 };
 use crate::support::{
     Family, Running, assert_ends, children, command_line, is_alive, lock, send, start, wait_until,
@@ -24,7 +24,7 @@ const OPTIONS: [&str; 4] = ["--ttl", "5s", "--grace", "500ms"];
 fn deaf_cluster() -> (FakeServer, Arc<Mutex<u128>>) {
     let came = Arc::new(Mutex::new(0));
     let note = Arc::clone(&came);
-    let server = cluster_with(
+    let server = cluster_with_handlers(
         move |request| {
             *note.lock().unwrap() = wall_clock();
             granted(request, true)

@@ -27,9 +27,9 @@ from ._connection import Connection
 T = TypeVar("T")
 Addresses = list[Any]
 
-# How many quick requests a client sends at the same time. Further requests wait for their turn, so that hundreds of
-# threads or tasks need few connections. Requests that wait in the queue of a lock do not count, and have their own
-# connections.
+# How many quick requests a client sends at the same time. A request is "quick" if it does not wait in the queue of a
+# lock. Further quick requests wait for their turn, so that hundreds of threads or tasks need few connections. Requests
+# that wait in the queue of a lock have their own connections.
 PARALLEL_REQUESTS = 32
 # A connection stops receiving when it has more unread bytes than this.
 MAX_UNREAD = 1024 * 1024
@@ -187,7 +187,8 @@ class Tasks(Sockets):
         self._waiting: deque[asyncio.Future[Turn]] = deque()
         # Not a `WeakSet`: its callbacks can run in any thread, and swallow the exceptions of signal handlers.
         self._open: set[StreamConnection] = set()
-        self._end: AsyncIterator[None] | None = None
+        # The generator that closes the open connections when `asyncio.run` ends.
+        self._connection_closer: AsyncIterator[None] | None = None
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -228,9 +229,9 @@ class Tasks(Sockets):
         return _raise_if_error(await within(limit, found))
 
     async def connect(self, address: Any, host: str, tls: ssl.SSLContext | None, limit: float) -> StreamConnection:
-        if self._end is None:
-            self._end = _close_with_loop(self._open)
-            await self._end.__anext__()
+        if self._connection_closer is None:
+            self._connection_closer = _close_with_loop(self._open)
+            await self._connection_closer.__anext__()
         loop = asyncio.get_running_loop()
         family, _, protocol, _, place = address
         connecting = loop.create_connection(
@@ -308,9 +309,10 @@ class StreamConnection(Connection, asyncio.BufferedProtocol):
 async def _close_with_loop(connections: set[StreamConnection]) -> AsyncIterator[None]:
     """Closes the connections when `asyncio.run` ends.
 
-    This works because `asyncio.run` closes all unfinished asynchronous generators before it closes the loop. This
-    function is not a method, because the garbage collector would then have to close the generator. That could happen
-    just when a signal handler raises an exception that is meant for a call.
+    This works because `asyncio.run` closes all unfinished asynchronous generators before it closes the loop.
+
+    If this function were a method, the garbage collector would have to close the generator. A signal handler could
+    raise an exception at that moment, and the exception would not reach the client call that it should interrupt.
     """
     try:
         while True:
@@ -322,7 +324,9 @@ async def _close_with_loop(connections: set[StreamConnection]) -> AsyncIterator[
 
 
 async def within(seconds: float, work: asyncio.Future[T]) -> T:
-    """Like `asyncio.wait_for`, which is not used because it can swallow a cancellation before Python 3.12."""
+    """Waits at most `seconds` for `work`. Replaces `asyncio.wait_for`, which can swallow a cancellation before
+    Python 3.12.
+    """
     try:
         await asyncio.wait({work}, timeout=max(seconds, 0))
         if not work.done():

@@ -94,9 +94,9 @@ impl FakeServer {
     }
 }
 
-/// A cluster whose acquires and renewals are scripted. It answers all other requests like a healthy
-/// cluster.
-pub fn cluster_with(
+/// Starts a fake cluster that answers acquires with `acquire` and renewals with `renew`. It answers releases and
+/// cancels like a healthy cluster.
+pub fn cluster_with_handlers(
     acquire: impl Fn(&Request) -> Reaction + Send + Sync + 'static,
     renew: impl Fn(&Request) -> Reaction + Send + Sync + 'static,
 ) -> FakeServer {
@@ -111,7 +111,7 @@ pub fn cluster_with(
 
 /// A cluster that grants at once, and whose renewals are scripted.
 pub fn cluster(renew: impl Fn(&Request) -> Reaction + Send + Sync + 'static) -> FakeServer {
-    cluster_with(|request| granted(request, true), renew)
+    cluster_with_handlers(|request| granted(request, true), renew)
 }
 
 /// A cluster that grants and renews every request.
@@ -182,8 +182,8 @@ pub fn answer(body: Value) -> Reaction {
     Reaction::Answer(200, body)
 }
 
-/// 200: the lock is granted, either `at_once` or after a wait in the queue. Like `renewed`, it asks the client to renew
-/// after a tenth of the TTL instead of a third, which leaves a busy machine more time.
+/// 200: the lock is granted, either `at_once` or after a wait in the queue. This answer and `renewed` ask the client to
+/// renew after a tenth of the TTL, which leaves a busy machine more time. A real cluster asks for a third.
 pub fn granted(request: &Request, at_once: bool) -> Reaction {
     let ttl_ms = request.body["ttl_ms"].as_u64().unwrap_or(15_000);
     let queued_position = if at_once { "7.0" } else { "5.0" };

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use lock_client::Client;
 
 use crate::fake_server::{
-    FakeServer, Reaction, Request, cluster_with, granted, healthy, problem, queued, released,
-    renewed,
+    FakeServer, Reaction, Request, cluster_with_handlers, granted, healthy, problem, queued,
+    released, renewed,
 };
 
 const TASKS: usize = 400;
@@ -70,7 +70,7 @@ async fn acquire_leaves_a_node_that_hangs() {
                 Reaction::Hang
             }
         };
-        cluster_with(acquire, |_| renewed(120_000))
+        cluster_with_handlers(acquire, |_| renewed(120_000))
     };
     let nodes = [node(), node()];
     let client = client(&[&nodes[0].endpoint, &nodes[1].endpoint]);

@@ -8,8 +8,8 @@ use lock_client::{Client, Error, FencingToken, LockGuard};
 use serde_json::json;
 
 use crate::fake_server::{
-    FakeServer, Reaction, Request, TOKEN, cluster_with, granted, problem, problem_with, queued,
-    released, renewed,
+    FakeServer, Reaction, Request, TOKEN, cluster_with_handlers, granted, problem, problem_with,
+    queued, released, renewed,
 };
 
 fn client(servers: &[&FakeServer]) -> Client {
@@ -25,7 +25,7 @@ fn client(servers: &[&FakeServer]) -> Client {
 fn server(acquire: impl Fn(usize, &Request) -> Reaction + Send + Sync + 'static) -> FakeServer {
     let count = AtomicUsize::new(0);
     let acquire = move |request: &Request| acquire(count.fetch_add(1, Ordering::SeqCst), request);
-    cluster_with(acquire, |_| renewed(15_000))
+    cluster_with_handlers(acquire, |_| renewed(15_000))
 }
 
 async fn take(client: &Client) -> Result<LockGuard, Error> {

@@ -62,8 +62,9 @@ async fn page(State(app): State<App>, headers: HeaderMap) -> Response {
     if !accept.is_some_and(|accept| accept.contains("text/html")) {
         return not_found().await.into_response();
     }
-    // If this node fails, the page continues with another member, so the policy must allow the members' addresses. But
-    // if the node requires access tokens, the header must not show these addresses to anonymous visitors.
+    // If this node fails, the page reads its data from another member, so the policy must allow the members' addresses.
+    // But if the node requires access tokens, the header must not show these addresses to anonymous visitors. The
+    // policy then allows all HTTP and HTTPS addresses.
     let members = if app.auth.requires_token() == Some(false) {
         member_addresses(&app).join(" ")
     } else {
@@ -164,7 +165,8 @@ async fn locks(call: Call<Search>) -> Result<Response, Failure> {
         }
         rows.append(&mut others);
         rows.truncate(MAX_ROWS);
-        // The numbers count the locks that match the text.
+        // `all`, `waited` and `delayed` count the locks that match the search text and that the caller may read,
+        // including the locks that are not in `rows`.
         let answer =
             json!({"all": all, "waited": all_waited, "delayed": all_delayed, "rows": rows});
         Json(answer).into_response()

@@ -70,8 +70,9 @@ pub async fn remove_token(call: Call<RemoveTokenRequest>) -> Reply<TokensChanged
 }
 
 async fn change_tokens<T>(call: &Call<T>, change: TokenChange) -> Reply<TokensChangedResponse> {
-    if let Some(first) = call.app.auth.first_token() {
-        // The leader will soon add the initial administrator's access token. Add it now, before the requested change.
+    if let Some(first) = call.app.auth.initial_admin_change() {
+        // The leader has not added the initial administrator's access token yet, although it would soon do so. Add this
+        // access token here, so that it comes before the requested change.
         change_and_confirm(call, &first).await?;
     }
     let (by, changed) = (call.caller.name(), change_and_confirm(call, &change).await);
@@ -99,9 +100,10 @@ async fn change_and_confirm<T>(
     let Response::TokensChanged { repeated } = response else {
         return Err(unexpected(&response));
     };
-    // A member that gets an unknown access token catches up by itself, so a new access token needs no confirmation. But
-    // a member does not notice that a known access token became invalid, or that the cluster got its first access token
-    // and now rejects requests without one. These changes must be confirmed.
+    // If a request has an access token that a member does not know, the member catches up with the log by itself. So a
+    // new access token needs no confirmation. Two changes must be confirmed, because a member does not notice them:
+    // - A known access token became invalid.
+    // - The cluster got its first access token, and now rejects requests without an access token.
     let node = call.service()?.node();
     let tokens = node.read(|machine| machine.table.access_tokens().len());
     let unconfirmed = match change {

@@ -31,7 +31,8 @@ impl Value {
         }
     }
 
-    /// Returns the value as text. A number is converted, and shortened to 14 digits as in Lua.
+    /// Returns the value as text. A whole number up to `MAX_EXACT` keeps all its digits. Any other number is shortened
+    /// to 14 digits, as in Lua.
     pub fn text(&self) -> Option<Vec<u8>> {
         match self {
             Self::Number(number) => Some(format_like_lua(*number).into_bytes()),
@@ -60,7 +61,8 @@ impl Value {
     }
 }
 
-/// Formats a number like `%.14g` in C. But whole numbers keep all digits, because a fencing token can have 16.
+/// Formats a number like `%.14g` in C. But whole numbers keep all their digits, because a fencing token can have 16
+/// digits.
 fn format_like_lua(number: f64) -> String {
     const DIGITS: i32 = 14;
     if number.is_nan() {
