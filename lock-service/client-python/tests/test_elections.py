@@ -102,6 +102,19 @@ class Elections(unittest.TestCase):
         leader.join(5)
         self.assertFalse(leader.is_alive())
 
+    def test_on_leader_is_not_called_after_lead_has_returned(self) -> None:
+        leaders: list[object] = []
+        stop = threading.Event()
+
+        def on_leader(leader: object) -> None:
+            leaders.append(leader)
+            stop.set()
+
+        with self.other.lock(self.name):
+            self.client.lead(self.name, lambda _: None, on_leader=on_leader, stop=stop)
+        time.sleep(0.5)  # A call that must not happen cannot be waited for.
+        self.assertEqual(len(leaders), 1)
+
     def test_on_leader_is_told_that_nobody_leads(self) -> None:
         leaders: list[object] = []
         # The minimum hold keeps the lock without a holder for a while after its release.

@@ -229,6 +229,15 @@ class Locks(unittest.TestCase):
         with lock, self.assertRaisesRegex(RuntimeError, "for one use"):
             lock.acquire()
 
+    def test_lock_names_a_time_that_is_not_a_number(self) -> None:
+        for option in ("ttl", "timeout", "minimum_hold", "maximum_hold", "stop_time"):
+            with self.assertRaisesRegex(TypeError, f"^{option} must be a number of seconds, not '15'"):
+                self.client.lock(self.name, **{option: "15"})  # type: ignore[arg-type]
+
+    def test_lock_refuses_zero_permits(self) -> None:
+        with self.assertRaisesRegex(palisade.Refused, "`permits`: must be at least 1"):
+            self.client.lock(self.name, permits=0, limit=2).acquire()
+
     def test_a_wrong_call_never_frees_a_lock(self) -> None:
         wrong: list[type[BaseException]] = []
 

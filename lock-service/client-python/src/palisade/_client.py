@@ -7,6 +7,7 @@ import contextvars
 import functools
 import inspect
 import math
+import numbers
 import os
 import socket
 from collections.abc import Coroutine, Iterable, Mapping
@@ -79,6 +80,7 @@ class BaseClient(Generic[L]):
         timeout: how long a call may take, retries included, in seconds. The time spent waiting for a lock does not
             count.
         """
+        _check_seconds(timeout=timeout)
         pem = None
         if urls is None:
             urls, token, ca, pem = find_cluster(token, ca)
@@ -129,11 +131,14 @@ class BaseClient(Generic[L]):
         for each in (name, *others):
             if not isinstance(each, (str, Mapping)):
                 raise TypeError(f"{each!r} is no lock's name; write lock('a', 'b', ttl=15)")
+        _check_seconds(
+            ttl=ttl, timeout=timeout, minimum_hold=minimum_hold, maximum_hold=maximum_hold, stop_time=stop_time
+        )
         mode: dict[str, Any] = {"mode": "shared"} if shared else {}
         if permits is not None or limit is not None:
             if shared:
                 raise ValueError("a lock is either shared or has permits: leave out shared=True, or permits and limit")
-            mode = {"mode": "permits", "permits": permits or 1, "limit": limit}
+            mode = {"mode": "permits", "permits": 1 if permits is None else permits, "limit": limit}
         locks = [{"name": name, **mode} if isinstance(name, str) else dict(name) for name in (name, *others)]
         request: Json = {} if value is None else {"value": value}
         if minimum_hold:
@@ -389,6 +394,13 @@ async def _holders(cluster: Cluster, sockets: Sockets, name: str) -> list[Holder
 async def _fence(cluster: Cluster, sockets: Sockets, name: str, token: int) -> str:
     reply = await cluster.call(sockets, f"/v1/fence?{urlencode({'lock': name, 'token': token})}")
     return str(reply["verdict"])
+
+
+def _check_seconds(**times: object) -> None:
+    """Names the option that is not a number, for example the text of an environment variable."""
+    for name, seconds in times.items():
+        if seconds is not None and not isinstance(seconds, numbers.Number):
+            raise TypeError(f"{name} must be a number of seconds, not {seconds!r}")
 
 
 def _hide_lock_parameter(function: Callable[..., object], call: Callable[..., object]) -> bool:

@@ -46,6 +46,8 @@ class Follower:
             while True:
                 try:
                     reply = await self._cluster.call(sockets, f"/v1/locks?{urlencode({'name': self._name})}")
+                    if self.is_over:
+                        return
                     newest = next(iter(reply["holders"]), None)
                     if (newest and newest["token"]) != (leader and leader["token"]):
                         leader = newest
