@@ -26,12 +26,14 @@ async fn cluster_names_all_members_on_each_node() {
     for node in 0..3 {
         let view = eventually("all members have reported their roles", async || {
             let view = cluster.http(node).cluster().await;
-            let shown = member_of(&view, leader);
-            let is_new = shown["role"] == "leader" && shown["term"] == view["term"];
-            let is_whole = members(&view)
-                .iter()
-                .all(|member| member["reachable"] == true);
-            (is_new && is_whole).then_some(view)
+            // A node keeps reports for a moment, so they can be older than the cluster's first entries.
+            let is_current = |member: &Value| {
+                member["reachable"] == true
+                    && member["term"] == view["term"]
+                    && member["applied_index"].as_u64() > Some(0)
+            };
+            let leads = member_of(&view, leader)["role"] == "leader";
+            (leads && members(&view).iter().all(is_current)).then_some(view)
         })
         .await;
         assert_eq!(members(&view).len(), 3, "{view}");
