@@ -159,6 +159,31 @@ async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
     assert_eq!(tokens.len(), written.0.len(), "a token was given twice");
 }
 
+/// The follower gets snapshots while it still writes older entries. See the workarounds in `docs/internals/decisions.md`.
+#[tokio::test]
+async fn paused_follower_survives_snapshots_under_load() {
+    let arguments = ["--snapshot-after-entries", "100", "--keep-entries", "1"];
+    // With thousands of locks, checking the invariants after every entry would take minutes.
+    let builder = Cluster::builder(3).unchecked();
+    let mut cluster = builder.arguments(arguments).start().await;
+    let follower = cluster.follower().await;
+    let load = Load::start(3, cluster.clients(others(follower)));
+    for _ in 0..3 {
+        cluster.stop(follower);
+        // The leader purges its log only after about 1,000 entries. An entry has up to three grants.
+        for _ in 0..40 {
+            load.until_acknowledged(100).await;
+        }
+        cluster.cont(follower);
+        cluster.wait_node_ready(follower).await;
+    }
+    let written = load.finish().await;
+    written.assert_kept(&cluster.http(follower)).await;
+    let log = cluster.log(follower);
+    assert!(log.contains("snapshot installed"), "{log}");
+    assert!(!log.contains("panicked"), "{log}");
+}
+
 #[tokio::test]
 async fn node_stops_if_fsync_fails() {
     let shims = Shims::default();
