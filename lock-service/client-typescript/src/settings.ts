@@ -45,10 +45,7 @@ export function withoutQuotes(text: string): string {
 
 /** Reads a text file in UTF-8 or UTF-16. A byte-order mark, which some editors write, selects the encoding. */
 export function readText(file: string | URL): string {
-  return decodeText(readFileSync(file));
-}
-
-function decodeText(content: Buffer): string {
+  const content = readFileSync(file);
   const encoding = content[0] === 0xff ? "utf-16le" : content[0] === 0xfe ? "utf-16be" : "utf-8";
   return new TextDecoder(encoding).decode(content);
 }

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { test } from "node:test";
+import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, type Holder } from "../src/index.js";
@@ -14,6 +14,15 @@ const TAKEN = { code: "lock_held", detail: "a is held by b" };
 
 const take = (client: Client, times: number): Promise<void>[] =>
   Array.from({ length: times }, () => client.withLock("a", () => undefined));
+
+/** Returns a list that receives the warnings of this process until the test ends. */
+function collectWarnings(t: TestContext): Error[] {
+  const warnings: Error[] = [];
+  const listen = (warning: Error): number => warnings.push(warning);
+  process.on("warning", listen);
+  t.after(() => process.off("warning", listen));
+  return warnings;
+}
 
 /** An answer that never comes. */
 const hang = (): Promise<undefined> => new Promise(() => undefined);
@@ -93,10 +102,7 @@ void test("a release that no node confirms continues in the background", async (
 void test("hundreds of waits share a signal without a warning, and an aborted wait frees the lock at once", async (t) => {
   const cluster = await Cluster.start();
   t.after(() => cluster.close());
-  const warnings: Error[] = [];
-  const listen = (warning: Error): number => warnings.push(warning);
-  process.on("warning", listen);
-  t.after(() => process.off("warning", listen));
+  const warnings = collectWarnings(t);
   const client = new Client(cluster.urls, { timeout: TEST_TIMEOUT });
   const holder = await new Client(cluster.urls, { timeout: TEST_TIMEOUT }).lock("shared signal");
   const stopping = new AbortController();
@@ -156,10 +162,7 @@ void test("work that waits for its own lock or permits gets already_held", async
 void test("many functions can listen to the signal of a lock without a warning", async (t) => {
   const cluster = await Cluster.start();
   t.after(() => cluster.close());
-  const warnings: Error[] = [];
-  const listen = (warning: Error): number => warnings.push(warning);
-  process.on("warning", listen);
-  t.after(() => process.off("warning", listen));
+  const warnings = collectWarnings(t);
   await new Client(cluster.urls, { timeout: TEST_TIMEOUT }).withLock("signal", ({ signal }) =>
     Promise.all(Array.from({ length: 20 }, () => sleep(10, undefined, { signal }))),
   );
