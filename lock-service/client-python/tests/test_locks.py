@@ -402,8 +402,7 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
     async def test_aclose_ends_a_watch_of_another_task(self) -> None:
         events = self.client.watch(self.name)
         reader = asyncio.ensure_future(events.__anext__())
-        while not events._stream._connection:
-            await asyncio.sleep(0.01)
+        await asyncio.to_thread(eventually, "it waits", lambda: events._stream._connection)
         await events.aclose()
         with self.assertRaises(StopAsyncIteration):
             await asyncio.wait_for(reader, 5)
