@@ -19,8 +19,8 @@ use lock_model::{self as model, Command, Entry, EntryOutcome, LockTable, Timesta
 use lock_specification::{Specification, difference};
 use raft_core::simulation::{
     Run, Subject, crash_all_repeatedly, cut_one_way_repeatedly, inject_random_faults,
-    propose_to_a_leader_that_is_cut_off, send_snapshots_to_troubled_followers,
-    stop_a_leader_that_has_applied_nothing,
+    propose_to_a_leader_that_is_cut_off, read_at_a_replaced_leader,
+    send_snapshots_to_troubled_followers, stop_a_leader_that_has_applied_nothing,
 };
 use raft_core::{EntryContext, MachineError, NodeId, SnapshotWriter, StateMachine};
 use workload::{Workload, number_from};
@@ -171,6 +171,11 @@ fn clients_are_served_during_one_way_cuts() {
 #[test]
 fn troubled_followers_catch_up_by_snapshots() {
     check(send_snapshots_to_troubled_followers, Workload::new);
+}
+
+#[test]
+fn late_acknowledgements_confirm_no_replaced_leader() {
+    check(read_at_a_replaced_leader, Workload::new);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::apply::Applier;
 use crate::network::{PeerLinks, Reply, Request};
+use crate::runtime::Runtime;
 use crate::types::TypeConfig;
 
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,7 +57,9 @@ async fn ask_leader(raft: &Raft<TypeConfig, Applier>, links: &PeerLinks) -> Opti
 }
 
 /// On the leader, confirms with a quorum that this node is still the leader, and returns the read index.
-pub(crate) async fn read_index(raft: &Raft<TypeConfig, Applier>) -> Result<u64, String> {
+pub(crate) async fn read_index<R: Runtime>(
+    raft: &Raft<TypeConfig<R>, Applier<R>>,
+) -> Result<u64, String> {
     raft.get_read_linearizer(ReadPolicy::ReadIndex)
         .await
         .map(|linearizer| linearizer.read_log_id().index())

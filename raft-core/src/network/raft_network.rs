@@ -13,7 +13,7 @@ use openraft::raft::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::append_stream::{APPEND_WINDOW, stop_after_refusal, stop_before_late_commit};
+use super::append_stream::pipeline_appends;
 use super::connection::{CallError, Connection, PendingReply, REPLY_TIMEOUT};
 use super::log_throttle::LogThrottle;
 use super::messages::{Reply, Request};
@@ -165,14 +165,13 @@ impl RaftNetworkV2<C> for Network {
             let connection = self.connection().await?;
             self.session += 1;
             let session = self.session;
-            let replies = stop_before_late_commit(input)
-                .then(move |request| {
-                    let connection = connection.clone();
-                    async move { connection.send(&Request::Append { session, request }).await }
-                })
-                .map(|sent| async { append_reply(sent.map_err(rpc_error)?).await })
-                .buffered(APPEND_WINDOW);
-            Ok(stop_after_refusal(replies))
+            Ok(pipeline_appends(input, move |request| {
+                let connection = connection.clone();
+                async move {
+                    let sent = connection.send(&Request::Append { session, request }).await;
+                    append_reply(sent)
+                }
+            }))
         })
     }
 
@@ -228,7 +227,8 @@ impl RaftNetworkV2<C> for Network {
     }
 }
 
-async fn append_reply(mut answer: PendingReply) -> RpcResult<StreamAppendResult<C>> {
+async fn append_reply(sent: Result<PendingReply, CallError>) -> RpcResult<StreamAppendResult<C>> {
+    let mut answer = sent.map_err(rpc_error)?;
     match timeout(REPLY_TIMEOUT, answer.wait()).await {
         Ok(Some(Reply::Append(result))) => Ok(result),
         Ok(Some(other)) => Err(unexpected_reply(other)),

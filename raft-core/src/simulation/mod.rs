@@ -30,8 +30,8 @@ use crate::types::{NodeId, TypeConfig};
 
 pub use scenario::{
     Run, crash_all_repeatedly, cut_one_way_repeatedly, inject_random_faults,
-    propose_to_a_leader_that_is_cut_off, send_snapshots_to_troubled_followers,
-    stop_a_leader_that_has_applied_nothing,
+    propose_to_a_leader_that_is_cut_off, read_at_a_replaced_leader,
+    send_snapshots_to_troubled_followers, stop_a_leader_that_has_applied_nothing,
 };
 
 /// What the simulation tests: a state machine, the commands of its clients, and a check of its responses.

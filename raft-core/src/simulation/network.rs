@@ -3,6 +3,7 @@
 //! A sender notices a lost message only when its timeout expires.
 
 use std::fmt::{Debug, Display};
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use super::world::{Endpoint, REPLY_TIMEOUT, World};
 use super::{C, Subject};
 use crate::consensus::apply::install_snapshot;
 use crate::error::ProposeError;
-use crate::network::append_stream::{APPEND_WINDOW, stop_after_refusal, stop_before_late_commit};
+use crate::network::append_stream::pipeline_appends;
 use crate::network::{Forward, ForwardedProposal};
 use crate::storage::snapshots::SnapshotData;
 use crate::trace::TraceContext;
@@ -125,12 +126,22 @@ impl<S: Subject> Wire<S> {
             let term = request.vote.leader_id().term;
             self.world.record_leader(term, self.from.node);
         }
-        self.call(to, format!("append {request}"), |target| async move {
-            drop(turn);
-            let results = target.raft.stream_append(stream::iter([request]));
-            results.boxed().next().await?.ok()
-        })
-        .await
+        let reply = self
+            .call(to, format!("append {request}"), |target| async move {
+                drop(turn);
+                let results = target.raft.stream_append(stream::iter([request]));
+                results.boxed().next().await?.ok()
+            })
+            .await;
+        while self
+            .world
+            .state()
+            .held_replies
+            .contains(&(to, self.from.node))
+        {
+            C::sleep(Duration::from_millis(1)).await;
+        }
+        reply
     }
 }
 
@@ -185,10 +196,9 @@ impl<S: Subject> RaftNetworkV2<C> for Peer<S> {
                 return Err(Unreachable::from_string("connection refused").into());
             }
             let line = Arc::default();
-            let replies = stop_before_late_commit(input)
-                .map(move |request| wire.clone().append(to, request, Arc::clone(&line)))
-                .buffered(APPEND_WINDOW);
-            Ok(stop_after_refusal(replies))
+            Ok(pipeline_appends(input, move |request| {
+                ready(wire.clone().append(to, request, Arc::clone(&line)))
+            }))
         })
     }
 

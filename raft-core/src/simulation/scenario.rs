@@ -21,6 +21,7 @@ use super::process::{Process, nodes};
 use super::world::{Endpoint, World};
 use super::{C, Simulated, Subject};
 use crate::consensus::pending::Applied;
+use crate::consensus::reads::read_index;
 use crate::error::ProposeError;
 use crate::runtime::timeout_at;
 use crate::types::{Member, NodeId};
@@ -190,6 +191,45 @@ pub fn propose_to_a_leader_that_is_cut_off(seed: u64, subject: impl Subject) -> 
     })
 }
 
+/// Cuts a leader off while acknowledgements are on their way to it. They arrive after the next leader has committed a
+/// command, and while a read waits at the old leader. The read must not miss that command.
+pub fn read_at_a_replaced_leader(seed: u64, subject: impl Subject) -> Run {
+    simulate(seed, subject, async |cluster| {
+        let world = cluster.world.clone();
+        let step = Duration::from_millis(20);
+        for _ in 0..5 {
+            cluster.commit_at(NodeId(1)).await;
+            let old = cluster.process(cluster.leader().await);
+            let leader = old.endpoint.node;
+            let followers: Vec<NodeId> =
+                nodes().into_iter().filter(|node| *node != leader).collect();
+            let links = followers.iter().map(|follower| (*follower, leader));
+            world.state().held_replies.extend(links);
+            // The followers store this command. Its late commit makes the old leader send appends without entries.
+            let command = cluster.outcomes.lock().next();
+            let proposed = old.propose(command, step).await;
+            cluster.outcomes.lock().add(command, &proposed);
+            world.isolate(leader, &nodes());
+            let committed = cluster.commit_at(followers[0]).await;
+            let read = C::spawn(async move { read_index(&old.raft).await });
+            for follower in followers {
+                C::sleep(step).await;
+                world.state().held_replies.remove(&(follower, leader));
+            }
+            if let Ok(index) = read.await.unwrap()
+                && index < committed
+            {
+                world.violation(format!(
+                    "a read at {index} misses the command at {committed}"
+                ));
+            }
+            cluster.heal().await;
+            cluster.settle().await;
+        }
+        cluster.finish(Vec::new()).await;
+    })
+}
+
 /// Runs a scenario in its own thread. A task in an endless loop blocks that thread, and only a timeout in real time can
 /// detect this.
 fn simulate<S: Subject>(
@@ -326,6 +366,18 @@ impl<S: Subject> Cluster<S> {
                 return leader;
             }
             C::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Proposes commands at `node` until one is acknowledged, and returns its index.
+    async fn commit_at(&self, node: NodeId) -> u64 {
+        loop {
+            let command = self.outcomes.lock().next();
+            let proposed = self.process(node).propose(command, PROPOSE_LIMIT).await;
+            self.outcomes.lock().add(command, &proposed);
+            if let Ok(applied) = proposed {
+                return applied.index;
+            }
         }
     }
 

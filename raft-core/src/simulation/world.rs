@@ -1,7 +1,7 @@
 //! The state that all simulated processes share: the random generator, the trace, the partitions, the subject, and a
 //! record of all applied commands. Whenever a node applies a command, the command is compared with that record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -43,6 +43,8 @@ pub(super) struct State<S: Subject> {
     pub violations: Vec<String>,
     /// Pairs of nodes, and since when all messages from the first to the second are lost.
     cuts: BTreeMap<(NodeId, NodeId), Duration>,
+    /// Pairs of a follower and a leader. The follower's replies to appends wait just before the leader.
+    pub held_replies: BTreeSet<(NodeId, NodeId)>,
     pub running: BTreeMap<NodeId, Arc<Process<S>>>,
     /// Who led in which term.
     pub leaders: BTreeMap<u64, NodeId>,
@@ -63,6 +65,7 @@ impl<S: Subject> World<S> {
             trace: Vec::new(),
             violations: Vec::new(),
             cuts: BTreeMap::new(),
+            held_replies: BTreeSet::new(),
             running: BTreeMap::new(),
             leaders: BTreeMap::new(),
             applied: BTreeMap::new(),
