@@ -15,8 +15,9 @@ use crate::client::whole_milliseconds;
 use crate::keep_alive::{KeepAlive, NewLease, check_ttl};
 use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
+use crate::session_grants::Grant;
 use crate::transport::WireRequest;
-use crate::{BootTime, Client, Error, LockGuard, Loss};
+use crate::{BootTime, Client, Error, LockGuard};
 
 /// If a wait ended early, the client queues again, but only if at least this much of the wait is left.
 const SHORTEST_NEW_WAIT: Duration = Duration::from_secs(1);
@@ -237,7 +238,8 @@ impl LockRequest {
             sent,
             ttl: Duration::from_millis(acquired.granted.ttl_ms),
             renew_after_ms: acquired.granted.renew_after_ms,
-            holds: holds.iter().map(|hold| hold.token).collect(),
+            owner: body.owner,
+            holds: holds.clone(),
             is_fresh: acquired.at_once,
             // The lease ends when its locks are released.
             revoke_on_drop: false,
@@ -253,8 +255,9 @@ impl LockRequest {
             },
             error => error,
         })?;
+        let view = keep_alive.view();
         let (keep_alive, hold) = (Arc::new(keep_alive), self.maximum_hold);
-        let guard = LockGuard::new(keep_alive, request_id, holds, sent, true, hold)?;
+        let guard = LockGuard::new(keep_alive, request_id, holds, view, true, hold)?;
         ScopeGuard::into_inner(cancel);
         Ok(guard)
     }
@@ -274,24 +277,49 @@ impl LockRequest<SessionLease> {
         let mut body = self.body()?;
         let keep_alive = self.lease.0;
         let (client, secret) = (keep_alive.client.clone(), keep_alive.secret.clone());
-        let session = keep_alive.view(&[], client.now());
+        let session = keep_alive.view();
         session.check().map_err(Error::Lost)?;
         let request_id = new_request_id()?;
         body.lease = Some(secret.clone());
         body.request_id = Some(request_id);
+        // If the cluster has lost the lease, for example in a restore, this request makes it anew.
+        body.ttl_ms = Some(whole_milliseconds(keep_alive.ttl));
+        body.owner.clone_from(&keep_alive.owner);
         let cancel = cancel_on_drop(&client, &secret, request_id, keep_alive.ttl);
         let acquired = tokio::select! {
             biased;
             loss = session.lost() => Err(Error::Lost(loss)),
             acquired = client.acquire(&body, keep_alive.ttl) => acquired,
         };
-        if !matches!(acquired, Err(Error::Unknown { .. })) {
-            ScopeGuard::into_inner(cancel);
+        let acquired = match acquired {
+            Ok(acquired) => acquired,
+            Err(error @ Error::Unknown { .. }) => return Err(error),
+            Err(error) => {
+                ScopeGuard::into_inner(cancel);
+                return Err(error);
+            }
+        };
+        let grant = Grant {
+            holds: acquired.holds.clone(),
+            position: acquired.granted.position,
+            received: client.now(),
+        };
+        // The session's local deadline applies only to a fresh grant with the session's TTL. Otherwise a renewal must
+        // tell how long the lease lives, and what it holds.
+        if !acquired.at_once || Duration::from_millis(acquired.granted.ttl_ms) != keep_alive.ttl {
+            tokio::time::timeout(client.request_timeout, keep_alive.renew_early())
+                .await
+                .map_err(|_| Error::Unknown {
+                    lease: Some(secret),
+                    request_id: Some(request_id),
+                    failures: client.transport.failures(),
+                })?
+                .map_err(Error::LostBeforeUse)?;
         }
-        // The grant uses the session's lease, so the session's local deadline applies. This answer does not move it.
-        let (holds, granted_at) = (acquired?.holds, client.now());
-        let hold = self.maximum_hold;
-        LockGuard::new(keep_alive, request_id, holds, granted_at, false, hold)
+        let (view, hold) = (keep_alive.view_of(grant), self.maximum_hold);
+        let guard = LockGuard::new(keep_alive, request_id, acquired.holds, view, false, hold)?;
+        ScopeGuard::into_inner(cancel);
+        Ok(guard)
     }
 }
 
@@ -302,7 +330,7 @@ struct Acquired {
     holds: Vec<LeaseHold>,
     /// When the attempt that was answered began.
     sent: BootTime,
-    /// Whether the locks were granted without a wait, and no earlier attempt can have had an effect. Only then can the
+    /// Whether the locks were granted for a full TTL without a wait, and no earlier attempt can have had an effect. Only then can the
     /// local deadline be counted from `sent`.
     at_once: bool,
 }
@@ -317,7 +345,7 @@ impl Client {
         };
         let wait = Duration::from_millis(body.wait_ms);
         let mut call = self.call(request, Effect::OnceFor { wait }, ids);
-        let (granted, answer) = loop {
+        let (holds, granted, answer) = loop {
             let limit = if wait.is_zero() {
                 AttemptLimit::for_quick_call(self.attempt_timeout)
             } else {
@@ -326,23 +354,51 @@ impl Client {
             let answer = call.next_answer(limit, &[]).await?;
             if answer.reply.status != 200 {
                 tracing::debug!("still waiting");
+                call.accept_answer(&answer);
                 call.record_effect(answer.sent);
-            } else if let Some::<GrantedResponse>(granted) = call.decode(&answer).await? {
-                break (granted, answer);
+            } else if let Some(granted) = call
+                .decode(&answer, |granted| granted_holds(body, granted).is_some())
+                .await?
+                && let Some(holds) = granted_holds(body, &granted)
+            {
+                break (holds, granted, answer);
             }
         };
-        let several = body.locks.iter().flatten().map(|lock| &lock.name);
-        let holds = body.lock.iter().chain(several).map(|name| {
-            let hold = granted.locks.iter().find(|hold| hold.lock == *name);
-            hold.cloned().ok_or(Error::LostBeforeUse(Loss::NotHeld))
-        });
         Ok(Acquired {
-            holds: holds.collect::<Result<_, _>>()?,
-            at_once: answer.first_effect && granted.position == granted.queued_position,
+            holds,
+            at_once: answer.first_effect
+                && granted.position == granted.queued_position
+                && granted.remaining_ms >= granted.ttl_ms,
             granted,
             sent: answer.sent,
         })
     }
+}
+
+/// Returns the granted locks in the order of the request, or `None` if the grant belongs to another request.
+fn granted_holds(request: &AcquireRequest, granted: &GrantedResponse) -> Option<Vec<LeaseHold>> {
+    let single = request.lock.iter().map(|name| (name, &request.mode));
+    let several = request
+        .locks
+        .iter()
+        .flatten()
+        .map(|lock| (&lock.name, &lock.mode));
+    let holds: Vec<LeaseHold> = single
+        .chain(several)
+        .map(|(name, mode)| {
+            let mode = mode.clone().unwrap_or(LockMode::Exclusive);
+            granted
+                .locks
+                .iter()
+                .find(|hold| hold.lock == *name && hold.mode == mode)
+                .cloned()
+        })
+        .collect::<Option<_>>()?;
+    let belongs = request.lease.as_ref() == Some(&granted.lease)
+        && granted.lease_id == granted.lease.id()
+        && request.request_id == Some(granted.request_id)
+        && holds.len() == granted.locks.len();
+    belongs.then_some(holds)
 }
 
 /// Whether the client may queue again, because an outage or the cluster's limit for waits ended the wait. The client

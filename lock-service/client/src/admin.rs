@@ -81,7 +81,8 @@ impl Client {
         &self,
         body: &ForceReleaseRequest,
     ) -> Result<RevokeLeaseResponse, Error> {
-        self.write(path::FORCE_RELEASE, body).await
+        let belongs = |ended: &RevokeLeaseResponse| ended.lease_id == body.lease_id;
+        self.write_checked(path::FORCE_RELEASE, body, belongs).await
     }
 
     /// Ends a lease by its id. With `now`, its locks are free immediately. Otherwise they stay blocked, as after
@@ -99,7 +100,8 @@ impl Client {
             now: Some(now),
             ..RevokeLeaseRequest::default()
         };
-        self.write(path::REVOKE_LEASE, &body).await
+        let belongs = |ended: &RevokeLeaseResponse| ended.lease_id == lease_id;
+        self.write_checked(path::REVOKE_LEASE, &body, belongs).await
     }
 
     /// Unblocks a lock that nobody holds: ends a minimum hold, a lock delay, or the blocked time after a forced

@@ -149,19 +149,20 @@ impl Client {
     }
 
     /// Sends a request that does not wait in a queue. Returns the response, and the start time of the attempt that was
-    /// answered. For `accepted`, see [`Call::next_answer`].
+    /// answered. For `accepted`, see [`Call::next_answer`]. For `belongs`, see [`Call::decode`].
     pub(crate) async fn send<T: ResponseBody>(
         &self,
         request: WireRequest,
         effect: Effect,
         ids: Ids,
         accepted: &[u16],
+        belongs: impl Fn(&T) -> bool,
     ) -> Result<(T, BootTime), Error> {
         let mut call = self.call(request, effect, ids);
         loop {
             let limit = AttemptLimit::for_quick_call(self.attempt_timeout);
             let answer = call.next_answer(limit, accepted).await?;
-            if let Some(body) = call.decode(&answer).await? {
+            if let Some(body) = call.decode(&answer, &belongs).await? {
                 return Ok((body, answer.sent));
             }
         }
@@ -172,8 +173,17 @@ impl Client {
         path: impl Into<String>,
         query: &impl Serialize,
     ) -> Result<T, Error> {
+        self.read_checked(path, query, |_| true).await
+    }
+
+    async fn read_checked<T: ResponseBody>(
+        &self,
+        path: impl Into<String>,
+        query: &impl Serialize,
+        belongs: impl Fn(&T) -> bool,
+    ) -> Result<T, Error> {
         let request = WireRequest::get(path, query)?;
-        let sent = self.send(request, Effect::Read, Ids::default(), &[]);
+        let sent = self.send(request, Effect::Read, Ids::default(), &[], belongs);
         Ok(sent.await?.0)
     }
 
@@ -182,9 +192,24 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T, Error> {
+        self.write_checked(path, body, |_| true).await
+    }
+
+    pub(crate) async fn write_checked<T: ResponseBody>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        belongs: impl Fn(&T) -> bool,
+    ) -> Result<T, Error> {
         let request = WireRequest::post(path, body)?;
         let wait = Duration::ZERO;
-        let sent = self.send(request, Effect::OnceFor { wait }, Ids::default(), &[]);
+        let sent = self.send(
+            request,
+            Effect::OnceFor { wait },
+            Ids::default(),
+            &[],
+            belongs,
+        );
         Ok(sent.await?.0)
     }
 
@@ -196,13 +221,15 @@ impl Client {
         body: &impl Serialize,
         lease: &LeaseSecret,
         request_id: Option<RequestId>,
+        belongs: impl Fn(&T) -> bool,
     ) -> Result<(T, BootTime), Error> {
         let ids = Ids {
             lease: Some(lease.clone()),
             request_id,
         };
         let request = WireRequest::post(path, body)?;
-        self.send(request, Effect::Repeatable, ids, &[]).await
+        self.send(request, Effect::Repeatable, ids, &[], belongs)
+            .await
     }
 
     /// Renews a lease, and with it everything that it holds.
@@ -216,7 +243,13 @@ impl Client {
             leases: None,
         };
         let (response, sent) = self
-            .send_repeatable(path::RENEW, &body, lease, None)
+            .send_repeatable(
+                path::RENEW,
+                &body,
+                lease,
+                None,
+                |renewed: &RenewResponse| renewed.lease_id == lease.id(),
+            )
             .await?;
         Ok(Renewed { response, sent })
     }
@@ -235,6 +268,8 @@ impl Client {
         lease: &LeaseSecret,
         tokens: &[FencingToken],
     ) -> Result<ReleaseResponse, Error> {
+        let belongs =
+            |released: &ReleaseResponse| released.tokens.iter().map(|one| &one.token).eq(tokens);
         let (token, tokens) = match tokens {
             [token] => (Some(*token), None),
             tokens => (None, Some(tokens.to_vec())),
@@ -245,7 +280,7 @@ impl Client {
             tokens,
         };
         Ok(self
-            .send_repeatable(path::RELEASE, &body, lease, None)
+            .send_repeatable(path::RELEASE, &body, lease, None, belongs)
             .await?
             .0)
     }
@@ -265,7 +300,9 @@ impl Client {
             lease: lease.clone(),
             request_id: *request_id,
         };
-        let cancelled = self.send_repeatable(path::CANCEL, &body, lease, Some(*request_id));
+        // The answer names neither the lease nor the request.
+        let cancelled =
+            self.send_repeatable(path::CANCEL, &body, lease, Some(*request_id), |_| true);
         Ok(cancelled.await?.0)
     }
 
@@ -280,7 +317,13 @@ impl Client {
             ..RevokeLeaseRequest::default()
         };
         Ok(self
-            .send_repeatable(path::REVOKE_LEASE, &body, lease, None)
+            .send_repeatable(
+                path::REVOKE_LEASE,
+                &body,
+                lease,
+                None,
+                |revoked: &RevokeLeaseResponse| revoked.lease_id == lease.id(),
+            )
             .await?
             .0)
     }
@@ -290,8 +333,13 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with `lease_not_found` if the cluster does not know it.
     pub async fn lease(&self, id: LeaseId) -> Result<LeaseResponse, Error> {
-        self.read(format!("{}/{id}", path::LEASES), &LeaseQuery::default())
-            .await
+        let belongs = |answer: &LeaseResponse| answer.lease.lease_id == id;
+        self.read_checked(
+            format!("{}/{id}", path::LEASES),
+            &LeaseQuery::default(),
+            belongs,
+        )
+        .await
     }
 
     /// Returns one page of all leases. Cancellation safe.
@@ -305,7 +353,8 @@ impl Client {
             name: Some(name.clone()),
             ..LocksQuery::default()
         };
-        self.read(path::LOCKS, &query).await
+        let belongs = |answer: &LockResponse| answer.lock.lock == *name;
+        self.read_checked(path::LOCKS, &query, belongs).await
     }
 
     /// Returns one page of the locks whose names begin with `prefix`. Cancellation safe.
@@ -339,7 +388,8 @@ impl Client {
             consistency: None,
         };
         let request = WireRequest::get(path::FENCE, &query)?;
-        let sent = self.send(request, Effect::Read, Ids::default(), &[404, 409]);
+        let belongs = |answer: &FenceResponse| answer.lock == *lock && answer.token == token;
+        let sent = self.send(request, Effect::Read, Ids::default(), &[404, 409], belongs);
         Ok(sent.await?.0)
     }
 

@@ -60,7 +60,7 @@ pub enum Loss {
     /// lock after the stop time.
     HeldTooLong,
     /// The lease is live but no longer holds the lock: another client that knows its secret released
-    /// the lock.
+    /// the lock, the guard has released it, or the cluster has lost the lease and made it anew.
     NotHeld,
 }
 
@@ -127,9 +127,10 @@ pub enum Error {
     /// effect. If it acquired locks, they become free after the lease's TTL.
     #[error("the outcome is unknown: no answer in time ({})", join_failures(.failures))]
     Unknown {
-        /// The request's lease, for repeating the request or revoking the lease.
+        /// The request's lease. The client already cancels a failed `acquire`, and revokes the lease of a failed
+        /// `open`. So do not repeat these two with their ids: the late cancel would end the new grant.
         lease: Option<LeaseSecret>,
-        /// The request's id, for repeating or cancelling the request.
+        /// The request's id.
         request_id: Option<RequestId>,
         /// The last failure of each endpoint that was tried.
         failures: Vec<AttemptFailure>,

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::{
-    CancelResponse, FencingToken, LeaseHold, LeaseId, LockName, ReleaseResponse, RequestId,
+    CancelResponse, CancelResult, FencingToken, LeaseHold, LeaseId, LockMode, LockName,
+    ReleaseResponse, ReleasedToken, RequestId,
 };
-use tokio::task::AbortHandle;
+use tokio::task::JoinHandle;
 
 use crate::keep_alive::{KeepAlive, View};
 use crate::local_deadline::FIXED_MARGIN_MS;
@@ -39,7 +40,7 @@ pub struct LockGuard {
     view: View,
     owns_lease: bool,
     given_up: bool,
-    maximum_hold_task: Option<AbortHandle>,
+    maximum_hold_task: Option<JoinHandle<()>>,
 }
 
 impl LockGuard {
@@ -48,13 +49,13 @@ impl LockGuard {
         keep_alive: Arc<KeepAlive>,
         request_id: RequestId,
         holds: Vec<LeaseHold>,
-        granted_at: BootTime,
+        view: View,
         owns_lease: bool,
         maximum_hold: Option<Duration>,
     ) -> Result<Self, Error> {
         let tokens: Vec<_> = holds.iter().map(|hold| hold.token).collect();
         let mut guard = Self {
-            view: keep_alive.view(&tokens, granted_at),
+            view,
             keep_alive,
             request_id,
             holds,
@@ -74,28 +75,29 @@ impl LockGuard {
     /// Starts a task that reports the lock as lost after `maximum_hold`. The holder then has the stop time to stop.
     /// Afterwards, the task releases the lock, so that a job that hangs does not block others.
     fn end_after(&mut self, maximum_hold: Duration) -> Result<(), Error> {
-        let (client, lease) = self.keep_alive.clean_up_client();
+        let client = self.keep_alive.client.clone();
         let end = client.now() + maximum_hold;
         let mut timer = client.timer()?;
-        let (tokens, owns_lease) = (self.tokens.clone(), self.owns_lease);
+        let (release, owns_lease) = (self.begin_release(), self.owns_lease);
         let keep_alive = Arc::clone(&self.keep_alive);
         self.view.maximum_end = Some(end);
-        let is_over = self.view.is_over.clone();
+        let view = self.view.clone();
         let task = tokio::spawn(async move {
             sleep_until(end, &client, &mut *timer).await;
-            is_over.cancel();
+            view.lose(Loss::HeldTooLong);
             if owns_lease {
                 keep_alive.stop();
             }
             // The holder may learn of the loss late, so add the same fixed margin as for the local deadline.
             let margin = Duration::from_millis(FIXED_MARGIN_MS);
-            let release_at = end + keep_alive.stop_time + margin;
+            // After a pause, the holder learns of the loss only now, long after `end`.
+            let release_at = client.now() + keep_alive.stop_time + margin;
             sleep_until(release_at, &client, &mut *timer).await;
-            if let Err(error) = client.release(&lease, &tokens).await {
+            if let Err(error) = release.await {
                 tracing::warn!(%error, "cannot release a lock that was held for too long");
             }
         });
-        self.maximum_hold_task = Some(task.abort_handle());
+        self.maximum_hold_task = Some(task);
         Ok(())
     }
 
@@ -185,6 +187,7 @@ impl LockGuard {
     ///
     /// Cancellation safe: if the future is dropped, the client releases the locks in the background.
     pub async fn release(mut self) -> Result<ReleaseResponse, Error> {
+        self.view.lose(Loss::NotHeld);
         self.give_up();
         let release = self.begin_release();
         let client = &self.keep_alive.client;
@@ -196,6 +199,7 @@ impl LockGuard {
     /// # Errors
     /// The errors of [`Client::cancel`](crate::Client::cancel). Cancellation safe, like [`LockGuard::release`].
     pub async fn cancel(mut self) -> Result<CancelResponse, Error> {
+        self.view.lose(Loss::NotHeld);
         self.give_up();
         let (client, lease) = self.keep_alive.clean_up_client();
         let request_id = self.request_id;
@@ -205,16 +209,36 @@ impl LockGuard {
     }
 
     /// Stops the renewals but does not release the lock, which becomes free after its TTL. Call this if something may
-    /// still use the guarded resource. With a session, this only drops the guard, and the session keeps the lock.
+    /// still use the guarded resource. With a session, the session keeps the lock. If you then drop the session, its
+    /// lease is not revoked, but expires after its TTL.
     pub fn abandon(mut self) {
+        self.keep_alive.disable_revoke();
         self.give_up();
     }
 
     /// Returns a future that releases the locks. It retries for one TTL, which is how long the lease can still live.
-    fn begin_release(&mut self) -> impl Future<Output = Result<ReleaseResponse, Error>> + use<> {
+    fn begin_release(&self) -> impl Future<Output = Result<ReleaseResponse, Error>> + use<> {
         let (client, lease) = self.keep_alive.clean_up_client();
-        let tokens = std::mem::take(&mut self.tokens);
-        async move { client.release(&lease, &tokens).await }
+        let (tokens, request_id) = (self.tokens.clone(), self.request_id);
+        // A session can get a shared lock again with the same fencing token, and a late copy of a release would end that
+        // grant. A cancel names the request, so it can end only this grant.
+        let tokens_can_repeat =
+            !self.owns_lease && self.holds.iter().any(|hold| hold.mode == LockMode::Shared);
+        async move {
+            if !tokens_can_repeat {
+                return client.release(&lease, &tokens).await;
+            }
+            let cancelled = client.cancel(&lease, &request_id).await?;
+            let was_held = cancelled.result == CancelResult::Released;
+            Ok(ReleaseResponse {
+                was_held,
+                tokens: tokens
+                    .into_iter()
+                    .map(|token| ReleasedToken { token, was_held })
+                    .collect(),
+                position: cancelled.position,
+            })
+        }
     }
 
     fn give_up(&mut self) {
@@ -233,9 +257,20 @@ impl Drop for LockGuard {
         if self.given_up {
             return;
         }
-        let lost = matches!(self.view.take_state(), HoldState::Lost(_));
+        let state = self.view.check();
+        // The work may still be stopping. The task releases the locks after the stop time.
+        if state == Err(Loss::HeldTooLong)
+            && let Some(task) = self.maximum_hold_task.take()
+        {
+            let released = async { task.await.map_err(|error| Error::SetUp(error.to_string())) };
+            return self
+                .keep_alive
+                .client
+                .clean_up("release a lock that was held for too long", released);
+        }
+        self.view.lose(state.clone().err().unwrap_or(Loss::NotHeld));
         self.give_up();
-        if lost {
+        if state.is_err() {
             return;
         }
         let release = self.begin_release();

@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lock_api::{ErrorCode, FencingToken, LeaseSecret, Problem};
-use tokio::sync::watch;
+use lock_api::{ErrorCode, LeaseHold, LeaseSecret, Owner, Problem};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, SetOnce, watch};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::whole_milliseconds;
 use crate::local_deadline::{fits, local_deadline, smallest_ttl};
+use crate::session_grants::{Grant, SessionGrants, names_all, report_loss};
 use crate::{BootTime, Client, Clock, Error, Loss, Renewed, Timer};
 
 /// Whether a lock is held, as far as its holder knows.
@@ -29,9 +31,8 @@ pub enum HoldState {
 struct LiveLease {
     /// The local deadline. The lease lives at least until then.
     deadline: BootTime,
-    /// When the last confirmed renewal was sent, and what the lease held then.
+    /// When the last confirmed renewal was sent.
     sent: BootTime,
-    holds: Arc<[FencingToken]>,
 }
 
 type LeaseState = Result<LiveLease, Loss>;
@@ -46,7 +47,9 @@ pub(crate) struct NewLease {
     pub(crate) sent: BootTime,
     pub(crate) ttl: Duration,
     pub(crate) renew_after_ms: u64,
-    pub(crate) holds: Arc<[FencingToken]>,
+    pub(crate) owner: Option<Owner>,
+    /// The locks that each renewal must name. Empty for a session, whose locks come and go.
+    pub(crate) holds: Vec<LeaseHold>,
     /// Whether the deadline can be counted from `sent`. If not, the lease is renewed before anybody relies on it.
     pub(crate) is_fresh: bool,
     /// Whether to revoke the lease when its [`KeepAlive`] is dropped.
@@ -62,8 +65,11 @@ pub(crate) struct KeepAlive {
     pub(crate) stop_time: Duration,
     state: watch::Receiver<LeaseState>,
     task: AbortHandle,
-    revoke_on_drop: bool,
-    stopped: AtomicBool,
+    pub(crate) owner: Option<Owner>,
+    grants: Arc<Mutex<SessionGrants>>,
+    renew_now: Arc<Notify>,
+    revoke_on_drop: AtomicBool,
+    stopped: CancellationToken,
 }
 
 impl KeepAlive {
@@ -84,8 +90,10 @@ impl KeepAlive {
             live: LiveLease {
                 deadline: local_deadline(sent, ttl, stop_time),
                 sent,
-                holds: lease.holds,
             },
+            holds: lease.holds,
+            grants: Arc::default(),
+            renew_now: Arc::default(),
             last_failure: None,
         };
         // The age of the answer is unknown. Only a renewal can tell how long the lease will live.
@@ -99,6 +107,7 @@ impl KeepAlive {
             return Err(Error::LostBeforeUse(renewer.not_renewed()));
         }
         let (sender, state) = watch::channel(Ok(renewer.live.clone()));
+        let (grants, renew_now) = (Arc::clone(&renewer.grants), Arc::clone(&renewer.renew_now));
         let task = tokio::spawn(renewer.run(sender, timers));
         Ok(Self {
             client: client.clone(),
@@ -107,8 +116,11 @@ impl KeepAlive {
             stop_time,
             state,
             task: task.abort_handle(),
-            revoke_on_drop: lease.revoke_on_drop,
-            stopped: AtomicBool::new(false),
+            revoke_on_drop: AtomicBool::new(lease.revoke_on_drop),
+            owner: lease.owner,
+            grants,
+            renew_now,
+            stopped: CancellationToken::new(),
         })
     }
 
@@ -118,30 +130,51 @@ impl KeepAlive {
         (self.client.with_timeout(self.ttl), self.secret.clone())
     }
 
-    /// Creates the view of a holder that got the fencing tokens `tokens` with this lease at `granted_at`.
-    pub(crate) fn view(&self, tokens: &[FencingToken], granted_at: BootTime) -> View {
+    /// Creates a view of the lease.
+    pub(crate) fn view(&self) -> View {
         View {
             clock: Arc::clone(&self.client.transport.clock),
             state: self.state.clone(),
-            tokens: tokens.into(),
-            granted_at,
+            stopped: self.stopped.clone(),
+            loss: Arc::default(),
             maximum_end: None,
-            is_over: CancellationToken::new(),
         }
     }
 
-    /// Stops renewing. From now on the lease counts as lost.
+    /// Creates the view of one grant of a session.
+    pub(crate) fn view_of(&self, grant: Grant) -> View {
+        let view = self.view();
+        self.grants.lock().add(grant, &view.loss);
+        view
+    }
+
+    /// Renews now. Returns when a renewal that was sent after this call is confirmed, or when the lease is lost.
+    pub(crate) async fn renew_early(&self) -> Result<(), Loss> {
+        let (asked, mut state) = (self.client.now(), self.state.clone());
+        self.renew_now.notify_one();
+        let is_done = |state: &LeaseState| !matches!(state, Ok(live) if live.sent < asked);
+        let done = state.wait_for(is_done).await.map_err(|_| task_ended())?;
+        done.clone().map(drop)
+    }
+
+    /// Lets the lease expire after this value is dropped, instead of revoking it.
+    pub(crate) fn disable_revoke(&self) {
+        self.revoke_on_drop.store(false, Ordering::Relaxed);
+    }
+
+    /// Stops renewing. From now on the lease counts as lost, even before the task has ended.
     pub(crate) fn stop(&self) {
-        self.stopped.store(true, Ordering::Relaxed);
+        self.disable_revoke();
+        self.stopped.cancel();
         self.task.abort();
     }
 }
 
 impl Drop for KeepAlive {
     fn drop(&mut self) {
-        self.task.abort();
-        let lost = self.state.borrow().is_err();
-        if self.revoke_on_drop && !lost && !self.stopped.load(Ordering::Relaxed) {
+        let must_revoke = *self.revoke_on_drop.get_mut() && self.state.borrow().is_ok();
+        self.stop();
+        if must_revoke {
             revoke_in_background(&self.client, &self.secret, self.ttl);
         }
     }
@@ -160,11 +193,11 @@ pub(crate) fn revoke_in_background(client: &Client, lease: &LeaseSecret, ttl: Du
 pub(crate) struct View {
     clock: Arc<dyn Clock>,
     state: watch::Receiver<LeaseState>,
-    tokens: Arc<[FencingToken]>,
-    granted_at: BootTime,
-    /// The end of the [maximum hold](crate::LockRequest::maximum_hold). `is_over` is cancelled at that time.
+    stopped: CancellationToken,
+    /// The loss of this holder's locks, while the lease may live on.
+    loss: Arc<SetOnce<Loss>>,
+    /// The end of the [maximum hold](crate::LockRequest::maximum_hold).
     pub(crate) maximum_end: Option<BootTime>,
-    pub(crate) is_over: CancellationToken,
 }
 
 impl View {
@@ -175,51 +208,43 @@ impl View {
         view
     }
 
+    /// Reports a loss to this view and its copies.
+    pub(crate) fn lose(&self, loss: Loss) {
+        report_loss(&self.loss, loss);
+    }
+
     /// Returns the local deadline, or the loss. Reads the clock, so the result is right even after a pause.
     pub(crate) fn check(&self) -> Result<BootTime, Loss> {
         let now = self.clock.now();
         if self.maximum_end.is_some_and(|end| end <= now) {
             return Err(Loss::HeldTooLong);
         }
-        let deadline = self.deadline_in(&self.state.borrow())?;
+        // A renewal first reports missing locks, and then moves the deadline. So read the deadline first.
+        let state = self.state.borrow().clone();
+        if let Some(loss) = self.loss.get() {
+            return Err(loss.clone());
+        }
+        let deadline = state?.deadline;
         // `has_changed` fails once the renewing task has ended.
-        if self.state.has_changed().is_err() {
+        if self.stopped.is_cancelled() || self.state.has_changed().is_err() {
             return Err(task_ended());
         }
         if now < deadline {
-            Ok(deadline)
+            Ok(self.maximum_end.map_or(deadline, |end| end.min(deadline)))
         } else {
             Err(Loss::NotRenewed { last_failure: None })
         }
     }
 
-    fn deadline_in(&self, state: &LeaseState) -> Result<BootTime, Loss> {
-        let live = state.as_ref().map_err(Loss::clone)?;
-        let all_held = self.tokens.iter().all(|token| live.holds.contains(token));
-        // A renewal that was sent before the grant may not list the grant's locks yet.
-        if !all_held && live.sent >= self.granted_at {
-            return Err(Loss::NotHeld);
-        }
-        let end = self.maximum_end;
-        Ok(end.map_or(live.deadline, |end| end.min(live.deadline)))
-    }
-
-    /// Returns the current state and marks it as seen.
-    pub(crate) fn take_state(&mut self) -> HoldState {
-        let state = self.state.borrow_and_update().clone();
-        match self.deadline_in(&state) {
-            Ok(deadline) => HoldState::Held { deadline },
-            Err(loss) => HoldState::Lost(loss),
-        }
-    }
-
     pub(crate) async fn next_state(&mut self) -> HoldState {
+        let before = self.clone();
         tokio::select! {
             biased;
-            () = self.is_over.cancelled() => HoldState::Lost(Loss::HeldTooLong),
-            changed = self.state.changed() => match changed {
-                Ok(()) => self.take_state(),
-                Err(_) => HoldState::Lost(task_ended()),
+            loss = before.lost() => HoldState::Lost(loss),
+            // If the channel is closed, `check` says so.
+            _ = self.state.changed() => match self.check() {
+                Ok(deadline) => HoldState::Held { deadline },
+                Err(loss) => HoldState::Lost(loss),
             }
         }
     }
@@ -227,14 +252,14 @@ impl View {
     /// Waits for the loss. Cancellation safe.
     pub(crate) async fn lost(&self) -> Loss {
         let mut state = self.state.clone();
-        let lost = tokio::select! {
+        tokio::select! {
             biased;
-            () = self.is_over.cancelled() => return Loss::HeldTooLong,
-            lost = state.wait_for(|state| self.deadline_in(state).is_err()) => lost,
-        };
-        match lost.as_deref().map(|state| self.deadline_in(state)) {
-            Ok(Err(loss)) => loss,
-            _ => task_ended(),
+            loss = self.loss.wait() => loss.clone(),
+            lost = state.wait_for(Result::is_err) => match lost.as_deref() {
+                Ok(Err(loss)) => loss.clone(),
+                _ => task_ended(),
+            },
+            () = self.stopped.cancelled() => task_ended(),
         }
     }
 }
@@ -250,7 +275,10 @@ struct Renewer {
     lease: LeaseSecret,
     stop_time: Duration,
     renew_at: BootTime,
+    renew_now: Arc<Notify>,
     live: LiveLease,
+    holds: Vec<LeaseHold>,
+    grants: Arc<Mutex<SessionGrants>>,
     last_failure: Option<String>,
 }
 
@@ -283,7 +311,10 @@ impl Renewer {
     /// Waits until a renewal is due, and retries until one is confirmed. The caller drops this future at the deadline.
     async fn renew(&mut self, timer: &mut dyn Timer) -> Result<(), Loss> {
         loop {
-            timer.sleep_until(self.renew_at).await;
+            tokio::select! {
+                () = timer.sleep_until(self.renew_at) => {}
+                () = self.renew_now.notified() => self.renew_at = self.client.now(),
+            }
             // Each call ends after the usual request timeout, and does not run until the local deadline. So
             // `last_failure` already has a reason when the local deadline passes.
             match self.client.renew(&self.lease).await {
@@ -326,14 +357,18 @@ impl Renewer {
     /// Moves the deadline after an executed renewal, unless the answer came too late.
     fn confirm(&mut self, renewed: &Renewed) -> Result<(), Loss> {
         let renewal = &renewed.response.renewal;
-        let ttl = Duration::from_millis(renewal.ttl_ms);
+        if !names_all(renewed, &self.holds) {
+            return Err(Loss::NotHeld);
+        }
+        self.grants.lock().record_renewal(renewed);
+        let ttl = Duration::from_millis(renewal.ttl_ms.min(renewal.remaining_ms));
         let deadline = local_deadline(renewed.sent, ttl, self.stop_time);
         if self.client.now() >= deadline {
             return Err(self.not_renewed());
         }
-        self.live.deadline = self.live.deadline.max(deadline);
+        // The deadline can move back: a lease that the cluster has made anew may have a shorter TTL.
+        self.live.deadline = deadline;
         self.live.sent = renewed.sent;
-        self.live.holds = renewal.holds.iter().map(|hold| hold.token).collect();
         self.renew_at = renewed.sent + renewal_period(ttl, renewal.renew_after_ms);
         self.last_failure = None;
         Ok(())

@@ -60,6 +60,7 @@ mod local_deadline;
 mod nodes;
 mod retry;
 mod session;
+mod session_grants;
 #[cfg(test)]
 #[path = "../../../tests/inputs/rows.rs"]
 mod shared_inputs;

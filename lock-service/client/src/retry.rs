@@ -39,6 +39,8 @@ const BUSY_TIMEOUT_FACTOR: u32 = 4;
 /// A repeat with less time than this would most likely time out, and hide why the earlier attempts failed.
 const SHORTEST_REPEAT: Duration = Duration::from_millis(50);
 
+const FOREIGN_ANSWER: &str = "the answer belongs to another request";
+
 /// What happens if the request is sent twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
@@ -56,6 +58,22 @@ pub(crate) enum Effect {
 pub(crate) struct Ids {
     pub(crate) lease: Option<LeaseSecret>,
     pub(crate) request_id: Option<RequestId>,
+}
+
+impl Ids {
+    /// Whether an error names another lease or another request.
+    fn differ_from(&self, problem: &Problem) -> bool {
+        fn differ<T: PartialEq>(sent: Option<T>, named: Option<T>) -> bool {
+            sent.zip(named).is_some_and(|(sent, named)| sent != named)
+        }
+        // `already_waiting` names the request that is in the way.
+        let request_id = problem
+            .request_id
+            .filter(|_| problem.code != ErrorCode::AlreadyWaiting);
+        differ(self.lease.as_ref(), problem.lease.as_ref())
+            || differ(self.lease.as_ref().map(LeaseSecret::id), problem.lease_id)
+            || differ(self.request_id, request_id)
+    }
 }
 
 #[derive(Debug)]
@@ -220,22 +238,35 @@ impl<'a> Call<'a> {
         self.uncertain_since.get_or_insert(sent);
     }
 
-    /// Decodes an answer. If that fails, the answer counts as lost: the result is `None`, and the
-    /// request should be repeated.
+    /// Decodes an answer, and asks `belongs` whether it is the answer to this request. If either fails, the answer
+    /// counts as lost: the result is `None`, and the request should be repeated.
     pub(crate) async fn decode<T: ResponseBody>(
         &mut self,
         answer: &Answer,
+        belongs: impl Fn(&T) -> bool,
     ) -> Result<Option<T>, Error> {
-        match T::decode(&answer.reply.body) {
-            Ok(body) => Ok(Some(body)),
-            Err(error) => {
-                let failure =
-                    Failure::of_node(format!("the answer cannot be read ({error})"), true);
-                self.handle_failure(self.last_endpoint, answer.sent, failure)
-                    .await?;
-                Ok(None)
+        let reason = match T::decode(&answer.reply.body) {
+            Ok(body) if belongs(&body) => {
+                self.accept_answer(answer);
+                return Ok(Some(body));
             }
-        }
+            Ok(_) => FOREIGN_ANSWER.to_owned(),
+            Err(error) => format!("the answer cannot be read ({error})"),
+        };
+        let failure = Failure::of_node(reason, true);
+        self.handle_failure(self.last_endpoint, answer.sent, failure)
+            .await?;
+        Ok(None)
+    }
+
+    /// Records that the last endpoint works, and begins the rounds anew.
+    pub(crate) fn accept_answer(&mut self, answer: &Answer) {
+        self.record_answer(self.last_endpoint, answer.sent);
+        self.authenticated = true;
+        self.token_rejected = None;
+        self.asked.clear();
+        self.rounds = 0;
+        self.next_pause = FIRST_PAUSE;
     }
 
     /// Sends the request until it is answered or the time is up.
@@ -278,12 +309,6 @@ impl<'a> Call<'a> {
                         self.authenticated |= self.waits() && self.now() > sent + TOKEN_CHECK_TIME;
                         match self.judge_reply(&reply, accepted) {
                             Verdict::Answered => {
-                                self.record_answer(endpoint, sent);
-                                self.authenticated = true;
-                                self.token_rejected = None;
-                                self.asked.clear();
-                                self.rounds = 0;
-                                self.next_pause = FIRST_PAUSE;
                                 return Ok(Answer {
                                     reply,
                                     sent,
@@ -328,6 +353,9 @@ impl<'a> Call<'a> {
                 _ => Verdict::Failed(Failure::of_node(reply.not_palisade(), true)),
             };
         };
+        if self.ids.differ_from(&problem) {
+            return Verdict::Failed(Failure::of_node(FOREIGN_ANSWER.to_owned(), true));
+        }
         if problem.code == ErrorCode::StillWaiting {
             return Verdict::Answered;
         }

@@ -100,7 +100,7 @@ impl SessionRequest {
         let body = CreateLeaseRequest {
             lease: Some(secret.clone()),
             ttl_ms: Some(whole_milliseconds(ttl)),
-            owner: self.owner,
+            owner: self.owner.clone(),
             ..CreateLeaseRequest::default()
         };
         let request = WireRequest::post(path::LEASES, &body)?;
@@ -111,7 +111,8 @@ impl SessionRequest {
         // Whichever attempt creates the lease, it does so after `sent`. So the local deadline can count from `sent`.
         let sent = client.now();
         let wait = Duration::ZERO;
-        let created = client.send(request, Effect::OnceFor { wait }, ids, &[]);
+        let belongs = |created: &LeaseCreatedResponse| created.lease == secret;
+        let created = client.send(request, Effect::OnceFor { wait }, ids, &[], belongs);
         let (created, _): (LeaseCreatedResponse, _) = created.await?;
         let ttl = Duration::from_millis(created.ttl_ms);
         let lease = NewLease {
@@ -120,14 +121,15 @@ impl SessionRequest {
             sent,
             ttl,
             renew_after_ms: created.renew_after_ms,
-            holds: Arc::new([]),
-            is_fresh: client.now() <= sent + ttl / 3,
+            owner: self.owner,
+            holds: Vec::new(),
+            is_fresh: client.now() <= sent + ttl / 3 && created.remaining_ms >= created.ttl_ms,
             revoke_on_drop: true,
         };
         let keep_alive = KeepAlive::start(&client, lease).await?;
         ScopeGuard::into_inner(revoke);
         Ok(Session {
-            view: keep_alive.view(&[], sent),
+            view: keep_alive.view(),
             keep_alive: Arc::new(keep_alive),
         })
     }
@@ -144,7 +146,8 @@ impl Session {
         self.view.lost().await
     }
 
-    /// Ends the session. This releases all its locks, and ends all its waits. Its guards then report a loss.
+    /// Ends the session. This releases all its locks, and ends all its waits. Its guards report a loss at once, and get no
+    /// stop time. So stop the work under them first.
     ///
     /// # Errors
     /// The errors of [`Client::revoke_lease`].

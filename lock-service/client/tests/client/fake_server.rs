@@ -166,12 +166,31 @@ async fn react(
         reaction = *then;
     }
     match reaction {
-        Reaction::Answer(status, body) => {
+        Reaction::Answer(status, mut body) => {
+            fill_in(&mut body, &request, &log);
             let answer = Response::builder().status(status);
             Ok(answer.body(body.to_string()).unwrap())
         }
         Reaction::Drop | Reaction::Later(..) => Err("closed by the test"),
         Reaction::Hang => pending().await,
+    }
+}
+
+/// Fills in what a scripted answer leaves open: a `lease_id` of zeros becomes that of the request's lease, and a first
+/// hold without a name gets the name of the lock that this lease asked for last.
+fn fill_in(answer: &mut Value, request: &Request, log: &Log) {
+    let Some(lease) = request.body["lease"].as_str() else {
+        return;
+    };
+    if answer["lease_id"] == "0".repeat(32) {
+        answer["lease_id"] = json!(lease.parse::<lock_api::LeaseSecret>().unwrap().id());
+    }
+    if let Some(name @ Value::Null) = answer.pointer_mut("/holds/0/lock") {
+        let requests = log.requests.lock().unwrap();
+        let acquire = requests
+            .iter()
+            .rfind(|earlier| earlier.body["lease"] == lease && earlier.body["lock"].is_string());
+        *name = acquire.map_or(json!("a"), |acquire| acquire.body["lock"].clone());
     }
 }
 
@@ -186,10 +205,11 @@ pub fn answer(body: Value) -> Reaction {
 /// renew after a tenth of the TTL, which leaves a busy machine more time. A real cluster asks for a third.
 pub fn granted(request: &Request, at_once: bool) -> Reaction {
     let ttl_ms = request.body["ttl_ms"].as_u64().unwrap_or(15_000);
+    let mode = request.body["mode"].as_str().unwrap_or("exclusive");
     let queued_position = if at_once { "7.0" } else { "5.0" };
     answer(json!({
         "granted": true, "lock": request.body["lock"], "token": TOKEN,
-        "locks": [{"lock": request.body["lock"], "mode": "exclusive", "token": TOKEN}],
+        "locks": [{"lock": request.body["lock"], "mode": mode, "token": TOKEN}],
         "lease": request.body["lease"], "lease_id": "0".repeat(32),
         "request_id": request.body["request_id"], "ttl_ms": ttl_ms,
         "renew_after_ms": ttl_ms / 10, "remaining_ms": ttl_ms,
@@ -207,7 +227,7 @@ pub fn renewed(ttl_ms: u64) -> Reaction {
     answer(json!({
         "lease_id": "0".repeat(32), "ttl_ms": ttl_ms, "renew_after_ms": ttl_ms / 10,
         "remaining_ms": ttl_ms, "position": "9.0", "an_unknown_field": true,
-        "holds": [{"lock": "a", "mode": "exclusive", "token": TOKEN}],
+        "holds": [{"lock": null, "mode": "exclusive", "token": TOKEN}],
     }))
 }
 

@@ -140,11 +140,7 @@ async fn session_renews_all_its_guards_together() {
             "lease": request.body["lease"], "lease_id": "0".repeat(32), "ttl_ms": 3_000,
             "renew_after_ms": 300, "remaining_ms": 3_000, "position": "1.0",
         })),
-        "/v1/acquire" => {
-            let ttl = request.body.get("ttl_ms");
-            assert!(ttl.is_none(), "the session has its own");
-            granted(request, true)
-        }
+        "/v1/acquire" => granted(request, true),
         "/v1/renew" => renewed(3_000),
         "/v1/leases/revoke" => answer(json!({
             "lease_id": "0".repeat(32), "was_live": true, "position": "3.0",

@@ -6,6 +6,7 @@ mod certificates;
 mod deadlines;
 mod fake_server;
 mod holding;
+mod one_holder;
 mod outages;
 mod retries;
 mod simulation;

@@ -187,7 +187,11 @@ async fn acquire_takes_several_locks_at_once() {
         }
         "/v1/release" => {
             assert_eq!(request.body["tokens"], json!([1, 2, 3]));
-            released()
+            let tokens = [1, 2, 3].map(|token| json!({"token": token, "was_held": true}));
+            Reaction::Answer(
+                200,
+                json!({"was_held": true, "tokens": tokens, "position": "10.0"}),
+            )
         }
         other => panic!("nobody should ask for {other}"),
     });
