@@ -165,13 +165,6 @@ Exit status: 0 current (it was, a moment ago), 1 superseded (final), 3 larger th
         shell: clap_complete::Shell,
     },
     Man(ManArguments),
-    /// Kills a command's process group, or runs a shell command, if palisade dies. Only palisade starts it
-    #[command(name = crate::watchdog::SUBCOMMAND, hide = true)]
-    Watchdog {
-        hook: Option<String>,
-        #[arg(long)]
-        leader_file: Option<PathBuf>,
-    },
 }
 
 /// Store how to reach a cluster, so that other commands need no options
@@ -194,9 +187,9 @@ pub(crate) struct LoginArguments {
 /// Run a command while holding a lock
 ///
 /// The command gets PALISADE_LOCK, PALISADE_FENCING_TOKEN, PALISADE_LOCKS (JSON: all locks with their
-/// fencing tokens) and PALISADE_ENDPOINTS. It runs in its own process group. If the lock is lost, the group gets
-/// SIGTERM and, after the grace period, SIGKILL, before the cluster can grant the lock to anybody else.
-/// When the command exits, palisade stops the rest of the group before it releases the lock.
+/// fencing tokens) and PALISADE_ENDPOINTS. If the lock is lost, the command and its descendants get SIGTERM and, after
+/// the grace period, SIGKILL, before the cluster can grant the lock to anybody else. When the command exits, palisade
+/// stops its remaining descendants before it releases the lock.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example: palisade lock reports/nightly --ttl 30s -- ./make-report
@@ -208,7 +201,7 @@ Exit status: that of the command (128+N if signal N ended it), or
   126  command cannot be run    127  command not found
 
 If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. When the lock
-expires, the command is killed. Palisade does not see processes that leave the group (setsid).")]
+expires, the command is killed. Palisade never stops daemons, which leave the session (setsid).")]
 pub(crate) struct LockArguments {
     /// Name of the lock. Quote it if it contains spaces
     pub(crate) name: LockName,
@@ -274,7 +267,7 @@ pub(crate) struct LockArguments {
     #[arg(long, short = 'E', value_name = "STATUS", default_value_t = crate::exit::NOT_ACQUIRED)]
     pub(crate) conflict_exit_code: u8,
 
-    /// Shell command to start if the lock is lost, along with the SIGTERM. Palisade does not wait for it
+    /// Shell command to start if the lock is lost, along with the SIGTERM. It should end within the grace period
     #[arg(long, value_name = "CMD")]
     pub(crate) on_lost: Option<String>,
 
@@ -282,7 +275,7 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "TEXT", value_parser = parse_owner)]
     pub(crate) owner: Option<Owner>,
 
-    /// Time between SIGTERM and SIGKILL if the lock is lost [default: 2s, but at most a fifth of the
+    /// Time between SIGTERM and SIGKILL when palisade stops the command [default: 2s, but at most a fifth of the
     /// TTL]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) grace: Option<Duration>,
@@ -333,7 +326,8 @@ pub(crate) struct SidecarArguments {
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
 
-    /// How long the app needs to stop leading. The sidecar reports a loss this much earlier
+    /// How long the app needs to stop leading. The sidecar reports a loss this much earlier, and waits this long before
+    /// it resigns
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration::parse)]
     pub(crate) stop_time: Duration,
 
@@ -346,12 +340,12 @@ pub(crate) struct SidecarArguments {
     pub(crate) max_age: Duration,
 
     /// Shell command to start when this candidate is elected. If it fails, the candidate still leads: add
-    /// `|| kill $PPID` to resign
+    /// `|| kill $PPID` to resign. What it leaves running ends with the leadership, except for daemons (setsid)
     #[arg(long, value_name = "CMD")]
     pub(crate) on_elected: Option<String>,
 
     /// Shell command to start when this candidate loses or gives up the leadership, also if the sidecar is
-    /// killed or hangs
+    /// killed or hangs. It starts after --on-elected has ended
     #[arg(long, value_name = "CMD")]
     pub(crate) on_lost: Option<String>,
 

@@ -27,6 +27,7 @@ mod text;
 mod token;
 mod watch;
 mod watchdog;
+mod work;
 
 use std::process::ExitCode;
 
@@ -43,6 +44,14 @@ use crate::exit::{Failure, Outcome};
 use crate::output::Output;
 
 fn main() -> ExitCode {
+    // Palisade starts these processes itself.
+    let role = std::env::args_os().nth(1).unwrap_or_default();
+    match role.to_str() {
+        Some(lock::watchdog::ROLE) => return watchdog::run(lock::watchdog::main),
+        Some(lock::witness::ROLE) => return lock::witness::main(),
+        Some(sidecar::watchdog::ROLE) => return watchdog::run(sidecar::watchdog::main),
+        _ => {}
+    }
     clean_environment();
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
@@ -59,9 +68,6 @@ fn main() -> ExitCode {
 fn run(arguments: Arguments) -> Outcome {
     let output = Output::new(arguments.json);
     match &arguments.command {
-        Command::Watchdog { hook, leader_file } => {
-            return Ok(watchdog::main(hook.as_deref(), leader_file.as_deref()));
-        }
         Command::Completions { shell } => return manual::print_completions(*shell, output),
         Command::Man(arguments) => return manual::run(arguments, output),
         Command::Logout { name } => return login::logout(name.as_deref()),
@@ -72,7 +78,6 @@ fn run(arguments: Arguments) -> Outcome {
         _ => {}
     }
     log_if_asked();
-    // Use a single thread: the kernel kills the command of `palisade lock` when the thread that forked it ends.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
@@ -117,8 +122,7 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
         Command::Completions { .. }
         | Command::Man(_)
         | Command::Login(_)
-        | Command::Logout { .. }
-        | Command::Watchdog { .. } => Ok(ExitCode::SUCCESS),
+        | Command::Logout { .. } => Ok(ExitCode::SUCCESS),
     }
 }
 
@@ -161,11 +165,6 @@ fn has_given_endpoints() -> bool {
 }
 
 fn add_tip(error: &mut clap::Error) {
-    if let Some(ContextValue::Strings(names)) = error.get(ContextKind::ValidSubcommand) {
-        let shown = names.iter().filter(|name| *name != watchdog::SUBCOMMAND);
-        let shown = ContextValue::Strings(shown.cloned().collect());
-        error.insert(ContextKind::ValidSubcommand, shown);
-    }
     let of = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let invalid = of(ContextKind::InvalidArg);
     // Use `args_os`, because an argument may be invalid UTF-8.

@@ -18,6 +18,22 @@ pub(crate) const STOP: [i32; 2] = [libc::SIGINT, libc::SIGTERM];
 /// The signals that ask a program to end.
 pub(crate) const END: [i32; 3] = [libc::SIGHUP, libc::SIGINT, libc::SIGTERM];
 
+/// The signals that a terminal sends to its whole foreground process group. SIGHUP may go to one process only.
+const OF_TERMINAL: [i32; 3] = [libc::SIGINT, libc::SIGQUIT, libc::SIGWINCH];
+
+/// Stands for the kernel in place of a sender's process id.
+const KERNEL: i32 = -1;
+/// Stands for the sender of a signal that has not arrived.
+const NOBODY: i32 = -2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    Terminal,
+    /// systemd.
+    ServiceManager,
+    Other,
+}
+
 #[derive(Debug)]
 pub(crate) struct Signals(Vec<Caught>);
 
@@ -25,7 +41,7 @@ pub(crate) struct Signals(Vec<Caught>);
 struct Caught {
     number: i32,
     signal: Signal,
-    /// The id of the process that last sent this signal, or 0 if the sender is not known.
+    /// The id of the process that last sent this signal, [`KERNEL`], [`NOBODY`], or 0 if the sender is not known.
     sender: Arc<AtomicI32>,
 }
 
@@ -49,6 +65,12 @@ impl Signals {
             .map_err(Failure::cannot("watch signals"))
     }
 
+    /// Starts to catch more signals, as [`Signals::catch`] does.
+    pub(crate) fn add(&mut self, numbers: &[i32]) -> Result<(), Failure> {
+        self.0.extend(Self::catch(numbers)?.0);
+        Ok(())
+    }
+
     /// Waits for a signal. If several have arrived, returns the first in the list given to `catch`. Cancellation safe.
     pub(crate) async fn next(&mut self) -> i32 {
         poll_fn(|context| {
@@ -62,12 +84,26 @@ impl Signals {
         .await
     }
 
-    /// Whether the last signal with this number came from systemd.
-    pub(crate) fn is_from_service_manager(&self, number: i32) -> bool {
+    /// Whether this signal has ever arrived, even if [`Signals::next`] has not returned it yet.
+    pub(crate) fn has_arrived(&self, number: i32) -> bool {
+        self.sender_id(number) != NOBODY
+    }
+
+    fn sender_id(&self, number: i32) -> i32 {
         let caught = self.0.iter().find(|caught| caught.number == number);
-        let sender = caught.map_or(0, |caught| caught.sender.load(Ordering::Relaxed));
-        let name = std::fs::read_to_string(format!("/proc/{sender}/comm"));
-        name.is_ok_and(|name| name.trim_end() == "systemd")
+        caught.map_or(NOBODY, |caught| caught.sender.load(Ordering::Relaxed))
+    }
+
+    /// Who has sent the last signal with this number, even if [`Signals::next`] has not returned it yet.
+    pub(crate) fn sender(&self, number: i32) -> Sender {
+        let sender = self.sender_id(number);
+        if sender == KERNEL && OF_TERMINAL.contains(&number) {
+            return Sender::Terminal;
+        }
+        match std::fs::read_to_string(format!("/proc/{sender}/comm")) {
+            Ok(name) if name.trim_end() == "systemd" => Sender::ServiceManager,
+            _ => Sender::Other,
+        }
     }
 }
 
@@ -91,16 +127,16 @@ pub(crate) fn die_of(number: i32) -> ExitCode {
 
 #[expect(unsafe_code, reason = "the handler must be async-signal-safe")]
 fn sender_of(number: i32) -> io::Result<Arc<AtomicI32>> {
-    let sender = Arc::new(AtomicI32::new(0));
+    let sender = Arc::new(AtomicI32::new(NOBODY));
     let seen = Arc::clone(&sender);
     // SAFETY: the handler only stores a number. The sender's id is part of every signal that a process sends.
     unsafe {
         signal_hook_registry::register_sigaction(number, move |info| {
-            let is_sent = matches!(
-                info.si_code,
-                libc::SI_USER | libc::SI_QUEUE | libc::SI_TKILL
-            );
-            let pid = if is_sent { info.si_pid() } else { 0 };
+            let pid = match info.si_code {
+                libc::SI_USER | libc::SI_QUEUE | libc::SI_TKILL => info.si_pid(),
+                libc::SI_KERNEL => KERNEL,
+                _ => 0,
+            };
             seen.store(pid, Ordering::Relaxed);
         })
     }?;

@@ -1,196 +1,124 @@
-//! The watchdog: a second process of this program that kills the command's process group if palisade cannot.
+//! Starts a watchdog, and connects it with palisade. A watchdog is a second process of this program. It runs the work
+//! that needs a lock, and stops it in time even if palisade is killed or paused. It never uses the network.
 //!
-//! The kernel kills the command when palisade dies (the parent-death signal), but not the command's own children. The
-//! kernel also kills nothing if the lock expires while palisade is stopped (SIGSTOP, Ctrl-Z). So palisade sends the
-//! group's id and deadline to the watchdog through a pipe. The watchdog kills the group at the deadline, measured on
-//! `CLOCK_BOOTTIME`. It also kills the group if the pipe closes unexpectedly, because then palisade has died. The
-//! watchdog never uses the network.
+//! The two talk over a socket, in lines of JSON. Palisade sends a plan, and then deadlines on `CLOCK_BOOTTIME`. The
+//! watchdog sends a few reports. The end of the socket tells each side that the other has ended.
 //!
-//! A sidecar's watchdog ends the leadership for the app instead of killing a group: it removes the leader file, runs the
-//! command of `--on-lost`, and then exits.
-//!
-//! Limits: the watchdog does not see processes that left the group (`setsid`). If somebody kills palisade and the
-//! watchdog at the same time, only the command itself is sure to die.
+//! A watchdog blocks all signals and has a session of its own, so signals for palisade's process group do not affect it.
+//! `lock::watchdog` and `sidecar::watchdog` say what each kind does.
 
-use std::fs::File;
-use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::io::{self, BufRead, BufReader, Write};
+use std::marker::PhantomData;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use lock_client::BootTime;
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, Signal, kill, killpg};
+use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::time::TimeSpec;
-use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
+use nix::sys::wait::waitpid;
+use nix::time::ClockId;
 use nix::unistd::Pid;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt, Lines};
 
 use crate::exit::{self, Failure};
-use crate::{leader_file, signals};
 
-/// The hidden subcommand that runs the watchdog.
-pub(crate) const SUBCOMMAND: &str = "__watchdog";
-
-/// A placeholder group id for a sidecar's watchdog, which kills no group. Real process ids are smaller.
-pub(crate) const NO_GROUP: Pid = Pid::from_raw(i32::MAX);
-
-/// How long the watchdog may take to exit when it is no longer needed.
-const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// A message in the pipe: 8 bytes for the group's id, and 8 for its deadline in milliseconds on `CLOCK_BOOTTIME`. A
-/// message is shorter than PIPE_BUF, so it is written and read as a whole. Both ends run the same executable.
-type Message = [u8; 16];
-
-/// Tells the watchdog to exit.
-const END: Message = [0; 16];
-
-fn encode(group: Pid, kill_at: BootTime) -> Message {
-    let kill_at_ms = kill_at.elapsed_since_boot().as_millis();
-    let kill_at_ms = u64::try_from(kill_at_ms).unwrap_or(u64::MAX);
-    let group = u128::from(group.as_raw().cast_unsigned());
-    (group << 64 | u128::from(kill_at_ms)).to_ne_bytes()
-}
-
-/// Returns the group and its deadline, or `None` if the watchdog must exit.
-fn decode(message: Message) -> Option<(Pid, BootTime)> {
-    let message = u128::from_ne_bytes(message);
-    let group = i32::try_from(message >> 64).ok()?;
-    let kill_at = Duration::from_millis(message as u64);
-    (group > 1).then_some((Pid::from_raw(group), BootTime::since_boot(kill_at)))
-}
-
-/// Palisade's handle to the watchdog process, with the writing end of the pipe.
-#[derive(Debug)]
-pub(crate) struct Watchdog {
-    pipe: io::PipeWriter,
-    pub(crate) pid: Pid,
-    alive: bool,
-}
-
-impl Watchdog {
-    /// Starts a watchdog as a child of this process, in its own process group. `running` is the command's group and its
-    /// deadline, if the command already runs. They are written to the pipe first, so the watchdog always knows them.
-    pub(crate) fn start(running: Option<(Pid, BootTime)>) -> io::Result<Self> {
-        Self::spawn(watchdog_command().stdout(Stdio::null()), running)
-    }
-
-    /// Starts a watchdog that removes a leader file and runs a shell command. It does so at the deadline, or earlier if
-    /// the returned value is dropped. The command may be empty.
-    pub(crate) fn start_hook(
-        hook: &str,
-        leader_file: Option<&Path>,
-        environment: &[(&str, String)],
-        deadline: BootTime,
-    ) -> io::Result<Self> {
-        let variables = environment.iter().map(|(name, value)| (*name, value));
-        let command = &mut watchdog_command();
-        if let Some(path) = leader_file {
-            command.arg("--leader-file").arg(path);
-        }
-        command.args(["--", hook]).envs(variables);
-        Self::spawn(command, Some((NO_GROUP, deadline)))
-    }
-
-    fn spawn(command: &mut Command, running: Option<(Pid, BootTime)>) -> io::Result<Self> {
-        let (reader, mut pipe) = io::pipe()?;
-        // If the watchdog does not read, palisade must not wait.
-        fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-        if let Some((group, kill_at)) = running {
-            pipe.write_all(&encode(group, kill_at))?;
-        }
-        // The child is reaped by `Watchdog::dismiss`, by `sidecar::on_lost`, or by `Group::reap`.
-        let child = command.stdin(Stdio::from(reader)).spawn()?;
-        Ok(Self {
-            pipe,
-            pid: Pid::from_raw(child.id().cast_signed()),
-            alive: true,
-        })
-    }
-
-    /// Returns the pipe's file descriptor, which a forked child passes to [`Watchdog::announce_group`].
-    pub(crate) fn descriptor(&self) -> RawFd {
-        self.pipe.as_raw_fd()
-    }
-
-    /// Sends the process group of the caller to the watchdog. The command's process calls this between fork and exec,
-    /// so that the watchdog knows the group before the command runs.
-    ///
-    /// Async-signal-safe: it only makes system calls.
-    #[expect(
-        unsafe_code,
-        reason = "between fork and exec only raw system calls are allowed"
-    )]
-    pub(crate) fn announce_group(descriptor: RawFd, kill_at: BootTime) -> io::Result<()> {
-        let bytes = encode(nix::unistd::getpid(), kill_at);
-        // SAFETY: the pointer and the length are those of a live array.
-        let written = unsafe { libc::write(descriptor, bytes.as_ptr().cast(), bytes.len()) };
-        match written {
-            -1 => Err(io::Error::last_os_error()),
-            _ => Ok(()),
-        }
-    }
-
-    pub(crate) fn watch(&self, group: Pid, kill_at: BootTime) -> io::Result<()> {
-        (&self.pipe).write_all(&encode(group, kill_at))
-    }
-
-    /// Whether the watchdog has received this signal since the last message. It blocks signals, so they stay pending.
-    pub(crate) fn has_pending(&self, signal: i32) -> bool {
-        signals::is_in_set("ShdPnd", self.pid.as_raw().cast_unsigned(), signal)
-    }
-
-    /// Notes that the watchdog has died and was reaped, so its process id may belong to another process.
-    pub(crate) fn mark_dead(&mut self) {
-        self.alive = false;
-    }
-
-    /// Stops the watchdog and waits for it. The group must be gone or have another watchdog.
-    pub(crate) fn dismiss(mut self) {
-        if !self.alive {
-            return;
-        }
-        let asked = self.pipe.write_all(&END).is_ok();
-        let end = BootTime::now() + EXIT_TIMEOUT;
-        while asked && !end.is_reached() {
-            match waitpid(self.pid, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::StillAlive) => {
-                    std::thread::sleep(Duration::from_millis(1));
-                }
-                _ => return,
-            }
-        }
-        // The watchdog may be stopped. If it continued later, it could kill another group with the same id.
-        let _ = kill(self.pid, Signal::SIGKILL);
-        let _ = waitpid(self.pid, None);
-    }
-}
-
-fn watchdog_command() -> Command {
+/// Returns a command that starts this program with all signals blocked. `main` knows the roles.
+#[expect(
+    unsafe_code,
+    reason = "signals must be blocked before the program runs"
+)]
+pub(crate) fn command(role: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
-    command.arg0("palisade").arg(SUBCOMMAND).process_group(0);
+    command.arg0("palisade").arg(role);
+    // SAFETY: the closure only makes a system call.
+    unsafe { command.pre_exec(|| Ok(SigSet::all().thread_block()?)) };
     command
 }
 
-/// The main function of the watchdog process. Standard input is the pipe.
-pub(crate) fn main(hook: Option<&str>, leader_file: Option<&Path>) -> ExitCode {
-    // Block all signals. The watchdog reacts only to its pipe, SIGKILL and SIGSTOP.
-    let _ = SigSet::all().thread_block();
-    let end_leadership = hook.map(|hook| {
-        move || {
-            if let Some(path) = leader_file {
-                leader_file::end_leadership(path);
-            }
-            if !hook.is_empty() {
-                run_on_lost(hook);
+/// Palisade's handle to a watchdog that sends reports of type `R`. Dropping it closes the socket.
+#[derive(Debug)]
+pub(crate) struct Watchdog<R> {
+    pub(crate) pid: Pid,
+    socket: UnixStream,
+    /// `None` after the watchdog has ended.
+    reports: Option<Lines<tokio::io::BufReader<tokio::net::UnixStream>>>,
+    kind: PhantomData<R>,
+}
+
+impl<R: DeserializeOwned> Watchdog<R> {
+    /// Starts a [`command`], and sends it the plan. The plan is not an argument, so that `pkill -f JOB` does not find
+    /// the watchdog.
+    #[expect(unsafe_code, reason = "only this child may inherit the socket")]
+    pub(crate) fn start(mut command: Command, plan: &impl Serialize) -> io::Result<Self> {
+        let (socket, other_end) = UnixStream::pair()?;
+        let number = other_end.as_raw_fd();
+        // SAFETY: the closure only makes a system call. It runs during `spawn`, while `other_end` is open.
+        unsafe {
+            command.pre_exec(move || {
+                let inherited = BorrowedFd::borrow_raw(number);
+                fcntl(inherited, FcntlArg::F_SETFD(FdFlag::empty()))?;
+                Ok(())
+            })
+        };
+        // `next_report` reaps the child.
+        let child = command.arg(number.to_string()).spawn()?;
+        drop(other_end);
+        send(&socket, plan)?;
+        // If the watchdog does not read, palisade must not wait.
+        socket.set_nonblocking(true)?;
+        let reader = tokio::net::UnixStream::from_std(socket.try_clone()?)?;
+        Ok(Self {
+            pid: Pid::from_raw(child.id().cast_signed()),
+            socket,
+            reports: Some(tokio::io::BufReader::new(reader).lines()),
+            kind: PhantomData,
+        })
+    }
+
+    pub(crate) fn set_deadline(&self, deadline: BootTime) {
+        // If this fails, the watchdog has ended, or acts at the last deadline that it knows.
+        let _ = send(&self.socket, &deadline.elapsed_since_boot());
+    }
+
+    /// Makes the watchdog act as if palisade had died. It still sends its reports.
+    pub(crate) fn hang_up(&self) {
+        // This fails only if the watchdog has ended.
+        let _ = self.socket.shutdown(std::net::Shutdown::Write);
+    }
+
+    /// Waits for a report. Returns `None` once the watchdog has ended. Cancellation safe.
+    pub(crate) async fn next_report(&mut self) -> Option<R> {
+        // An error means that the watchdog has ended without reading every deadline.
+        while let Ok(Some(line)) = self.reports.as_mut()?.next_line().await {
+            if let Ok(report) = serde_json::from_str(&line) {
+                return Some(report);
             }
         }
-    });
-    match watch(end_leadership) {
+        self.reports = None;
+        // After this, the children of the watchdog have their new parent. It fails if the watchdog is already reaped.
+        let _ = waitpid(self.pid, None);
+        None
+    }
+}
+
+fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
+    // One write, so that a full socket takes a short message either whole or not at all.
+    socket.write_all((serde_json::to_string(message)? + "\n").as_bytes())
+}
+
+/// Runs the main function of a watchdog process.
+pub(crate) fn run<P: DeserializeOwned>(main: fn(Link, P) -> io::Result<()>) -> ExitCode {
+    match Link::open().and_then(|(link, plan)| main(link, plan)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let message = format_args!("the watchdog failed: {error}");
@@ -199,77 +127,89 @@ pub(crate) fn main(hook: Option<&str>, leader_file: Option<&Path>) -> ExitCode {
     }
 }
 
-/// Waits for the deadline or the end of the pipe. Then calls `end_leadership` if it is given, or else kills the group.
-fn watch(end_leadership: Option<impl Fn()>) -> io::Result<()> {
-    let mut pipe = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC)?;
-    let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
-    let signals = SignalFd::with_flags(&SigSet::all(), flags)?;
-    let mut watched: Option<(Pid, BootTime)> = None;
-    loop {
-        let mut descriptors = [
-            PollFd::new(pipe.as_fd(), PollFlags::POLLIN),
-            PollFd::new(timer.as_fd(), PollFlags::POLLIN),
-        ];
-        match poll(&mut descriptors, PollTimeout::NONE) {
-            Err(nix::errno::Errno::EINTR) => continue,
-            result => result?,
+/// The watchdog's end of the socket, with its timer and its signals.
+#[derive(Debug)]
+pub(crate) struct Link {
+    socket: BufReader<UnixStream>,
+    is_open: bool,
+    timer: Timer,
+    signals: SignalFd,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Event {
+    Deadline(BootTime),
+    /// Palisade has died or hung up. This comes once.
+    Closed,
+    /// A signal has arrived. The timer sends SIGCONT.
+    Signal(i32),
+}
+
+impl Link {
+    #[expect(unsafe_code, reason = "the socket is inherited as a number")]
+    fn open<P: DeserializeOwned>() -> io::Result<(Self, P)> {
+        let number = std::env::args_os()
+            .nth(2)
+            .and_then(|argument| argument.to_str()?.parse::<u16>().ok())
+            .ok_or_else(|| io::Error::other("only palisade can start it"))?;
+        // SAFETY: `Watchdog::start` has left this descriptor open for us, and nothing else in this process uses it.
+        let socket = unsafe { UnixStream::from_raw_fd(number.into()) };
+        fcntl(&socket, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
+        let mut socket = BufReader::new(socket);
+        let mut plan = String::new();
+        socket.read_line(&mut plan)?;
+        // With SIGCONT, the timer wakes this process even if somebody has stopped it.
+        let wake = SigEvent::new(SigevNotify::SigevSignal {
+            signal: Signal::SIGCONT,
+            si_value: 0,
+        });
+        let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
+        let link = Self {
+            socket,
+            is_open: true,
+            timer: Timer::new(ClockId::CLOCK_BOOTTIME, wake)?,
+            signals: SignalFd::with_flags(&SigSet::all(), flags)?,
         };
-        // Read messages first: palisade may have moved the deadline.
-        if descriptors[0].any().unwrap_or(true) {
-            let mut message = END;
-            match pipe.read_exact(&mut message) {
-                Ok(()) => {}
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    if let Some(end) = end_leadership {
-                        end();
-                    } else if let Some((group, _)) = watched {
-                        let _ = killpg(group, Signal::SIGKILL);
-                    }
-                    return Ok(());
-                }
-                Err(error) => return Err(error),
+        Ok((link, serde_json::from_str(&plan)?))
+    }
+
+    /// Sends a report. Send only a few, because this blocks once a paused palisade has let the socket fill up.
+    pub(crate) fn report(&self, report: &impl Serialize) {
+        // If palisade has died, nobody needs the report.
+        let _ = send(self.socket.get_ref(), report);
+    }
+
+    /// Waits for an event, at most until `limit`. Messages come first, because palisade may have moved the deadline.
+    pub(crate) fn wait(&mut self, limit: BootTime) -> io::Result<Event> {
+        // A time of zero would switch the timer off instead of firing at once.
+        let at = limit.elapsed_since_boot().max(Duration::from_nanos(1));
+        let expiration = Expiration::OneShot(TimeSpec::from_duration(at));
+        self.timer
+            .set(expiration, TimerSetTimeFlags::TFD_TIMER_ABSTIME)?;
+        while self.socket.buffer().is_empty() {
+            let mut descriptors = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
+            if self.is_open {
+                let socket = self.socket.get_ref().as_fd();
+                descriptors.push(PollFd::new(socket, PollFlags::POLLIN));
             }
-            watched = decode(message);
-            let Some((_, kill_at)) = watched else {
-                return Ok(());
+            match poll(&mut descriptors, PollTimeout::NONE) {
+                Err(Errno::EINTR) => continue,
+                result => result?,
             };
-            // Discard the pending signals. See `Watchdog::has_pending`.
-            while let Ok(Some(_)) = signals.read_signal() {}
-            set_timer(&timer, kill_at)?;
-        } else if let Some((group, kill_at)) = watched
-            && kill_at.is_reached()
-        {
-            if let Some(end) = end_leadership {
-                end();
-                return Ok(());
+            if descriptors.get(1).is_some_and(|it| it.any() != Some(false)) {
+                break;
             }
-            let _ = killpg(group, Signal::SIGKILL);
-            // Repeat until palisade reports that the group is gone, or dies.
-            set_timer(&timer, BootTime::now() + Duration::from_millis(100))?;
+            if let Some(signal) = self.signals.read_signal()? {
+                return Ok(Event::Signal(signal.ssi_signo.cast_signed()));
+            }
         }
+        let mut line = String::new();
+        // An error means that palisade has ended without reading every report.
+        if let Ok(0) | Err(_) = self.socket.read_line(&mut line) {
+            self.is_open = false;
+            return Ok(Event::Closed);
+        }
+        let deadline = BootTime::since_boot(serde_json::from_str(&line)?);
+        Ok(Event::Deadline(deadline))
     }
-}
-
-#[expect(
-    unsafe_code,
-    reason = "the command must not inherit the watchdog's blocked signals"
-)]
-fn run_on_lost(hook: &str) {
-    let mut shell = Command::new("sh");
-    shell.args(["-c", hook]).stdin(Stdio::null());
-    // SAFETY: the closure only makes a system call.
-    unsafe { shell.pre_exec(|| Ok(SigSet::all().thread_unblock()?)) };
-    match shell.status() {
-        Ok(status) if status.success() => {}
-        Ok(status) => exit::say(format_args!("--on-lost failed ({status})")),
-        Err(error) => exit::say(format_args!("cannot start --on-lost: {error}")),
-    }
-}
-
-fn set_timer(timer: &TimerFd, at: BootTime) -> io::Result<()> {
-    // A time of zero would switch the timer off instead of firing at once.
-    let at = at.elapsed_since_boot().max(Duration::from_nanos(1));
-    let expiration = Expiration::OneShot(TimeSpec::from_duration(at));
-    Ok(timer.set(expiration, TimerSetTimeFlags::TFD_TIMER_ABSTIME)?)
 }

@@ -1,9 +1,19 @@
 //! `palisade lock`: runs a command while holding a lock.
+//!
+//! ```text
+//! palisade ─┬─ watchdog ── command ── its descendants
+//!           └─ witness
+//! ```
+//!
+//! This module acquires the lock. `supervisor` keeps it while the command runs, and stops the command if the lock is
+//! lost. `watchdog` does so if this process cannot. `relay` and `witness` pass signals on.
 
-mod group;
 mod interpreter;
+mod relay;
 mod supervisor;
 mod terminal;
+pub(crate) mod watchdog;
+pub(crate) mod witness;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,11 +26,13 @@ use tokio::time::Instant;
 use crate::arguments::LockArguments;
 use crate::exit::{Failure, Outcome, outside_limits};
 use crate::signals::{self, Signals};
+use crate::work::KILL_ALLOWANCE;
 use crate::{duration, exit, output};
 
 /// The signals to catch: SIGCHLD, and the signals that are passed on to the command. Every other signal cannot be
-/// caught, concerns only this process (SIGPIPE, SIGSEGV...), or is a real-time signal, which nobody sends to a wrapper.
-const SIGNALS: [i32; 11] = [
+/// caught, concerns only this process (SIGPIPE, SIGSEGV...), belongs to job control, or is a real-time signal, which
+/// nobody sends to a wrapper.
+const SIGNALS: [i32; 9] = [
     libc::SIGCHLD,
     libc::SIGHUP,
     libc::SIGINT,
@@ -30,11 +42,7 @@ const SIGNALS: [i32; 11] = [
     libc::SIGUSR2,
     libc::SIGALRM,
     libc::SIGWINCH,
-    libc::SIGTSTP,
-    libc::SIGCONT,
 ];
-/// How long SIGKILL may take to reach every process of a group. The client's stop time is the grace period plus this.
-const KILL_ALLOWANCE: Duration = Duration::from_millis(100);
 const MAX_DEFAULT_GRACE: Duration = Duration::from_secs(2);
 /// How long to wait until the cluster confirms that an abandoned request is cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -131,9 +139,7 @@ async fn acquire(
         loop {
             let signal = signals.next().await;
             match signal {
-                // While this process is stopped, its request stays in the cluster's queue.
-                libc::SIGTSTP => terminal::stop_self(),
-                libc::SIGCHLD | libc::SIGCONT | libc::SIGWINCH => {}
+                libc::SIGCHLD | libc::SIGWINCH => {}
                 signal => return signal,
             }
         }

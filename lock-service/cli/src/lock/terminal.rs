@@ -1,77 +1,47 @@
-//! Gives the controlling terminal to the command's process group while the command runs, and takes it back.
+//! The controlling terminal. If there is one, the command stays in palisade's process group, as with flock(1). So it
+//! shares the keyboard, Ctrl-C and Ctrl-Z with the rest of its job, such as a pager or the calling script.
 
-use std::fs::{File, OpenOptions};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
+use std::fs::File;
 
+use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal, killpg};
-use nix::unistd::{Pid, getpgid, getpgrp, getppid, getsid, tcgetpgrp, tcsetpgrp};
+use nix::unistd::{getpgid, getpgrp, getppid, tcgetpgrp, tcsetpgrp};
 
-/// The controlling terminal. Our process group was in its foreground when it was opened.
 #[derive(Debug)]
-pub(super) struct Terminal(File);
+pub(super) struct Terminal {
+    file: File,
+    was_in_foreground: bool,
+}
 
 impl Terminal {
-    /// Opens the controlling terminal, if there is one and we are in its foreground.
-    pub(super) fn open_in_foreground() -> Option<Self> {
-        let tty = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open("/dev/tty")
-            .ok()?;
-        (tcgetpgrp(&tty).ok()? == getpgrp()).then_some(Self(tty))
+    /// Opens the controlling terminal, if there is one.
+    pub(super) fn open() -> Option<Self> {
+        let file = File::open("/dev/tty").ok()?;
+        let was_in_foreground = tcgetpgrp(&file) == Ok(getpgrp());
+        Some(Self {
+            file,
+            was_in_foreground,
+        })
     }
 
-    /// Returns the file descriptor, which a forked child passes to [`set_foreground`].
-    pub(super) fn descriptor(&self) -> RawFd {
-        self.0.as_raw_fd()
-    }
-
-    pub(super) fn give_to(&self, group: Pid) {
-        // This fails if the terminal or the group is gone, and then it does not matter.
-        let _ = set_foreground(self.0.as_fd(), group);
-    }
-
-    /// Whether our own group is in the foreground.
-    pub(super) fn is_ours(&self) -> bool {
-        tcgetpgrp(&self.0) == Ok(getpgrp())
-    }
-
-    /// Takes the terminal back, but only if `group` is in its foreground.
-    pub(super) fn take_back_from(&self, group: Pid) {
-        if tcgetpgrp(&self.0) == Ok(group) {
-            self.give_to(getpgrp());
+    /// Takes the terminal back from a process group that is gone. An interactive shell that is killed leaves it so.
+    pub(super) fn take_back(&self) {
+        let is_deserted = tcgetpgrp(&self.file)
+            .is_ok_and(|group| group.as_raw() > 1 && killpg(group, None) == Err(Errno::ESRCH));
+        // Block SIGTTOU, because this signal would stop a background process that calls `tcsetpgrp`.
+        if self.was_in_foreground
+            && is_deserted
+            && SigSet::from(Signal::SIGTTOU).thread_block().is_ok()
+        {
+            // This fails if the terminal is gone, and then it does not matter.
+            let _ = tcsetpgrp(&self.file, getpgrp());
         }
     }
 }
 
-/// Puts a group into the foreground of a terminal. Async-signal-safe: it only makes system calls.
-pub(super) fn set_foreground(terminal: BorrowedFd<'_>, group: Pid) -> nix::Result<()> {
-    // Block SIGTTOU, because this signal would stop a background process that calls `tcsetpgrp`.
-    let ttou = SigSet::from(Signal::SIGTTOU);
-    ttou.thread_block()?;
-    let given = tcsetpgrp(terminal, group);
-    ttou.thread_unblock()?;
-    given
-}
-
-/// Whether there is a shell that can continue us after a stop.
-pub(super) fn has_job_control() -> bool {
+/// Whether our parent is in our process group, and so gets every Ctrl-C that we get.
+pub(super) fn is_called_by_script() -> bool {
     let parent = getppid();
-    let same_session = getsid(Some(parent)).is_ok_and(|session| getsid(None) == Ok(session));
-    // If the parent is in our own process group, it is stopped together with us.
-    same_session && getpgid(Some(parent)).is_ok()
-}
-
-/// Sends SIGINT to our whole process group. Ctrl-C has reached only the command's group, which had the terminal.
-/// Without palisade, Ctrl-C would also have reached the script that runs us.
-pub(super) fn interrupt_own_group() {
-    let _ = killpg(getpgrp(), Signal::SIGINT);
-}
-
-/// Stops our whole process group, as the terminal would, until somebody continues it.
-pub(super) fn stop_self() {
-    if has_job_control() {
-        // This process catches SIGTSTP, so send SIGSTOP, which has the same effect and cannot be caught.
-        let _ = killpg(getpgrp(), Signal::SIGSTOP);
-    }
+    // The first process of a container has no parent.
+    parent.as_raw() != 0 && getpgid(Some(parent)) == Ok(getpgrp())
 }

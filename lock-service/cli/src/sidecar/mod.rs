@@ -1,32 +1,35 @@
 //! `palisade sidecar`: takes part in an election on behalf of an app, and reports the leader over HTTP.
 //!
 //! This module campaigns and resigns. `leader` tracks who leads. `http`, `leader_file` and `on_leader` report the
-//! leader. `health` watches the app, and `on_lost` tells the app to stop leading.
+//! leader. `health` watches the app, and `hooks` and `watchdog` tell the app to begin and to stop leading.
 
 mod health;
+mod hooks;
 mod http;
 mod leader;
 mod leader_file;
 mod on_leader;
-mod on_lost;
+pub(crate) mod watchdog;
 
+use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_client::{Candidate, Client, Error, HoldState, Leadership, fits, smallest_ttl};
+use lock_client::{
+    BootTime, Candidate, Client, Error, HoldState, HoldWatch, Leadership, fits, smallest_ttl,
+};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::arguments::SidecarArguments;
 use crate::exit::{Failure, Outcome, outside_limits, say};
-use crate::shell_hook::run_hook;
 use crate::signals::{self, Signals};
 use crate::{duration, exit};
 use health::{Health, HealthState};
+use hooks::Hooks;
 use leader::LeaderTracker;
-use on_lost::OnLost;
 
 /// How long resigning may take. After that, the leadership ends with its TTL.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -77,9 +80,6 @@ impl Sidecar {
         candidate = candidate.ttl(arguments.ttl).stop_time(arguments.stop_time);
         if let Some(value) = &arguments.value {
             candidate = candidate.value(value.clone());
-        }
-        if let Some(hold) = arguments.maximum_hold {
-            candidate = candidate.maximum_hold(hold);
         }
         let period = (arguments.ttl / 3).min(LONGEST_OBSERVATION_PERIOD);
         let leader = Arc::new(LeaderTracker::new(election, &arguments, period));
@@ -141,12 +141,11 @@ impl Sidecar {
         Ok(status)
     }
 
-    /// Leads until the leadership is lost, the app is unhealthy or has ended, or a signal arrives. Returns the
-    /// outcome if the sidecar must end.
+    /// Leads once, from `--on-elected` to the end of `--on-lost`. Returns the outcome if the sidecar must end.
     async fn lead(&mut self, leadership: Leadership) -> Option<Outcome> {
         let token = leadership.guard().token_unchecked();
-        let mut hold = leadership.guard().watch();
-        let environment = [
+        let hold = leadership.guard().watch();
+        let environment = vec![
             ("PALISADE_ELECTION", self.arguments.election.to_string()),
             ("PALISADE_ID", self.arguments.id.to_string()),
             ("PALISADE_FENCING_TOKEN", token.to_string()),
@@ -158,72 +157,76 @@ impl Sidecar {
                 return None;
             }
         };
-        let command = self.arguments.on_lost.as_deref();
-        let leader_file = self.arguments.leader_file.as_deref();
-        let on_lost = if command.is_some() || leader_file.is_some() {
-            let command = command.unwrap_or_default();
-            match OnLost::start(command, leader_file, &environment, deadline) {
-                Ok(on_lost) => Some(on_lost),
-                Err(error) => {
-                    let what = "start the watchdog, which ends the leadership";
-                    return Some(Err(Failure::cannot(what)(error)));
-                }
+        let mut hooks = match Hooks::start(&self.arguments, environment, deadline) {
+            Ok(hooks) => hooks,
+            Err(error) => {
+                let what = "start the watchdog, which ends the leadership";
+                return Some(Err(Failure::cannot(what)(error)));
             }
-        } else {
-            None
         };
         self.leader.begin_leading(leadership);
         say(format_args!("elected, fencing token {token}"));
-        if let Some(command) = self.arguments.on_elected.clone() {
-            let environment = environment.clone();
-            tokio::spawn(async move { run_hook("--on-elected", &command, &environment).await });
-        }
-        let lost = async {
-            loop {
-                match (hold.next().await, &on_lost) {
-                    (HoldState::Lost(loss), _) => return loss,
-                    (HoldState::Held { deadline }, Some(on_lost)) => on_lost.set_deadline(deadline),
-                    _ => {}
-                }
-            }
-        };
-        let watchdog_ended = async {
-            match &on_lost {
-                Some(on_lost) => on_lost.wait_until_ended().await,
-                None => std::future::pending().await,
-            }
-        };
-        let mut pause = Duration::ZERO;
-        let end = tokio::select! {
-            biased;
-            loss = lost => {
-                say(format_args!("LEADERSHIP LOST: {loss}"));
-                None
-            }
-            () = watchdog_ended => {
-                if self.leader.is_leader() {
-                    say("the watchdog has ended: resigning");
-                    pause = WATCHDOG_PAUSE;
-                } else {
+        let next = self.wait_for_end_of_leadership(hold, &mut hooks).await;
+        self.step_down(hooks, next).await
+    }
+
+    async fn wait_for_end_of_leadership(&mut self, mut hold: HoldWatch, hooks: &mut Hooks) -> Next {
+        // The client's own maximum hold would release the lock after the stop time, even while a hook still runs.
+        let maximum_hold = self.arguments.maximum_hold.unwrap_or(Duration::MAX);
+        let mut maximum_end = pin!(tokio::time::sleep(maximum_hold));
+        loop {
+            tokio::select! {
+                biased;
+                state = hold.next() => match state {
+                    HoldState::Held { deadline } => hooks.set_deadline(deadline),
+                    HoldState::Lost(loss) => {
+                        hooks.set_deadline(BootTime::now());
+                        say(format_args!("LEADERSHIP LOST: {loss}"));
+                        return Next::Campaign;
+                    }
+                },
+                () = hooks.wait_until_over() => {
+                    if self.leader.is_leader() {
+                        say("the watchdog has ended: resigning");
+                        return Next::Pause;
+                    }
                     // The watchdog has noticed the deadline before this process did.
                     say("LEADERSHIP LOST: its time is over");
+                    return Next::Campaign;
                 }
-                None
+                end = wait_for_end(&mut self.signals, &self.health) => return Next::Exit(end),
+                () = self.health.wait_until_unhealthy() => {
+                    say("the app fails its health check: resigning");
+                    return Next::Campaign;
+                }
+                () = &mut maximum_end => {
+                    say("this candidate has led for --maximum-hold: resigning");
+                    return Next::Campaign;
+                }
             }
-            end = wait_for_end(&mut self.signals, &self.health) => Some(end),
-            () = self.health.wait_until_unhealthy() => {
-                say("the app fails its health check: resigning");
-                None
-            }
-        };
+        }
+    }
+
+    /// Stops reporting the leadership, gives the app its time to stop, and only then resigns. Every leadership ends
+    /// here, also a lost one, because even dropping a [`Leadership`] can free the lock.
+    async fn step_down(&mut self, mut hooks: Hooks, next: Next) -> Option<Outcome> {
+        // The lease is renewed as long as this value exists.
         let leadership = self.leader.step_down();
-        // Run --on-lost before resigning, so that the app stops before another candidate can lead.
-        if let Some(on_lost) = on_lost
-            && timeout(self.arguments.stop_time, on_lost.run())
-                .await
-                .is_err()
-        {
-            say("--on-lost is still running after the stop time; continuing without it");
+        let ttl = self.arguments.ttl;
+        // The watchdog stops --on-elected within the TTL. If it does not, the wait for its end below reports that.
+        let _ = timeout(ttl, hooks.begin_to_stop()).await;
+        let mut hooks_end = Box::pin(hooks.finish());
+        // An app whose process has ended needs no stop time.
+        let app_end = self.health.wait_for(HealthState::Ended);
+        let (_, in_time) = tokio::join!(
+            timeout(self.arguments.stop_time, app_end),
+            timeout(ttl, &mut hooks_end)
+        );
+        if in_time.is_err() {
+            say(
+                "--on-lost or a process of --on-elected is still running after a whole TTL. Another candidate may \
+                 lead now, although this app may not have stopped. This candidate waits for their end",
+            );
         }
         if let Some(leadership) = leadership
             && leadership.is_leader()
@@ -234,9 +237,28 @@ impl Sidecar {
                 Err(_) => say("cannot resign in time; the leadership ends with its TTL"),
             }
         }
-        tokio::time::sleep(pause).await;
-        end
+        match next {
+            Next::Exit(end) => return Some(end),
+            Next::Pause => tokio::time::sleep(WATCHDOG_PAUSE).await,
+            Next::Campaign => {}
+        }
+        if in_time.is_ok() {
+            return None;
+        }
+        // The next --on-elected must not overtake this --on-lost.
+        tokio::select! {
+            () = hooks_end => None,
+            end = wait_for_end(&mut self.signals, &self.health) => Some(end),
+        }
     }
+}
+
+/// What the sidecar does after a leadership.
+enum Next {
+    Campaign,
+    /// Campaign after [`WATCHDOG_PAUSE`].
+    Pause,
+    Exit(Outcome),
 }
 
 async fn campaign_while_healthy(

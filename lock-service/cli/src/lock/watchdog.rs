@@ -1,0 +1,152 @@
+//! The watchdog of `palisade lock`: the parent of the command, and the root of its [`Work`].
+//!
+//! It kills the work at the deadline, and at once if palisade dies. It exits when the work is gone. If the watchdog is
+//! killed, the kernel kills the command, and palisade kills the rest. If both are killed at the same time, only the
+//! command itself is sure to die.
+
+use std::ffi::OsString;
+use std::io::{self, PipeReader, Read, Write};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::Duration;
+
+use lock_client::BootTime;
+use nix::sys::prctl;
+use nix::sys::signal::{SigSet, Signal};
+use nix::unistd::{ForkResult, Pid, fork, getpid, setpgid, setsid};
+use rustix::process::WaitStatus;
+use serde::{Deserialize, Serialize};
+
+use crate::watchdog::{Event, Link};
+use crate::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
+
+pub(crate) const ROLE: &str = "__watchdog";
+
+/// How long one wait for the first deadline lasts.
+const IDLE: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Plan {
+    pub(super) program: OsString,
+    pub(super) arguments: Vec<OsString>,
+    /// Whether the command gets a process group of its own. Otherwise it stays in the group of palisade.
+    pub(super) has_own_group: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The command's process exists and has this id. It runs the command when the first deadline arrives.
+    Forked(i32),
+    /// The command cannot be run, with this error number.
+    CannotRun(i32),
+    /// The command was stopped for the first time.
+    Stopped,
+    /// The command has ended. Other processes of the work may still run.
+    Ended(Ended),
+    /// No process of the work is left.
+    Gone,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Ended {
+    Exited(i32),
+    Signalled(i32),
+}
+
+impl Ended {
+    /// `None` if the process was only stopped.
+    fn from_status(status: WaitStatus) -> Option<Self> {
+        status
+            .exit_status()
+            .map(Self::Exited)
+            .or(status.terminating_signal().map(Self::Signalled))
+    }
+}
+
+#[expect(
+    unsafe_code,
+    reason = "the command must be forked before this process leaves the session, and run only afterwards"
+)]
+pub(crate) fn main(mut link: Link, plan: Plan) -> io::Result<()> {
+    work::become_root()?;
+    let (gate, mut opener) = io::pipe()?;
+    // SAFETY: this process has only one thread.
+    let command = match unsafe { fork() }? {
+        ForkResult::Parent { child } => child,
+        ForkResult::Child => {
+            drop(opener);
+            return become_command(&link, &plan, gate);
+        }
+    };
+    if plan.has_own_group {
+        setpgid(command, command)?;
+    }
+    let work = Work::new(getpid(), command)?;
+    setsid()?;
+    link.report(&Report::Forked(command.as_raw()));
+    let kill_at = loop {
+        match link.wait(BootTime::now() + IDLE)? {
+            Event::Deadline(kill_at) => break kill_at,
+            Event::Closed => break BootTime::now(),
+            Event::Signal(_) => {}
+        }
+    };
+    if !kill_at.is_reached() {
+        opener.write_all(&[0])?;
+    }
+    watch(&mut link, &work, command, kill_at).inspect_err(|_| work.signal(Signal::SIGKILL))
+}
+
+/// Waits for a byte from the gate, and replaces this process with the command. Returns only if it does not run.
+fn become_command(link: &Link, plan: &Plan, mut gate: PipeReader) -> io::Result<()> {
+    prctl::set_pdeathsig(Signal::SIGKILL)?;
+    if gate.read(&mut [0])? == 1 {
+        SigSet::all().thread_unblock()?;
+        let error = Command::new(&plan.program).args(&plan.arguments).exec();
+        let number = error.raw_os_error().unwrap_or(libc::EINVAL);
+        link.report(&Report::CannotRun(number));
+    }
+    Ok(())
+}
+
+fn watch(link: &mut Link, work: &Work, command: Pid, mut kill_at: BootTime) -> io::Result<()> {
+    let (mut has_ended, mut was_stopped) = (false, false);
+    // After palisade has died, processes that cannot be killed do not keep the watchdog alive for ever.
+    let mut give_up_at = None;
+    loop {
+        let is_killing = kill_at.is_reached();
+        if is_killing {
+            work.signal(Signal::SIGKILL);
+        }
+        for (_, status) in work::reap().into_iter().filter(|(id, _)| *id == command) {
+            if let Some(ended) = Ended::from_status(status) {
+                has_ended = true;
+                link.report(&Report::Ended(ended));
+            } else if !std::mem::replace(&mut was_stopped, true) {
+                link.report(&Report::Stopped);
+            }
+        }
+        if has_ended && work.is_gone() {
+            link.report(&Report::Gone);
+            return Ok(());
+        }
+        if give_up_at.is_some_and(BootTime::is_reached) {
+            return Ok(());
+        }
+        let soon = BootTime::now() + CHECK_INTERVAL;
+        let limit = match (is_killing, has_ended) {
+            (true, _) => soon,
+            (false, true) => soon.min(kill_at),
+            (false, false) => kill_at,
+        };
+        match link.wait(limit)? {
+            // Work that is half killed must not go on.
+            Event::Deadline(later) if !is_killing => kill_at = later,
+            Event::Closed => {
+                kill_at = BootTime::now();
+                give_up_at = Some(kill_at + KILL_TIMEOUT * 5);
+            }
+            Event::Deadline(_) | Event::Signal(_) => {}
+        }
+    }
+}

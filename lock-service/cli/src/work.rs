@@ -1,0 +1,223 @@
+//! Finds and signals the *work*: a command that runs under a lock, and all its descendants except daemons.
+//!
+//! The work is found from a *root*, the process that has started the command. The root is a subreaper (prctl(2)), so
+//! orphans become its children, and no process can leave the tree. Process groups do not matter. A daemon is a process
+//! that has left the command's session with `setsid`.
+//!
+//! A walk through the tree can miss a process that forks and exits meanwhile. But the oldest ancestor of that process
+//! stays a child of the root, at least as a zombie, until the root reaps it. So only the root may call
+//! [`Work::is_gone`], and whoever kills must repeat it until then.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use itertools::Itertools;
+use nix::errno::Errno;
+use nix::sys::prctl;
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::{Pid, getpgid, getpgrp, getpid, getsid};
+use rustix::process::{WaitOptions, WaitStatus, wait};
+
+/// How long killed processes may take to disappear.
+pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long SIGKILL may take to reach every process of the work.
+pub(crate) const KILL_ALLOWANCE: Duration = Duration::from_millis(100);
+/// How often to look at work that is ending. Processes that are not our children send us no signal.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(crate) struct Work {
+    root: Pid,
+    /// Children of this process that have nothing to do with the command.
+    strangers: Vec<Pid>,
+    /// The session that the command was started in, and the one that it gets if it calls `setsid` itself.
+    sessions: [Pid; 2],
+    /// Our own process group when the work began. It may contain both the work and whoever has called us.
+    shared_group: Pid,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Process {
+    id: Pid,
+    group: Pid,
+}
+
+impl Work {
+    /// The work of `command`, which was started in the session of this process.
+    pub(crate) fn new(root: Pid, command: Pid) -> io::Result<Self> {
+        Ok(Self {
+            root,
+            strangers: Vec::new(),
+            sessions: [getsid(None)?, command],
+            shared_group: getpgrp(),
+        })
+    }
+
+    /// Makes this process the root, because the root has died and left its children to us.
+    pub(crate) fn adopt(&mut self) {
+        self.root = getpid();
+    }
+
+    /// Notes a child of this process that stays outside of the work after [`Work::adopt`].
+    pub(crate) fn exclude(&mut self, child: Pid) {
+        self.strangers.push(child);
+    }
+
+    /// Sends a signal to every process.
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.signal_groups(signal, |_| true);
+    }
+
+    /// Sends a signal to the processes whose process group is chosen.
+    pub(crate) fn signal_groups(&self, signal: Signal, is_chosen: impl Fn(Pid) -> bool) {
+        let processes = self.processes();
+        let groups = processes
+            .iter()
+            .map(|process| process.group)
+            .unique()
+            .filter(|group| is_chosen(*group));
+        // A signal fails if the process has just ended, or if it belongs to another user: see `is_forbidden`.
+        for group in groups {
+            let is_led_by_stranger = !processes.iter().any(|process| process.id == group)
+                && kill(group, None) != Err(Errno::ESRCH);
+            if group == self.shared_group || is_led_by_stranger {
+                for process in processes.iter().filter(|process| process.group == group) {
+                    let _ = kill(process.id, signal);
+                }
+            } else {
+                // This also reaches children that were forked after the walk.
+                let _ = killpg(group, signal);
+            }
+        }
+    }
+
+    /// Whether there are processes, and all of them belong to another user, as after `sudo`.
+    pub(crate) fn is_forbidden(&self) -> bool {
+        let processes = self.processes();
+        !processes.is_empty()
+            && processes
+                .iter()
+                .all(|process| kill(process.id, None) == Err(Errno::EPERM))
+    }
+
+    /// Whether no process is left. Call [`reap`] first, because the root's zombies count as processes.
+    pub(crate) fn is_gone(&self) -> bool {
+        // If a daemon exits during the first walk, only the second finds the work that it leaves to the root.
+        self.processes().is_empty() && self.processes().is_empty()
+    }
+
+    fn processes(&self) -> Vec<Process> {
+        let mut found = Vec::new();
+        // Each process, and whether its parent is a daemon.
+        let mut unvisited: Vec<(Pid, bool)> = children(self.root)
+            .into_iter()
+            .filter(|child| self.root != getpid() || !self.strangers.contains(child))
+            .map(|child| (child, false))
+            .collect();
+        while let Some((id, is_child_of_daemon)) = unvisited.pop() {
+            let (Ok(session), Ok(group)) = (getsid(Some(id)), getpgid(Some(id))) else {
+                continue;
+            };
+            let is_daemon = !self.sessions.contains(&session);
+            // A daemon may never reap its zombies.
+            if !(is_daemon || is_child_of_daemon && is_zombie(id)) {
+                found.push(Process { id, group });
+            }
+            // A child that was forked before its parent called `setsid` is still part of the work.
+            unvisited.extend(children(id).into_iter().map(|child| (child, is_daemon)));
+        }
+        found
+    }
+}
+
+/// Prepares this process to be the root of a [`Work`].
+pub(crate) fn become_root() -> io::Result<()> {
+    if fs::read_link("/proc/self")? != Path::new(&getpid().to_string()) {
+        let why = "/proc shows the processes of another PID namespace; mount it again";
+        return Err(io::Error::other(why));
+    }
+    Ok(prctl::set_child_subreaper(true)?)
+}
+
+/// Reaps every child that has ended, without blocking. Also reports the children that were stopped.
+pub(crate) fn reap() -> Vec<(Pid, WaitStatus)> {
+    std::iter::from_fn(|| wait(WaitOptions::NOHANG | WaitOptions::UNTRACED).ok()?)
+        .map(|(pid, status)| (Pid::from_raw(pid.as_raw_nonzero().get()), status))
+        .collect()
+}
+
+/// Sends SIGKILL to the processes of a session. Returns whether there were any.
+pub(crate) fn kill_session(session: Pid) -> bool {
+    let members: Vec<Pid> = ids_in("/proc")
+        .filter(|id| getsid(Some(*id)) == Ok(session) && !is_zombie(*id))
+        .collect();
+    for group in members.iter().filter_map(|id| getpgid(Some(*id)).ok()) {
+        // The caller repeats this until the processes are gone.
+        let _ = killpg(group, Signal::SIGKILL);
+    }
+    !members.is_empty()
+}
+
+pub(crate) fn children(parent: Pid) -> Vec<Pid> {
+    if !Path::new("/proc/thread-self/children").exists() {
+        return children_by_search(parent);
+    }
+    let threads = format!("/proc/{parent}/task");
+    ids_in(&threads)
+        .filter_map(|thread| fs::read_to_string(format!("{threads}/{thread}/children")).ok())
+        .join(" ")
+        .split_whitespace()
+        .filter_map(|id| id.parse().ok())
+        .map(Pid::from_raw)
+        .collect()
+}
+
+/// The slow way, for kernels without `CONFIG_PROC_CHILDREN`.
+fn children_by_search(parent: Pid) -> Vec<Pid> {
+    ids_in("/proc")
+        .filter(|id| state_and_parent(*id).is_some_and(|(_, found)| found == parent))
+        .collect()
+}
+
+fn is_zombie(id: Pid) -> bool {
+    state_and_parent(id).is_some_and(|(state, _)| state == 'Z')
+}
+
+/// Reads two fields of proc_pid_stat(5). They follow the name, which may contain any bytes.
+fn state_and_parent(id: Pid) -> Option<(char, Pid)> {
+    let bytes = fs::read(format!("/proc/{id}/stat")).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let (state, parent) = text.rsplit_once(") ")?.1.split(' ').next_tuple()?;
+    Some((state.parse().ok()?, Pid::from_raw(parent.parse().ok()?)))
+}
+
+/// The ids of the processes or threads that a folder of /proc lists. The folder is gone if its process has ended.
+fn ids_in(folder: &str) -> impl Iterator<Item = Pid> + use<> {
+    fs::read_dir(folder)
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .map(Pid::from_raw)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn children_are_found_in_both_ways() {
+        let folder = tempfile::tempdir().unwrap();
+        let program = folder.path().join("a) Z 1 (b");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        let mut child = Command::new(program).stdin(Stdio::piped()).spawn().unwrap();
+        let id = Pid::from_raw(child.id().cast_signed());
+        assert!(children(getpid()).contains(&id));
+        assert!(children_by_search(getpid()).contains(&id));
+        assert_eq!(children_by_search(id), []);
+        child.wait().unwrap();
+    }
+}
