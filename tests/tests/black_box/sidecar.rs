@@ -4,19 +4,20 @@
 //! The time to the next leader is measured in cluster time, so that a slow machine makes no difference.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use tests::measure::memory_kib;
+use tests::measure::{is_alive, memory_kib};
 use tests::{Acquire, Cluster, Http, Links, PATIENCE, eventually, holder, others, queue, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 const TTL: Duration = Duration::from_secs(4);
+const STOP_TIME: Duration = Duration::from_millis(500);
 const TTL_OPTIONS: [&str; 4] = ["--ttl", "4s", "--stop-time", "500ms"];
 /// The promised maximum time until a new leader is elected, after the TTL has passed or the leader has resigned.
 const PROMISED: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ impl Sidecar {
     async fn start_at(endpoints: &[String], id: &str, options: &[&str]) -> Self {
         let mut child = tests::palisade_command()
             .args("sidecar --election e --http 127.0.0.1:0".split(' '))
-            .args(TTL_OPTIONS)
+            .args(TTL_OPTIONS.iter().filter(|_| !options.contains(&"--ttl")))
             .args(["--id", id])
             .args(options)
             .env("PALISADE_ENDPOINTS", endpoints.join(","))
@@ -66,6 +67,13 @@ impl Sidecar {
 
     fn send(&self, signal: Signal) {
         tests::send_signal(self.pid(), signal);
+    }
+
+    fn kill_watchdog(&self) {
+        let pid = self.pid();
+        let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
+        let watchdog = children.split_whitespace().next().expect("a child");
+        tests::send_signal(watchdog.parse().unwrap(), Signal::SIGKILL);
     }
 
     async fn leads(&self) -> bool {
@@ -204,7 +212,7 @@ async fn sidecar_hands_over_at_sigterm() {
     two.wait_to_lead().await;
     assert_eq!(read("lost").unwrap().trim(), "one", "--on-lost ended first");
     let later = granted_after_mark(&cluster).await;
-    assert!(later <= PROMISED, "{later:?}");
+    assert!(later <= STOP_TIME + PROMISED, "{later:?}");
     assert_eq!(one.wait_for_end().await, Some(0));
     assert_eq!(read("leader"), None);
     assert_eq!(two.http.get("/").await.expect(200)["name"], "two");
@@ -279,10 +287,7 @@ async fn sidecar_resigns_without_its_watchdog() {
     let lost = folder.path().join("lost");
     let on_lost = format!("echo lost >> {}", lost.display());
     let (one, two) = start_pair(&cluster, &["--on-lost", &on_lost]).await;
-    let pid = one.pid();
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
-    let watchdog = children.trim().parse().expect("one child");
-    tests::send_signal(watchdog, Signal::SIGKILL);
+    one.kill_watchdog();
     two.wait_to_lead().await;
     assert_eq!(std::fs::read_to_string(&lost).unwrap(), "lost\n");
 }
@@ -363,9 +368,8 @@ async fn sidecar_resigns_when_its_app_ends() {
     two.wait_to_lead().await;
 }
 
-#[tokio::test]
-async fn sidecar_leads_only_for_a_healthy_app() {
-    let cluster = Cluster::pooled().await;
+/// Serves a health check. Returns its URL, and the switch that makes it pass or fail.
+async fn health_check() -> (String, tokio::sync::watch::Sender<bool>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/health", listener.local_addr().unwrap());
     let (well, is_well) = tokio::sync::watch::channel(true);
@@ -378,6 +382,13 @@ async fn sidecar_leads_only_for_a_healthy_app() {
     });
     let app = Router::new().route("/health", health);
     tokio::spawn(axum::serve(listener, app).into_future());
+    (url, well)
+}
+
+#[tokio::test]
+async fn sidecar_leads_only_for_a_healthy_app() {
+    let cluster = Cluster::pooled().await;
+    let (url, well) = health_check().await;
     let options = ["--health-url", &url, "--health-interval", "1s"];
     let (one, two) = start_pair(&cluster, &options).await;
     well.send_replace(false);
@@ -387,4 +398,183 @@ async fn sidecar_leads_only_for_a_healthy_app() {
     wait_for_queue(&cluster).await;
     two.send(Signal::SIGTERM);
     one.wait_to_lead().await;
+}
+
+/// Options with a stop time that is much longer than a hand-over.
+const SLOW_APP: [&str; 4] = ["--ttl", "10s", "--stop-time", "2s"];
+
+/// Checks that `two` leads no earlier than the stop time of [`SLOW_APP`] after `one` last said that it leads.
+async fn assert_stop_time_between(one: &Sidecar, two: &Sidecar, mut last_led: Instant) {
+    until("two leads", async || {
+        let asked = Instant::now();
+        let answer = one.http.try_get("/is-leader").await;
+        if answer.is_ok_and(|answer| answer.status == 200) {
+            last_led = asked;
+        }
+        two.leads().await
+    })
+    .await;
+    let gap = last_led.elapsed();
+    assert!(gap >= Duration::from_secs(2), "{gap:?}");
+}
+
+#[tokio::test]
+async fn sidecar_waits_for_the_stop_time_at_maximum_hold() {
+    let cluster = Cluster::pooled().await;
+    let options = [&SLOW_APP[..], &["--maximum-hold", "3s"]].concat();
+    let started = Instant::now();
+    let (one, two) = start_pair(&cluster, &options).await;
+    assert_stop_time_between(&one, &two, started).await;
+}
+
+#[tokio::test]
+async fn sidecar_waits_for_the_stop_time_at_sigterm() {
+    let cluster = Cluster::pooled().await;
+    // This hook only tells the app, and does not wait for it.
+    let options = [&SLOW_APP[..], &["--on-lost", "true"]].concat();
+    let (one, two) = start_pair(&cluster, &options).await;
+    let signalled = Instant::now();
+    one.send(Signal::SIGTERM);
+    assert_stop_time_between(&one, &two, signalled).await;
+}
+
+#[tokio::test]
+async fn sidecar_waits_for_the_stop_time_of_a_sick_app() {
+    let cluster = Cluster::pooled().await;
+    let (url, well) = health_check().await;
+    let options = [&SLOW_APP[..], &["--health-url", &url]].concat();
+    let (one, two) = start_pair(&cluster, &options).await;
+    let sickened = Instant::now();
+    well.send_replace(false);
+    assert_stop_time_between(&one, &two, sickened).await;
+}
+
+/// The folder in which hooks run, and in which they write lines to the file `log`.
+struct HookFolder(tempfile::TempDir);
+
+impl HookFolder {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    /// Returns a hook that runs a script here. In the script, `until_file NAME` waits for a file, and gives up when the
+    /// test has ended.
+    fn hook(&self, script: &str) -> String {
+        format!(
+            "cd {}; until_file() {{ while [ -d $PWD ] && [ ! -e $1 ]; do sleep 0.02; done; }}; {script}",
+            self.0.path().display()
+        )
+    }
+
+    fn create(&self, name: &str) {
+        std::fs::write(self.0.path().join(name), "").unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.0.path().join(name)).unwrap_or_default()
+    }
+
+    async fn process_id(&self, name: &str) -> u32 {
+        eventually(name, async || self.read(name).trim().parse().ok()).await
+    }
+}
+
+#[tokio::test]
+async fn on_lost_waits_for_on_elected() {
+    let cluster = Cluster::pooled().await;
+    for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+        let folder = HookFolder::new();
+        let elected = folder.hook("echo $$ > id; until_file go; sleep 0.7; echo start >> log");
+        let lost = folder.hook("echo stop >> log");
+        let options = ["--ttl", "6s", "--on-elected", &elected, "--on-lost", &lost];
+        let (one, mut two) = start_pair(&cluster, &options).await;
+        folder.process_id("id").await;
+        one.send(signal);
+        folder.create("go");
+        two.wait_to_lead().await;
+        assert_eq!(folder.read("log"), "start\nstop\n", "{signal}");
+        two.send(Signal::SIGTERM);
+        two.wait_for_end().await;
+    }
+}
+
+/// Starts a leader whose `--on-elected` has a step in another process group that ignores SIGTERM, and a daemon. Ends
+/// the leadership. Checks that only the daemon runs when the next candidate leads. Returns whether the step ran when
+/// `--on-lost` began.
+async fn end_with_step(last_line: &str, end: impl FnOnce(&Sidecar)) -> bool {
+    let cluster = Cluster::pooled().await;
+    let folder = HookFolder::new();
+    let step = r#"sh -c 'trap "" TERM; echo $$ > $0; while [ -d $PWD ]; do sleep 0.02; done'"#;
+    let elected = format!("setsid {step} daemon & timeout 600 {step} step & {last_line}");
+    let elected = folder.hook(&elected);
+    let lost = folder.hook("grep -c 'State:.[^Z]' /proc/$(cat step)/status > log; true");
+    let options = ["--on-elected", &elected, "--on-lost", &lost];
+    let (one, two) = start_pair(&cluster, &options).await;
+    let step = folder.process_id("step").await;
+    let daemon = folder.process_id("daemon").await;
+    end(&one);
+    two.wait_to_lead().await;
+    assert!(!is_alive(step), "the step has outlived the leadership");
+    assert!(is_alive(daemon));
+    assert!(
+        folder.0.path().join("log").exists(),
+        "--on-lost has not run"
+    );
+    folder.read("log") == "1\n"
+}
+
+#[tokio::test]
+async fn sidecar_stops_an_on_elected_that_never_ends() {
+    assert!(!end_with_step("wait", |one| one.send(Signal::SIGTERM)).await);
+}
+
+#[tokio::test]
+async fn watchdog_stops_on_elected_of_a_paused_sidecar() {
+    assert!(!end_with_step("wait", |one| one.send(Signal::SIGSTOP)).await);
+}
+
+#[tokio::test]
+async fn sidecar_stops_on_elected_without_its_watchdog() {
+    assert!(!end_with_step("wait", Sidecar::kill_watchdog).await);
+}
+
+#[tokio::test]
+async fn sidecar_stops_what_on_elected_has_left_running() {
+    assert!(end_with_step("true", |one| one.send(Signal::SIGTERM)).await);
+}
+
+#[tokio::test]
+async fn sidecar_resigns_only_after_a_slow_on_lost() {
+    let cluster = Cluster::pooled().await;
+    let folder = HookFolder::new();
+    let lost = folder.hook("sleep 2; echo stop >> log");
+    let (one, two) = start_pair(&cluster, &["--on-lost", &lost]).await;
+    one.send(Signal::SIGTERM);
+    two.wait_to_lead().await;
+    assert_eq!(folder.read("log"), "stop\n");
+}
+
+#[tokio::test]
+async fn on_elected_waits_for_the_last_on_lost() {
+    let cluster = Cluster::pooled().await;
+    let folder = HookFolder::new();
+    let elected = folder.hook("echo start >> log");
+    let lost = folder.hook("until_file go; echo stop >> log");
+    let hooks = ["--on-elected", &elected, "--on-lost", &lost];
+    let options = [&hooks[..], &["--maximum-hold", "1s"]].concat();
+    let one = Sidecar::start(&cluster, "one", &options).await;
+    // After a TTL, the sidecar resigns although the hook hangs.
+    until("it has resigned", async || {
+        assert!("start\n".starts_with(&folder.read("log")));
+        one.said.lock().unwrap().contains("resigned")
+    })
+    .await;
+    let two = Sidecar::start(&cluster, "two", &[]).await;
+    two.wait_to_lead().await;
+    folder.create("go");
+    two.send(Signal::SIGTERM);
+    until("it leads again", async || {
+        folder.read("log").starts_with("start\nstop\nstart\n")
+    })
+    .await;
 }

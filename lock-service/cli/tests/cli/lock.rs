@@ -17,7 +17,7 @@ use crate::fake_server::{
     renewed,
 };
 use crate::support::{
-    Family, assert_ends, children, is_alive, lock, palisade, send, start, stderr, stdout,
+    Family, assert_ends, descendants, is_alive, lock, palisade, send, start, stderr, stdout,
     wait_until,
 };
 
@@ -33,6 +33,17 @@ fn lock_gives_the_command_its_environment() {
     let acquire = &server.requests("/v1/acquire")[0].body;
     assert_eq!(acquire["ttl_ms"], 15_000);
     assert_eq!(acquire["wait_ms"], 30_000);
+}
+
+#[test]
+fn lock_gives_the_command_its_open_files() {
+    let server = healthy();
+    let script = r#""$0" lock a -- sh -c 'cat <&3' 3<<< given"#;
+    let output = Command::new("bash")
+        .args(["-c", script, env!("CARGO_BIN_EXE_palisade")])
+        .env("PALISADE_ENDPOINTS", &server.endpoint)
+        .output();
+    assert_eq!(stdout(&output.unwrap()), "given\n");
 }
 
 #[test]
@@ -250,7 +261,10 @@ impl ServiceManager {
         let program = folder.path().join("systemd");
         std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
         let mut shell = Command::new(program);
-        let shell = shell.args(["-c", "while read pids; do kill -TERM $pids; done"]);
+        let shell = shell.args([
+            "-c",
+            "while read pids; do kill -TERM $pids 2>/dev/null; done",
+        ]);
         Self(shell.stdin(Stdio::piped()).spawn().unwrap())
     }
 
@@ -283,7 +297,7 @@ fn lock_passes_a_sigterm_of_systemd_once() {
         wait_until("the command runs", || got.exists());
         let mut systemd = ServiceManager::start();
         if is_sent_to_all {
-            systemd.terminate(&[vec![palisade.id()], children(palisade.id())].concat())
+            systemd.terminate(&[vec![palisade.id()], descendants(palisade.id())].concat())
         } else {
             systemd.terminate(&[palisade.id()])
         }

@@ -1,4 +1,4 @@
-//! Tests the most important promise: if the lock is lost or palisade dies, all processes of the command's group end
+//! Tests the most important promise: if the lock is lost or palisade dies, all processes of the command end
 //! before the cluster may grant the lock to another client.
 
 use std::process::{Command, Stdio};
@@ -9,11 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nix::sys::signal::Signal;
 
 use crate::fake_server::{
-    FakeServer, Reaction, TOKEN, cluster, cluster_with_handlers, granted, healthy, problem, renewed,
+    FakeServer, Reaction, TOKEN, cluster, cluster_with_handlers, granted, problem, renewed,
 };
 use crate::support::{
-    Family, Running, assert_ends, children, command_line, is_alive, lock, send, start, wait_until,
-    wall_clock,
+    Family, Running, assert_ends, is_alive, lock, send, start, wait_until, wall_clock,
 };
 
 const TTL_MS: u64 = 5_000;
@@ -84,7 +83,7 @@ fn on_lost_runs_only_after_a_loss() {
     let (_family, child, pids) = Family::start(&ended, &options, true);
     assert_ends(&child.wait_with_output(), 70, &["lease_ended"]);
     assert_eq!(pids.map(is_alive), [false, false]);
-    // Palisade does not wait for the command of --on-lost.
+    // After a loss, palisade does not wait for the command of --on-lost.
     wait_until("--on-lost has run", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text == format!("a {TOKEN}\n"))
     });
@@ -120,23 +119,29 @@ fn loss_reports_a_command_that_cannot_be_stopped() {
 }
 
 #[test]
-fn watchdog_kills_the_group_if_palisade_is_killed() {
-    let server = healthy();
-    let (_family, child, pids) = Family::start(&server, &[], true);
-    let watchdogs = |palisade: u32| -> Vec<u32> {
-        let mut children = children(palisade);
-        children.retain(|pid| command_line(*pid).contains("__watchdog"));
-        children
-    };
-    let first = watchdogs(child.id());
-    assert_eq!(first.len(), 1);
-    send(Signal::SIGKILL, first[0]);
-    wait_until("another watchdog runs", || {
-        watchdogs(child.id()).iter().any(|it| *it != first[0])
-    });
-    assert_eq!(pids.map(is_alive), [true, true]);
-    drop(child);
-    wait_until("both are dead", || pids.map(is_alive) == [false, false]);
+fn maximum_hold_keeps_the_lock_of_an_unstoppable_command() {
+    if !nix::unistd::geteuid().is_root() {
+        eprintln!("skipped: only root can start a command as another user");
+        return;
+    }
+    let server = cluster(|_| renewed(TTL_MS));
+    let (input, end_of_input) = std::io::pipe().unwrap();
+    let child = Command::new("setpriv")
+        .args(["--bounding-set", "-kill", env!("CARGO_BIN_EXE_palisade")])
+        .args(["lock", "a", "--maximum-hold", "1s"])
+        .args(OPTIONS)
+        .args(["--", "setpriv", "--reuid", "65534", "cat"])
+        .env("PALISADE_ENDPOINTS", &server.endpoint)
+        .stdin(input)
+        .stderr(Stdio::piped())
+        .spawn();
+    let palisade = Running::new(child.unwrap());
+    // Eight renewals take 4 s. SIGKILL has failed by then.
+    server.wait_for("/v1/renew", 8);
+    assert!(server.requests("/v1/release").is_empty());
+    drop(end_of_input);
+    assert_ends(&palisade.wait_with_output(), 70, &["keeps the lock"]);
+    assert_eq!(server.requests("/v1/release").len(), 1);
 }
 
 #[test]

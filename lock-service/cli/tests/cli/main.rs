@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod descendants;
 #[path = "../../../client/tests/client/fake_server.rs"]
 mod fake_server;
 mod inputs;

@@ -93,6 +93,8 @@ impl Running {
     }
 
     pub fn wait_with_output(mut self) -> Output {
+        let child = self.0.as_mut().unwrap();
+        wait_until("palisade ends", || child.try_wait().unwrap().is_some());
         self.0.take().unwrap().wait_with_output().unwrap()
     }
 }
@@ -157,6 +159,13 @@ pub fn children(pid: u32) -> Vec<u32> {
     pids.map(|pid| pid.parse().unwrap()).collect()
 }
 
+pub fn descendants(pid: u32) -> Vec<u32> {
+    children(pid)
+        .into_iter()
+        .flat_map(|child| [vec![child], descendants(child)].concat())
+        .collect()
+}
+
 pub fn command_line(pid: u32) -> String {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&line).replace('\0', " ")
@@ -170,7 +179,7 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A command of two processes: a child of `palisade` and a grandchild. It writes both process ids into files. Then both
+/// A command of two processes: a shell and its child. It writes both process ids into files. Then both
 /// processes append the time to files again and again. They can be made to ignore SIGTERM.
 pub struct Family {
     folder: tempfile::TempDir,

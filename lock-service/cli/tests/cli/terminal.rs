@@ -1,4 +1,4 @@
-//! Tests `palisade lock` on a terminal: the command runs in the foreground, and receives the keyboard input.
+//! Tests `palisade lock` on a terminal: as with flock(1), the command shares it with the rest of its job.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -11,8 +11,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getsid};
 use serde_json::json;
 
-use crate::fake_server::{FakeServer, answer, cancelled, healthy, queued};
-use crate::support::{cluster_of, exit_status, held_by, wait_until};
+use crate::fake_server::{FakeServer, answer, cancelled, cluster, healthy, queued, renewed};
+use crate::support::{cluster_of, exit_status, held_by, is_alive, wait_until};
 
 /// A shell script that runs as the leader of a session with its own terminal, and the output on this terminal.
 struct OnTerminal {
@@ -63,6 +63,21 @@ impl OnTerminal {
 
     fn wait_for(&self, text: &str) {
         wait_until(text, || self.screen.lock().unwrap().contains(text));
+    }
+
+    /// Waits for the text `<NUMBER>`.
+    fn wait_for_number(&self) -> u32 {
+        self.wait_for(">");
+        let screen = self.screen.lock().unwrap();
+        screen.split(['<', '>']).nth(1).unwrap().parse().unwrap()
+    }
+
+    /// Waits for the end, and checks that the screen shows this text.
+    #[track_caller]
+    fn assert_ends_with(&mut self, text: &str) -> String {
+        let (_, screen) = self.wait_for_end();
+        assert!(screen.contains(text), "{screen}");
+        screen
     }
 
     fn type_in(&mut self, text: &str) {
@@ -195,7 +210,7 @@ fn control_c_ends_the_script_that_runs_palisade() {
 }
 
 #[test]
-fn lock_takes_the_terminal_back() {
+fn lock_lets_its_command_and_then_its_script_read() {
     let script = r#"palisade lock a -- bash -c 'read -r word; echo "got $word"'
         echo "status $?"; read -r word; echo "then $word""#;
     let mut terminal = OnTerminal::start(&healthy(), script);
@@ -217,10 +232,118 @@ fn control_z_stops_the_job_and_the_shell_continues_it() {
     let mut terminal = OnTerminal::start(&healthy(), script);
     terminal.wait_for("started");
     terminal.type_in("\u{1a}");
-    // 147 is 128 plus SIGSTOP, the signal with which palisade stops itself.
-    terminal.wait_for("stopped with 147");
+    // 148 is 128 plus SIGTSTP.
+    terminal.wait_for("stopped with 148");
     terminal.type_in("again\n");
     terminal.wait_for("got again");
     let (_, screen) = terminal.wait_for_end();
     assert!(screen.contains("ended with 0"), "{screen}");
+}
+
+#[test]
+fn lock_leaves_the_terminal_to_its_pipeline() {
+    // The reader acts like a pager: it sets the terminal's mode and reads a key, while the command still writes.
+    let script = r#"set -m
+        palisade lock a -- yes | { read -r _; stty -echo </dev/tty; read -r key </dev/tty; echo "key $key"; }
+        echo "ended with $?""#;
+    let mut terminal = OnTerminal::start(&healthy(), script);
+    terminal.type_in("q\n");
+    terminal.wait_for("ended with");
+    terminal.assert_ends_with("key q\r\nended with 0");
+}
+
+#[test]
+fn lock_in_the_background_lets_its_script_read() {
+    let script = r#"set -m; bash -c '
+            exec 3< <(palisade lock a -- yes &)
+            read -r _ <&3; read -r word; echo "got $word"'
+        echo "ended with $?""#;
+    let mut terminal = OnTerminal::start(&healthy(), script);
+    terminal.type_in("one\n");
+    terminal.wait_for("ended with");
+    terminal.assert_ends_with("got one\r\nended with 0");
+}
+
+/// A command that prints a line for each SIGINT and SIGTERM, and ends a second after the first. A second signal from
+/// palisade would come earlier.
+const COUNTER: &str = r#"bash -c '
+    trap "echo caught; n=0" INT TERM; echo started
+    until [ "$n" = 100 ]; do sleep 0.01 & wait $!; [ "$n" ] && n=$((n + 1)); done 2>/dev/null; exit 5'"#;
+
+#[test]
+fn trapped_control_c_reaches_script_and_command_once() {
+    let script = format!("trap 'echo script too' INT; palisade lock a -- {COUNTER}; echo after");
+    let mut terminal = OnTerminal::start(&healthy(), &script);
+    terminal.wait_for("started");
+    terminal.type_in("\u{3}");
+    let screen = terminal.assert_ends_with("script too");
+    assert_eq!(screen.matches("caught\r").count(), 1, "{screen}");
+}
+
+#[test]
+fn trapped_control_c_ends_a_script_without_a_trap() {
+    let server = healthy();
+    let script = format!("palisade lock a -- {COUNTER}; echo after");
+    let mut terminal = OnTerminal::start(&server, &script);
+    terminal.wait_for("started");
+    terminal.type_in("\u{3}");
+    let (status, screen) = terminal.wait_for_end();
+    assert_eq!(status, Some(130), "{screen}");
+    assert_eq!(server.requests("/v1/release").len(), 1);
+}
+
+#[test]
+fn control_c_reaches_a_command_that_leaves_the_group() {
+    let script = "exec palisade lock a -- timeout 600 sh -c 'echo started; sleep 600'";
+    let mut terminal = OnTerminal::start(&healthy(), script);
+    terminal.wait_for("started");
+    terminal.type_in("\u{3}");
+    assert_eq!(terminal.wait_for_end().0, Some(130));
+}
+
+#[test]
+fn sigterm_reaches_the_command_once_on_a_terminal() {
+    for target in ["%1", "$!"] {
+        let script = format!(
+            "set -m; palisade lock a -- {COUNTER} & read -r _; kill {target}; wait $!; echo \"ended with $?\""
+        );
+        let mut terminal = OnTerminal::start(&healthy(), &script);
+        terminal.wait_for("started");
+        terminal.type_in("\n");
+        let screen = terminal.assert_ends_with("ended with 5");
+        assert_eq!(screen.matches("caught\r").count(), 1, "{target}: {screen}");
+    }
+}
+
+#[test]
+fn control_z_lets_no_step_outlive_the_lock() {
+    // The step is in another process group, so Ctrl-Z does not stop it.
+    let script = r#"set -m
+        palisade lock a --ttl 3s -- sh -c 'timeout 600 sh -c "echo \<\$\$\>; exec sleep 600"; echo next step'
+        read -r _; fg %1 > /dev/null; echo "ended with $?""#;
+    let mut terminal = OnTerminal::start(&cluster(|_| renewed(3_000)), script);
+    let step = terminal.wait_for_number();
+    terminal.type_in("\u{1a}");
+    wait_until("the step is killed", || !is_alive(step));
+    terminal.type_in("\n");
+    let screen = terminal.assert_ends_with("ended with 70");
+    assert!(!screen.contains("\nnext step"), "{screen}");
+}
+
+#[test]
+fn lock_stops_nothing_else_in_its_process_group() {
+    let script = r#"sleep 600 & palisade lock a --maximum-hold 200ms -- sh -c 'trap "" TERM; sleep 600 & wait'
+        echo "status $?"; kill -HUP $!; wait $!; echo "neighbour $?""#;
+    let mut terminal = OnTerminal::start(&healthy(), script);
+    terminal.wait_for("status 70");
+    terminal.assert_ends_with("neighbour 129");
+}
+
+#[test]
+fn lock_takes_the_terminal_back_from_a_killed_shell() {
+    let script = r#"palisade lock a -- bash --norc -ic 'kill -KILL $$'
+        read -r word; echo "then $word""#;
+    let mut terminal = OnTerminal::start(&healthy(), script);
+    terminal.type_in("one\n");
+    terminal.assert_ends_with("then one");
 }

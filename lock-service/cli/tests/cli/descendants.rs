@@ -1,0 +1,273 @@
+//! Tests that `palisade lock` stops all descendants of its command, in whatever process group, but no daemons.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::Pid;
+
+use crate::fake_server::{FakeServer, Reaction, granted, problem, released, renewed};
+use crate::support::{
+    Running, assert_ends, children, command_line, is_alive, palisade, send, wait_until,
+};
+
+const TTL: Duration = Duration::from_secs(5);
+
+/// A step of a job. It notes its process id, and runs until the folder of the test is gone.
+const STEP: &str =
+    r#"echo $$ > "$1.new"; mv "$1.new" "$1"; while [ -e "$PWD/step" ]; do sleep 0.05; done"#;
+
+/// Starts a step in each way that leaves the command's process group. All but the first ignore SIGTERM.
+const STEPS: &str = "timeout 600 sh step timed &
+    (trap '' TERM; set -m; sh step job & wait) &
+    (trap '' TERM; set -m; sh step orphan &)
+    (trap '' TERM; set -m; sh step stopped & until [ -e stopped ]; do sleep 0.01; done; kill -STOP $!; sleep 600) &
+    setsid sh step daemon &
+    until [ -e end ]; do sleep 0.05; done";
+const STEP_NAMES: [&str; 4] = ["timed", "job", "orphan", "stopped"];
+
+#[derive(Default)]
+struct State {
+    is_revoked: bool,
+    /// When the cluster last renewed the lease.
+    renewed: Option<Instant>,
+    /// The steps that were alive at the release.
+    alive_at_release: Option<Vec<&'static str>>,
+}
+
+/// A bash script under a lock, in a folder of its own, and its cluster.
+struct Job {
+    folder: tempfile::TempDir,
+    state: Arc<Mutex<State>>,
+    palisade: Option<Running>,
+    /// The id of palisade, and of its process group.
+    id: u32,
+}
+
+impl Job {
+    fn start(options: &[&str], script: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("step"), STEP).unwrap();
+        let state = Arc::new(Mutex::new(State::default()));
+        let (shared, path) = (Arc::clone(&state), folder.path().to_owned());
+        let server = FakeServer::start(move |request| -> Reaction {
+            let mut state = shared.lock().unwrap();
+            match request.path.as_str() {
+                "/v1/release" => {
+                    state.alive_at_release = Some(living_steps(&path));
+                    released()
+                }
+                "/v1/renew" if state.is_revoked => problem("lease_ended"),
+                path => {
+                    state.renewed = Some(Instant::now());
+                    match path {
+                        "/v1/acquire" => granted(request, true),
+                        _ => renewed(5_000),
+                    }
+                }
+            }
+        });
+        let child = palisade(&server.endpoint)
+            .args(["lock", "a", "--ttl", "5s", "--grace", "500ms"])
+            .args(options)
+            .args(["--", "bash", "-c"])
+            // Steps that survive must not keep the pipes of the test open.
+            .arg(format!("exec >/dev/null 2>&1; {script}"))
+            .current_dir(folder.path())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        Self {
+            folder,
+            state,
+            id: child.id(),
+            palisade: Some(Running::new(child)),
+        }
+    }
+
+    fn start_steps(options: &[&str]) -> Self {
+        let job = Self::start(options, STEPS);
+        for name in STEP_NAMES.iter().chain(&["daemon"]) {
+            wait_until(name, || job.file(name).exists());
+        }
+        job
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn watchdog(&self) -> u32 {
+        let is_watchdog = |pid: &u32| command_line(*pid).contains("__watchdog");
+        children(self.id).into_iter().find(is_watchdog).unwrap()
+    }
+
+    fn signal_group(&self, signal: Signal) {
+        killpg(Pid::from_raw(self.id.cast_signed()), signal).unwrap();
+    }
+
+    #[track_caller]
+    fn assert_ends(&mut self, status: i32, words: &[&str]) {
+        let output = self.palisade.take().unwrap().wait_with_output();
+        assert_ends(&output, status, words);
+    }
+
+    #[track_caller]
+    fn assert_released_after_steps(&self) {
+        let alive = self.state.lock().unwrap().alive_at_release.clone();
+        assert_eq!(alive, Some(Vec::new()));
+        self.assert_daemon_runs();
+    }
+
+    /// Checks that the steps end before a real cluster could grant the lock again.
+    #[track_caller]
+    fn assert_steps_end_within_ttl(&self) {
+        wait_until("the steps end", || {
+            let renewed = self.state.lock().unwrap().renewed.unwrap();
+            let is_late = renewed.elapsed() > TTL;
+            let alive = living_steps(self.folder.path());
+            assert!(alive.is_empty() || !is_late, "still alive: {alive:?}");
+            alive.is_empty()
+        });
+        self.assert_daemon_runs();
+    }
+
+    #[track_caller]
+    fn assert_daemon_runs(&self) {
+        assert!(step_id(self.folder.path(), "daemon").is_some_and(is_alive));
+    }
+}
+
+impl Drop for Job {
+    /// The other steps end with the folder.
+    fn drop(&mut self) {
+        if let Some(id) = step_id(self.folder.path(), "stopped")
+            && command_line(id).contains("step stopped")
+        {
+            let _ = kill(Pid::from_raw(id.cast_signed()), Signal::SIGKILL);
+        }
+    }
+}
+
+fn step_id(folder: &Path, name: &str) -> Option<u32> {
+    let text = std::fs::read_to_string(folder.join(name)).ok()?;
+    Some(text.trim().parse().unwrap())
+}
+
+fn living_steps(folder: &Path) -> Vec<&'static str> {
+    STEP_NAMES
+        .into_iter()
+        .filter(|name| step_id(folder, name).is_some_and(is_alive))
+        .collect()
+}
+
+#[test]
+fn maximum_hold_stops_all_steps_before_the_release() {
+    let mut job = Job::start_steps(&["--maximum-hold", "3s"]);
+    job.assert_ends(70, &["--maximum-hold"]);
+    job.assert_released_after_steps();
+}
+
+#[test]
+fn sigterm_stops_all_steps_before_the_release() {
+    let mut job = Job::start_steps(&[]);
+    send(Signal::SIGTERM, job.id);
+    job.assert_ends(143, &[]);
+    job.assert_released_after_steps();
+}
+
+#[test]
+fn end_of_command_stops_all_steps_before_the_release() {
+    let mut job = Job::start_steps(&[]);
+    std::fs::write(job.file("end"), "").unwrap();
+    job.assert_ends(0, &["still run"]);
+    job.assert_released_after_steps();
+}
+
+#[test]
+fn killed_watchdog_stops_all_steps_before_the_release() {
+    let mut job = Job::start_steps(&[]);
+    send(Signal::SIGKILL, job.watchdog());
+    job.assert_ends(70, &["the watchdog was killed"]);
+    job.assert_released_after_steps();
+}
+
+#[test]
+fn loss_stops_all_steps_within_the_ttl() {
+    let mut job = Job::start_steps(&[]);
+    job.state.lock().unwrap().is_revoked = true;
+    job.assert_steps_end_within_ttl();
+    job.assert_ends(70, &["LOCK LOST"]);
+}
+
+#[test]
+fn watchdog_stops_all_steps_if_palisade_is_killed() {
+    let job = Job::start_steps(&[]);
+    send(Signal::SIGKILL, job.id);
+    job.assert_steps_end_within_ttl();
+}
+
+#[test]
+fn watchdog_stops_all_steps_if_the_group_is_killed() {
+    let job = Job::start_steps(&[]);
+    job.signal_group(Signal::SIGKILL);
+    job.assert_steps_end_within_ttl();
+}
+
+#[test]
+fn watchdog_stops_all_steps_although_it_is_stopped_too() {
+    let mut job = Job::start_steps(&[]);
+    let watchdog = job.watchdog();
+    job.signal_group(Signal::SIGSTOP);
+    send(Signal::SIGSTOP, watchdog);
+    job.assert_steps_end_within_ttl();
+    job.signal_group(Signal::SIGCONT);
+    job.assert_ends(70, &["LOCK LOST"]);
+}
+
+#[test]
+fn lock_stops_a_step_that_forks_and_exits_for_ever() {
+    // Each process lives for a moment only, and in a new group. All of them keep `busy` locked.
+    let script = r#"exec 9> busy; flock 9; trap '' TERM
+        hop() { set -m; [ -e "$PWD/step" ] && { hop & }; }
+        hop; sleep 600"#;
+    let mut job = Job::start(&["--maximum-hold", "1s"], script);
+    job.assert_ends(70, &["--maximum-hold"]);
+    let busy = std::fs::File::open(job.file("busy")).unwrap();
+    assert!(busy.try_lock().is_ok(), "a process has survived");
+    assert!(job.state.lock().unwrap().alive_at_release.is_some());
+}
+
+#[test]
+fn lock_stops_the_steps_of_a_nested_lock() {
+    let inner = env!("CARGO_BIN_EXE_palisade");
+    let script = format!("{inner} lock a --ttl 5s --grace 2s -- bash -c \"$STEPS\"");
+    let quoted = STEPS.replace('\'', r"'\''");
+    let mut job = Job::start(&[], &format!("STEPS='{quoted}'; {script} & sh step outer"));
+    for name in STEP_NAMES.iter().chain(&["daemon", "outer"]) {
+        wait_until(name, || job.file(name).exists());
+    }
+    send(
+        Signal::SIGKILL,
+        step_id(job.folder.path(), "outer").unwrap(),
+    );
+    job.assert_ends(137, &["still run"]);
+    job.assert_released_after_steps();
+}
+
+#[test]
+fn maximum_hold_does_not_release_while_on_lost_runs() {
+    // The hook notes its id under the name of a step.
+    for (on_lost, is_released) in [
+        ("echo $$ > job; sleep 0.1", true),
+        ("exec sh step job >/dev/null 2>&1", false),
+    ] {
+        let options = ["--maximum-hold", "100ms", "--on-lost", on_lost];
+        let mut job = Job::start(&options, "sleep 600");
+        job.assert_ends(70, &[]);
+        let alive = job.state.lock().unwrap().alive_at_release.clone();
+        assert_eq!(alive, is_released.then(Vec::new), "{on_lost}");
+    }
+}
