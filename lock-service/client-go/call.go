@@ -47,6 +47,8 @@ type request struct {
 	path string
 	// The body of a POST, which is sent as JSON. If it is nil, the request is a GET.
 	body any
+	// What a reply must be about.
+	about subject
 	// When to give up. Default: after the client's timeout, which begins when the request is sent.
 	until time.Duration
 	// How long one node may take in the first round. Default: attemptTime.
@@ -175,7 +177,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	if a.wait > 0 {
 		waiting, end = n.beginWait(ctx)
 	}
-	answer, err := c.send(waiting, n, a.path, a.json, limit, bearer)
+	answer, err := c.send(waiting, n, &a.request, a.json, limit, bearer)
 	end()
 
 	var why string
@@ -188,7 +190,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	} else if answer.isAnswer() {
 		n.recordSuccess()
 		c.accepted.Store(true)
-		answer.began, answer.sent = a.began, sent
+		answer.sent = sent
 		a.answer = answer
 		return 0, true
 	} else if answer.status == http.StatusMisdirectedRequest {

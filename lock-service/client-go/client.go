@@ -225,7 +225,7 @@ func (c *Client) Holders(ctx context.Context, name string) ([]Holder, error) {
 }
 
 func (c *Client) view(ctx context.Context, name string) (*reply, error) {
-	return c.call(ctx, request{path: "/v1/locks?" + url.Values{"name": {name}}.Encode()})
+	return c.call(ctx, request{path: "/v1/locks?" + url.Values{"name": {name}}.Encode(), about: subject{lock: name}})
 }
 
 // Verdict is what the cluster knows about a fencing token.
@@ -244,7 +244,7 @@ const (
 // Fence compares a fencing token with the newest fencing token of the lock.
 func (c *Client) Fence(ctx context.Context, name string, token int64) (Verdict, error) {
 	query := url.Values{"lock": {name}, "token": {strconv.FormatInt(token, 10)}}
-	answer, err := c.call(ctx, request{path: "/v1/fence?" + query.Encode()})
+	answer, err := c.call(ctx, request{path: "/v1/fence?" + query.Encode(), about: subject{lock: name, token: token}})
 	if err != nil {
 		return "", err
 	}

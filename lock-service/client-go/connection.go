@@ -123,7 +123,13 @@ func (c *connection) exchange(r *http.Request) (*http.Response, error) {
 	if err := c.writer.Flush(); err != nil {
 		return nil, err
 	}
-	return http.ReadResponse(c.reader, r)
+	for {
+		// A proxy may send interim responses first. They have no body.
+		response, err := http.ReadResponse(c.reader, r)
+		if err != nil || response.StatusCode >= http.StatusOK {
+			return response, err
+		}
+	}
 }
 
 // interruptOnDone interrupts the connection's reads and writes when ctx ends. Call finish after the request. finish

@@ -20,14 +20,20 @@ const longestReply = 16 << 20
 
 // reply has the fields of all answers that this client reads.
 type reply struct {
-	Position string
-	Granted  *bool
-	Locks    []struct {
-		Lock  string
-		Token int64
-	}
+	Position     string
+	Lease        string
+	LeaseID      string `json:"lease_id"`
+	RequestID    string `json:"request_id"`
+	Granted      *bool
+	Locks        []hold
+	Holds        []hold
 	TTLMS        int64 `json:"ttl_ms"`
+	RemainingMS  int64 `json:"remaining_ms"`
 	RenewAfterMS int64 `json:"renew_after_ms"`
+	WasLive      *bool `json:"was_live"`
+	Result       string
+	Lock         string
+	Token        int64
 	Holders      []Holder
 	Verdict      Verdict
 
@@ -42,8 +48,8 @@ type reply struct {
 	RetryAfterMS int64 `json:"retry_after_ms"`
 
 	status int
-	// began is when the first attempt was sent. sent is when the attempt that got this reply was sent.
-	began, sent time.Duration
+	// When the attempt that got this reply was sent.
+	sent time.Duration
 }
 
 // isAnswer reports whether the reply is an answer and not an error. The HTTP status cannot decide this, because "still
@@ -91,7 +97,7 @@ func (c *Client) open(ctx context.Context, n *node, path string, body []byte, li
 }
 
 // send sends a request and reads the whole answer. Nothing here retries.
-func (c *Client) send(ctx context.Context, n *node, path string, body []byte, limit time.Duration, token string) (*reply, error) {
+func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, limit time.Duration, token string) (*reply, error) {
 	if c.isWrapped {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, limit)
@@ -99,12 +105,20 @@ func (c *Client) send(ctx context.Context, n *node, path string, body []byte, li
 	} else {
 		ctx = deadlineContext{ctx, time.Now().Add(limit)}
 	}
-	response, err := c.open(ctx, n, path, body, limit, token)
+	response, err := c.open(ctx, n, r.path, body, limit, token)
 	if err != nil {
 		return nil, err
 	}
 	defer response.Body.Close()
-	return read(response)
+	answer, err := read(response)
+	if err != nil || r.isAnsweredBy(answer) {
+		return answer, err
+	}
+	response.Close = true // The true answer may still arrive on this connection.
+	if answer.isAnswer() || answer.Code != "" {
+		return nil, &noReply{reason: "its reply belongs to another request", arrived: true}
+	}
+	return answer, nil
 }
 
 func read(response *http.Response) (*reply, error) {

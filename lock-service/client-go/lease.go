@@ -40,6 +40,12 @@ type lease struct {
 	lastFailure string
 	// The local deadline: the locks are safe to use until this time.
 	deadline time.Duration
+	// The fencing tokens of the grant, even before the program gets them. It is nil until the grant arrives.
+	granted map[string]int64
+	// The position of the last reply that named the locks.
+	position string
+	// Whether a renewal has shown that the lease no longer holds the locks.
+	hasGrantEnded bool
 	// When the maximum hold ends.
 	holdUntil time.Duration
 	// Ends the context of the locks. It is nil until markHeld sets it.
@@ -98,25 +104,30 @@ func (l *lease) stopRenewals() {
 	}
 }
 
-// extendDeadline sets the deadline and the time of the next renewal. answer is the reply to a renewal, or to the
-// request that created the lease. sent is when that request was sent.
-func (l *lease) extendDeadline(sent time.Duration, answer *reply) {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
+// times returns until when the lease is safe to use according to answer, and when to renew it.
+func (l *lease) times(answer *reply) (deadline, renewAt time.Duration) {
+	ttl := time.Duration(answer.TTLMS) * time.Millisecond
+	// A repeated request does not renew the lease, so a part of the TTL may be over.
+	began := answer.sent - maxTime(ttl-time.Duration(answer.RemainingMS)*time.Millisecond, 0)
+	period := time.Duration(answer.RenewAfterMS) * time.Millisecond
+	return began + safeTime(ttl, l.order.stopTime), began + maxTime(minTime(period, ttl/3), ttl/20)
+}
+
+// extendDeadline sets the deadline and the time of the next renewal. answer is a reply that names the locks. The caller
+// must hold l.mutex.
+func (l *lease) extendDeadline(answer *reply) {
 	if l.wasGranted() && now() >= l.deadline {
 		return // The answer is too late: the program may already have seen that the locks are lost.
 	}
-	ttl := time.Duration(answer.TTLMS) * time.Millisecond
-	l.deadline = maxTime(l.deadline, sent+safeTime(ttl, l.order.stopTime))
-	period := time.Duration(answer.RenewAfterMS) * time.Millisecond
-	l.renewAt = sent + maxTime(minTime(period, ttl/3), ttl/20)
-	l.lastFailure = ""
+	l.deadline, l.renewAt = l.times(answer)
+	l.position, l.lastFailure = answer.Position, ""
 }
 
-// startRenewals starts to renew the lease in the background.
-func (l *lease) startRenewals() {
+// startRenewals starts to renew the lease in the background. created is the reply to the request that created it.
+func (l *lease) startRenewals(created *reply) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
+	_, l.renewAt = l.times(created)
 	l.setTimer()
 }
 
@@ -170,39 +181,62 @@ func (l *lease) renew(ctx context.Context) {
 	if l.wasGranted() {
 		until = l.deadline
 	}
+	granted, position := l.granted, l.position
 	l.mutex.Unlock()
 	answer, err := l.client.call(ctx, request{
 		path:      "/v1/renew",
 		body:      map[string]string{"lease": l.secret},
+		about:     subject{lease: l.secret, after: position},
 		until:     until,
 		attempt:   minTime(attemptTime, l.order.ttl/6),
 		isRenewal: true,
 	})
-	if err == nil {
-		l.extendDeadline(answer.sent, answer)
-		return
-	}
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	l.lastFailure = fmt.Sprintf(" (%v)", err)
-	l.renewAt = now() + 500*time.Millisecond
-	if isLeaseGone(err) && l.wasGranted() && l.loss == nil {
-		l.markLost("the cluster ended its lease" + l.lastFailure)
+	switch {
+	case granted == nil && l.granted != nil:
+		// The renewal says nothing about a grant that came after it.
+	case err != nil:
+		l.lastFailure = fmt.Sprintf(" (%v)", err)
+		l.renewAt = now() + 500*time.Millisecond
+		if granted != nil && isLeaseGone(err) {
+			l.endGrant("the cluster ended its lease" + l.lastFailure)
+		}
+	case granted == nil:
+		_, l.renewAt = l.times(answer)
+	case hasAll(answer.Holds, granted):
+		l.extendDeadline(answer)
+	default:
+		l.lastFailure = " (its lease no longer holds it)"
+		l.endGrant("its lease no longer holds it")
 	}
 }
 
-// markHeld records that the program now holds the locks, and starts the maximum hold. The lease calls endContext when
-// the locks are lost or released.
-func (l *lease) markHeld(ctx context.Context, endContext func(error)) error {
+// endGrant records that a renewal has shown the end of the grant. The caller must hold l.mutex.
+func (l *lease) endGrant(why string) {
+	l.hasGrantEnded = true
+	if l.wasGranted() && l.loss == nil {
+		l.markLost(why)
+	}
+}
+
+// markHeld records that the program now holds the locks of grant, and starts the maximum hold. The lease calls
+// endContext when the locks are lost or released.
+func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(error)) error {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	if now() >= l.deadline {
-		// The deadline passed during an outage. Only a successful renewal shows that the lease is still safe to use.
+	// Count only from the grant's own reply. The renewals during the wait may have reached another lease with the same
+	// secret: a late copy of the request creates one, after the lease that got the grant has expired.
+	l.granted = tokensOf(grant.Locks)
+	l.extendDeadline(grant)
+	if now() >= minTime(l.renewAt, l.deadline) {
+		// The reply may be old. Only a renewal shows that the lease still holds the locks.
+		l.renewAt = forever
 		l.mutex.Unlock()
 		l.renew(ctx)
 		l.mutex.Lock()
 	}
-	if now() >= l.deadline {
+	if l.hasGrantEnded || now() >= l.deadline {
 		detail := l.order.names() + ": the lock was granted, but could not be renewed" + l.lastFailure
 		return &Error{kind: ErrUnavailable, detail: detail, cause: ctx.Err(), uncertain: true}
 	}
@@ -229,13 +263,15 @@ func (l *lease) markReleased() {
 }
 
 // handleForgotten runs when the garbage collector finds a Lock that the program has not unlocked. The program may want
-// to hold the lock for as long as it runs. So the lock stays held until ctx ends.
+// to hold the lock for as long as it runs. So the lock stays held until ctx has ended, and the work has had its time
+// to stop.
 func (l *lease) handleForgotten(ctx context.Context) {
 	if l.check() != nil {
 		return
 	}
 	l.client.log(l.order.names(), ": the lock was forgotten, and stays held until its context or the process ends; call Unlock")
 	<-ctx.Done()
+	time.Sleep(l.order.stopTime)
 	if l.check() == nil {
 		l.markReleased()
 		l.revokeInBackground("")
@@ -270,13 +306,14 @@ func (l *lease) revoke(ctx context.Context, undecidedID string, timeout time.Dur
 	if undecidedID != "" {
 		// The request may have been granted. Cancelling it frees the lock even before its minimum hold is over.
 		body := map[string]string{"lease": l.secret, "request_id": undecidedID}
-		_, err := l.client.call(ctx, request{path: "/v1/cancel", body: body, until: until, isRelease: true})
+		about := subject{lease: l.secret, requestID: undecidedID}
+		_, err := l.client.call(ctx, request{path: "/v1/cancel", body: body, about: about, until: until, isRelease: true})
 		if err != nil && !isLeaseGone(err) {
 			return err
 		}
 	}
-	body := map[string]string{"lease": l.secret}
-	_, err := l.client.call(ctx, request{path: "/v1/leases/revoke", body: body, until: until, isRelease: true})
+	body, about := map[string]string{"lease": l.secret}, subject{lease: l.secret}
+	_, err := l.client.call(ctx, request{path: "/v1/leases/revoke", body: body, about: about, until: until, isRelease: true})
 	if isLeaseGone(err) {
 		return nil
 	}

@@ -229,15 +229,14 @@ func (c *Client) acquire(ctx context.Context, o order, until time.Duration, queu
 			lease.revokeInBackground(undecidedID)
 		}
 	}()
-	call := request{path: "/v1/acquire"}
+	call := request{path: "/v1/acquire", about: subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks}}
 	if queue {
 		body := map[string]any{"lease": o.Lease, "ttl_ms": o.TTLMS, "owner": o.Owner}
-		answer, err := c.call(ctx, request{path: "/v1/leases", body: body})
+		answer, err := c.call(ctx, request{path: "/v1/leases", body: body, about: subject{lease: o.Lease}})
 		if err != nil {
 			return nil, err
 		}
-		lease.extendDeadline(answer.began, answer)
-		lease.startRenewals()
+		lease.startRenewals(answer)
 		wait := minTime(maxTime(until-now(), time.Millisecond), longestWait)
 		o.WaitMS = milliseconds(wait)
 		call.until = until + c.timeout
@@ -253,21 +252,14 @@ func (c *Client) acquire(ctx context.Context, o order, until time.Duration, queu
 			return nil, err
 		}
 	}
-	if !queue {
-		// Count from the first attempt. Any attempt may have created the lease, but not before that time.
-		lease.extendDeadline(answer.began, answer)
-	}
 	held, endContext := withCause(ctx)
-	if err := lease.markHeld(ctx, endContext); err != nil {
+	if err := lease.markHeld(ctx, answer, endContext); err != nil {
 		endContext(nil)
 		return nil, err
 	}
 	handle := &handle{lease}
-	lock = &Lock{handle: handle, ctx: &lockContext{held, handle}, tokens: make(map[string]int64), first: o.Locks[0].Name}
+	lock = &Lock{handle: handle, ctx: &lockContext{held, handle}, tokens: tokensOf(answer.Locks), first: o.Locks[0].Name}
 	runtime.SetFinalizer(handle, func(any) { go lease.handleForgotten(held) })
-	for _, granted := range answer.Locks {
-		lock.tokens[granted.Lock] = granted.Token
-	}
 	return lock, nil
 }
 

@@ -2,8 +2,11 @@ package palisade_test
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -12,6 +15,7 @@ import (
 	"reflect"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,8 +23,8 @@ import (
 )
 
 const (
-	leaseJSON = `{"ttl_ms":15000,"renew_after_ms":5000,"position":"1.0"}`
-	grantJSON = `{"ttl_ms":15000,"renew_after_ms":5000,"position":"1.0","granted":true,"locks":[{"lock":"a","token":7}]}`
+	leaseJSON = `{"ttl_ms":15000,"renew_after_ms":5000}`
+	grantJSON = `{"ttl_ms":15000,"renew_after_ms":5000,"granted":true}`
 )
 
 // received is a request that a scripted node got.
@@ -69,12 +73,49 @@ func nodes(t *testing.T, count int, answer func(received) (int, string)) *script
 				panic(http.ErrAbortHandler)
 			}
 			w.WriteHeader(status)
-			_, _ = io.WriteString(w, body)
+			_, _ = io.WriteString(w, complete(got, body))
 		}))
 		t.Cleanup(server.Close)
 		s.urls = append(s.urls, server.URL)
 	}
 	return s
+}
+
+var positions atomic.Int64
+
+// complete adds to an answer with a TTL the fields that a node derives from the request, unless the script has set them.
+func complete(got received, text string) string {
+	var answer map[string]any
+	secret, _ := got.body["lease"].(string)
+	if json.Unmarshal([]byte(text), &answer) != nil || answer["ttl_ms"] == nil || secret == "" {
+		return text
+	}
+	bytes, _ := hex.DecodeString(secret)
+	id := sha256.Sum256(bytes)
+	fields := map[string]any{
+		"lease_id": hex.EncodeToString(id[:16]), "remaining_ms": answer["ttl_ms"], "position": fmt.Sprint(positions.Add(1), ".0"),
+	}
+	switch got.path {
+	case "/v1/acquire":
+		var locks []any
+		for _, lock := range got.body["locks"].([]any) {
+			locks = append(locks, map[string]any{"lock": lock.(map[string]any)["name"], "token": 7})
+		}
+		fields["lease"], fields["request_id"], fields["locks"] = secret, got.body["request_id"], locks
+	case "/v1/leases":
+		fields["lease"] = secret
+	case "/v1/renew":
+		fields["holds"] = []any{map[string]any{"lock": "a", "token": 7}}
+	case "/v1/cancel":
+		fields["result"] = "cancelled"
+	case "/v1/leases/revoke":
+		fields["was_live"] = true
+	}
+	for name, value := range answer {
+		fields[name] = value
+	}
+	completed, _ := json.Marshal(fields)
+	return string(completed)
 }
 
 // to returns the requests that were sent to a path.

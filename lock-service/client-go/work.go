@@ -2,8 +2,6 @@ package palisade
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"sync"
@@ -81,11 +79,9 @@ type follower struct {
 }
 
 func (f *follower) add(l *lease) {
-	secret, _ := hex.DecodeString(l.secret)
-	id := sha256.Sum256(secret)
 	f.mutex.Lock()
 	defer f.mutex.Unlock()
-	f.own[hex.EncodeToString(id[:16])] = true
+	f.own[leaseID(l.secret)] = true
 }
 
 func (f *follower) isOwn(leader *Holder) bool {

@@ -1,0 +1,118 @@
+package palisade
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"strconv"
+	"strings"
+)
+
+// hold is a lock that a lease holds.
+type hold struct {
+	Lock  string
+	Token int64
+}
+
+// subject is what a request is about. A reply that is about something else belongs to another request. A faulty proxy,
+// or a connection that is out of step, can deliver such a reply.
+type subject struct {
+	// The secret of the lease, and the id of an acquire request.
+	lease, requestID string
+	locks            []*lockOrder
+	// The lock and the fencing token of a read.
+	lock  string
+	token int64
+	// The position of an earlier reply. Nothing else tells one renewal of a lease from the next.
+	after string
+}
+
+// isAnsweredBy reports whether the reply belongs to the request. An error belongs to it unless the error names other ids.
+func (r *request) isAnsweredBy(a *reply) bool {
+	s := &r.about
+	if a.Lease != "" && a.Lease != s.lease || a.RequestID != "" && a.RequestID != s.requestID ||
+		a.LeaseID != "" && a.LeaseID != leaseID(s.lease) {
+		return false
+	}
+	route, _, _ := strings.Cut(r.path, "?")
+	if a.Granted != nil && !*a.Granted {
+		return route == "/v1/acquire"
+	}
+	if a.Code != "" {
+		return true
+	}
+	if a.Position == "" {
+		return false
+	}
+	switch route {
+	case "/v1/acquire":
+		return a.Granted != nil && a.LeaseID != "" && a.RequestID != "" && namesExactly(a.Locks, s.locks)
+	case "/v1/leases":
+		return a.LeaseID != "" && a.Lease != ""
+	case "/v1/renew":
+		return a.LeaseID != "" && a.Holds != nil && isLater(a.Position, s.after)
+	case "/v1/leases/revoke":
+		return a.LeaseID != "" && a.WasLive != nil
+	case "/v1/cancel":
+		return a.Result != ""
+	case "/v1/locks":
+		return a.Holders != nil && a.Lock == asSent(s.lock)
+	case "/v1/fence":
+		return a.Verdict != "" && a.Lock == asSent(s.lock) && a.Token == s.token
+	}
+	return false
+}
+
+// leaseID returns the public id of a lease.
+func leaseID(secret string) string {
+	bytes, _ := hex.DecodeString(secret) // newID has made the secret.
+	id := sha256.Sum256(bytes)
+	return hex.EncodeToString(id[:16])
+}
+
+// asSent returns a name as the cluster sees it. JSON replaces bytes that are not valid UTF-8.
+func asSent(name string) string { return string([]rune(name)) }
+
+// namesExactly reports whether holds names these locks and no others.
+func namesExactly(holds []hold, locks []*lockOrder) bool {
+	tokens := tokensOf(holds)
+	for _, lock := range locks {
+		if _, found := tokens[asSent(lock.Name)]; !found {
+			return false
+		}
+	}
+	return len(holds) == len(locks)
+}
+
+// hasAll reports whether holds names each of the locks with its fencing token.
+func hasAll(holds []hold, tokens map[string]int64) bool {
+	held := tokensOf(holds)
+	for name, token := range tokens {
+		if other, found := held[name]; !found || other != token {
+			return false
+		}
+	}
+	return true
+}
+
+func tokensOf(holds []hold) map[string]int64 {
+	tokens := make(map[string]int64, len(holds))
+	for _, held := range holds {
+		tokens[held.Lock] = held.Token
+	}
+	return tokens
+}
+
+// isLater reports whether position comes after other in the log. Every position comes after the empty one.
+func isLater(position, other string) bool {
+	index, ordinal := parsePosition(position)
+	otherIndex, otherOrdinal := parsePosition(other)
+	return other == "" || index > otherIndex || index == otherIndex && ordinal > otherOrdinal
+}
+
+// parsePosition reads "index.ordinal". A part that is no number counts as zero.
+func parsePosition(position string) (index, ordinal uint64) {
+	first, second, _ := strings.Cut(position, ".")
+	index, _ = strconv.ParseUint(first, 10, 64)
+	ordinal, _ = strconv.ParseUint(second, 10, 64)
+	return index, ordinal
+}
