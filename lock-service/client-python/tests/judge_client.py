@@ -7,7 +7,7 @@
     {"id": 7, "f": "tasks", "workers": 300, "locks": 300, "prefix": "p/", "ms": 4000}
     {"id": 8, "f": "take", "count": 200, "prefix": "p/", "ttl_ms": 15000}    {"id": 9, "f": "give_back"}
 
-`PLANTED_BUG` makes the client wrong in one of three ways, to show that the judge finds it.
+`PLANTED_BUG` makes the client wrong in one of several ways, to show that the judge finds it.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import palisade
+from palisade import _cluster, _lease
 from palisade._background import now
 from palisade._http import Sockets
 from palisade._lease import Lease
@@ -182,7 +183,8 @@ def plant(bug: str) -> None:
     confirm, check, renew, end = Lease._extend_deadline, Lease.check, Lease._renew, Lease.end
 
     def confirm_for_long(self: Lease, sent: float, reply: dict[str, Any]) -> None:
-        confirm(self, sent, {"ttl_ms": 4 * reply["ttl_ms"], "renew_after_ms": 4 * reply["ttl_ms"]})
+        times = dict.fromkeys(("ttl_ms", "remaining_ms", "renew_after_ms"), 4 * reply["ttl_ms"])
+        confirm(self, sent, {**reply, **times})
 
     async def end_what_is_decided(self: Lease, sockets: Sockets) -> None:
         if self._undecided is None:
@@ -198,13 +200,16 @@ def plant(bug: str) -> None:
         self.deadline = max(self.deadline, now() + 1)
         await renew(self, sockets)
 
-    changes: dict[str, dict[str, Any]] = {
-        "renews-too-late": {"_extend_deadline": confirm_for_long},
-        "forgets-to-cancel": {"end": end_what_is_decided},
-        "believes-late-answers": {"check": check_without_deadline, "_renew": renew_after_deadline},
+    changes: dict[str, tuple[object, dict[str, Any]]] = {
+        "renews-too-late": (Lease, {"_extend_deadline": confirm_for_long}),
+        "forgets-to-cancel": (Lease, {"end": end_what_is_decided}),
+        "believes-late-answers": (Lease, {"check": check_without_deadline, "_renew": renew_after_deadline}),
+        "believes-any-answer": (_cluster, {"is_answer_to": lambda *_: True}),
+        "ignores-holds": (_lease, {"_has_all": lambda *_: True}),
     }
-    for name, change in changes[bug].items():
-        setattr(Lease, name, change)
+    target, replacements = changes[bug]
+    for name, replacement in replacements.items():
+        setattr(target, name, replacement)
 
 
 async def main() -> None:

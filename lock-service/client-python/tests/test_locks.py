@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
+import json
 import logging
 import os
 import pickle
@@ -14,13 +15,13 @@ import sys
 import threading
 import time
 import unittest
+import urllib.request
 from pathlib import Path
 from unittest import mock
 
 import palisade
 from cluster import PALISADED, PATIENCE, Cluster, eventually, free_ports, get
 from palisade import _background, _lease
-from palisade._sockets import run
 
 cluster: Cluster
 
@@ -38,8 +39,9 @@ def view(name: str) -> dict[str, list[dict[str, object]]]:
 
 def revoke(cluster: Cluster, lease_id: object) -> None:
     """Ends a lease as an administrator does."""
-    nodes = palisade.Client(cluster.urls)._cluster
-    run(nodes.call(nodes.threads, "/v1/leases/revoke", {"lease_id": lease_id, "now": True}))
+    body = json.dumps({"lease_id": lease_id, "now": True}).encode()
+    request = urllib.request.Request(f"{cluster.urls[0]}/v1/leases/revoke", body, {"content-type": "application/json"})
+    urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60).close()
 
 
 def program(text: str, *options: str) -> subprocess.Popen[bytes]:
@@ -97,10 +99,10 @@ class Locks(unittest.TestCase):
             waiter = self.client.lock(self.name, ttl=6)
             thread = threading.Thread(target=waiter.acquire)
             thread.start()
-            for lock in (holder, waiter):
-                eventually("it has a deadline", lambda lock=lock: lock._lease.deadline)  # type: ignore[misc]
-                first = lock._lease.deadline
-                eventually("it is renewed", lambda lock=lock, first=first: lock._lease.deadline > first)  # type: ignore[misc]
+            first = holder._lease.deadline
+            eventually("the holder is renewed", lambda: holder._lease.deadline > first)
+            created = eventually("the waiter has a lease", lambda: waiter._lease._waits_until)
+            eventually("the waiter is renewed", lambda: waiter._lease._waits_until > created)
         thread.join()
         self.assertGreater(waiter.check(), 0)
         waiter.release()
@@ -284,7 +286,11 @@ class Locks(unittest.TestCase):
         self.assertTrue(view(self.name)["holders"])
 
     def test_a_block_without_its_end_frees_the_lock(self) -> None:
-        self.client.lock(self.name, ttl=3600).__enter__()  # An interruption can keep Python from calling `__exit__`.
+        lock = self.client.lock(self.name, ttl=3600)
+        # This is how `with` begins. An interruption can keep Python from calling `__exit__`.
+        end = lock.__exit__
+        lock.__enter__()
+        del lock, end
         eventually("it is free", lambda: not view(self.name)["holders"])
 
     def test_a_finalizer_in_the_background_thread_frees_a_lock(self) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import itertools
 import json
 import ssl
 import tempfile
@@ -18,8 +20,8 @@ from palisade import _cluster
 from palisade._sockets import Threads
 
 Request = dict[str, Any]
-LEASE = {"ttl_ms": 15000, "renew_after_ms": 5000, "position": "1.0"}
-GRANT = {**LEASE, "granted": True, "locks": [{"lock": "a", "token": 7}]}
+LEASE = {"ttl_ms": 15000, "renew_after_ms": 5000}
+GRANT = {**LEASE, "granted": True}
 NO_LEADER = {"code": "no_leader", "retryable": True, "outcome": "not_applied", "detail": "no leader"}
 OVERLOADED = {
     "code": "overloaded",
@@ -32,6 +34,25 @@ OVERLOADED = {
 # An answer that arrives byte by byte.
 DRIP = b" " * 300
 
+POSITIONS = itertools.count(1)
+
+
+def complete(path: str, body: Request, reply: Request) -> Request:
+    """Adds to a reply with a TTL the fields that a node derives from the request, unless the script has set them."""
+    if "ttl_ms" not in reply or "lease" not in body:
+        return reply
+    holds = [{"lock": lock["name"], "token": 7} for lock in body.get("locks", [{"name": "a"}])]
+    fields: dict[str, Request] = {
+        "/v1/acquire": {"lease": body["lease"], "request_id": body.get("request_id"), "locks": holds},
+        "/v1/leases": {"lease": body["lease"]},
+        "/v1/renew": {"holds": holds},
+        "/v1/cancel": {"result": "cancelled"},
+        "/v1/leases/revoke": {"was_live": True},
+    }
+    lease_id = hashlib.sha256(bytes.fromhex(body["lease"])).hexdigest()[:32]
+    common = {"lease_id": lease_id, "remaining_ms": reply["ttl_ms"], "position": f"{next(POSITIONS)}.0"}
+    return {**common, **fields[path], **reply}
+
 
 class Server(ThreadingHTTPServer):
     request_queue_size = 1000
@@ -39,7 +60,10 @@ class Server(ThreadingHTTPServer):
 
 
 class Nodes:
-    """`answer` gets each request and returns status and body, or None to close the connection without an answer."""
+    """`answer` gets each request and returns status and body, or None to close the connection without an answer.
+
+    The statuses of interim responses may follow the body.
+    """
 
     def __init__(
         self,
@@ -77,7 +101,12 @@ class Nodes:
                 if reply is None:
                     self.close_connection = True
                     return
-                content = reply[1] if isinstance(reply[1], bytes) else json.dumps(reply[1]).encode()
+                content = reply[1]
+                if not isinstance(content, bytes):
+                    content = json.dumps(complete(self.path, body, content)).encode()
+                for interim in reply[2:]:
+                    self.send_response_only(interim)
+                    self.end_headers()
                 self.send_response(reply[0])
                 self.send_header("content-length", str(len(content)))
                 self.end_headers()
@@ -195,6 +224,12 @@ class Retries(unittest.TestCase):
         nodes = Nodes(self, 1, answer)
         with mock.patch.multiple(_cluster, LONGEST_PAUSE=0.0, FIRST_PAUSE=0.0, RETRIES_PER_SECOND=1e6):
             self.assertEqual(palisade.Client(nodes.urls).lock("a").acquire().token, 7)
+
+    def test_call_survives_a_node_that_failed_very_often(self) -> None:
+        client = palisade.Client(Nodes(self, 1, lambda *_: None).urls, timeout=0.2)
+        client._cluster._nodes[0]._failures = 2000
+        with self.assertRaises(palisade.Unavailable):
+            client.holders("a")
 
     def test_stop_ends_a_wait_for_nodes_that_refuse_connections(self) -> None:
         def answer(_: int, path: str, body: Request) -> Any:

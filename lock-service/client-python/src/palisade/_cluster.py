@@ -6,6 +6,7 @@ Nothing else in this package retries. A retry carries the same ids, so it never 
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
 import math
 import os
@@ -13,6 +14,7 @@ import random
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from ._answers import is_answer_to
 from ._background import now, warn
 from ._connection import Json
 from ._errors import Refused, Unavailable
@@ -93,6 +95,7 @@ class Cluster:
         wait: float = 0.0,
         check_stop: Callable[[], object] | None = None,
         is_renewal: bool = False,
+        after: str | None = None,
         traceparent: str | None = None,
     ) -> Json:
         """Sends the request, with retries, and returns the answer. `granted: false` means that the request still waits.
@@ -103,8 +106,10 @@ class Cluster:
         check_stop: a function that is called regularly during the call. It may raise an exception to end the call.
         is_renewal: a renewal does not use the retry budget, because locks depend on it. It also belongs to no trace,
             because renewals may continue for days.
+        after: a position. A reply that is not newer belongs to an earlier request.
         """
         content = None if body is None else json.dumps(body)
+        is_answer = functools.partial(is_answer_to, path, body, after)
         headers = "" if is_renewal else header(traceparent)
         called, ends_at = now(), math.inf if until is None else until
         failures: dict[Node, NoAnswer] = {}
@@ -135,7 +140,9 @@ class Cluster:
                     raise Unavailable(_describe_failures(failures), maybe_applied)
                 node = self._choose_node(asked)
                 token = self._token_header(node, rejected)
-                status, reply = await node.request(sockets, path, content, headers + token, limit, check_stop)
+                status, reply = await node.request(
+                    sockets, path, content, headers + token, limit, check_stop, is_answer
+                )
             except NoAnswer as error:
                 failure = error
                 self._record_failure(node, sent, error)

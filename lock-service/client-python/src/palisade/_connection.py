@@ -43,7 +43,11 @@ class Connection:
 
     async def read_head(self, until: float, check_stop: Callable[[], object] | None) -> int:
         """Reads the head of a response, and returns the status. Regularly calls `check_stop`, which may raise."""
-        head = (await self._read_to(b"\r\n\r\n", until, check_stop)).decode("latin-1")
+        while True:
+            head = (await self._read_to(b"\r\n\r\n", until, check_stop)).decode("latin-1")
+            status = int(head[9:12])  # after "HTTP/1.1 "
+            if status >= 200:  # A proxy may send interim responses first.
+                break
         # Proxies may write header names in upper or lower case, and leave out the space after the colon.
         head = head.lower().replace(": ", ":")
         self._is_chunked = "\r\ntransfer-encoding:chunked" in head
@@ -51,7 +55,7 @@ class Connection:
         self._left = int(length) if length else 0 if self._is_chunked else None
         self.is_stream = "\r\ncontent-type:text/event-stream" in head
         self.is_reusable = self._left is not None and "\r\nconnection:close" not in head
-        return int(head[9:12])  # after "HTTP/1.1 "
+        return status
 
     async def read_piece(self, until: float) -> bytes:
         """Returns the next piece of the body, or empty bytes at its end. A cancelled call loses no data."""

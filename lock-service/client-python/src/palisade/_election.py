@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import random
 from collections.abc import Awaitable
 from typing import Any, Callable
 from urllib.parse import urlencode
 
+from ._answers import lease_id
 from ._background import warn
 from ._cluster import Cluster
 from ._connection import CHECK_INTERVAL, Json
@@ -28,7 +28,7 @@ class Follower:
         self.is_over = False
 
     def add_own_lease(self, secret: str) -> None:
-        self.own_leases.add(hashlib.sha256(bytes.fromhex(secret)).hexdigest()[:32])
+        self.own_leases.add(lease_id(secret))
 
     async def follow_in_background(self) -> None:
         """Runs `follow` in the background thread until `is_over` is set."""

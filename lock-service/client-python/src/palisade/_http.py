@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Union
 
+from ._answers import is_from_palisade
 from ._background import now
 from ._connection import Connection, Json
 from ._settings import Endpoint, why_not_trusted
@@ -67,7 +68,8 @@ class Node:
         self.failure = failure
         if sent >= self._failed_at:  # Requests that fail together count as one failure.
             self._failures, self._failed_at = self._failures + 1, now()
-            self.back_off(min(SHORTEST_BACKOFF * 2 ** (self._failures - 1), LONGEST_BACKOFF))
+            doublings = min(self._failures - 1, 32)  # After 1,024 failures, the product would not fit into a float.
+            self.back_off(min(SHORTEST_BACKOFF * 2**doublings, LONGEST_BACKOFF))
 
     def back_off(self, seconds: float) -> None:
         self.backoff_until = max(self.backoff_until, now() + seconds)
@@ -85,10 +87,13 @@ class Node:
         headers: str,
         limit: float,
         check_stop: Callable[[], object] | None = None,
+        is_answer: Callable[[Json], bool] = lambda _: True,
     ) -> tuple[int, Json]:
         """Sends a request, and returns the status and the reply. The request is a POST if it has a body.
 
         If the response is a stream of events, the field `events` of the reply is the open connection.
+
+        is_answer: whether a reply belongs to this request. After any other reply, the connection is closed.
         """
         # Ask the node to answer shortly before the client gives up.
         headers = f"{self._headers}{headers}palisade-timeout-ms: {max(int(limit * 900), 1)}\r\n"
@@ -105,13 +110,20 @@ class Node:
             check_stop = check_stop and functools.partial(self._check_wait, sent, check_stop)
             status = await connection.read_head(sent + limit, check_stop)
             if connection.is_stream:
-                return status, {"position": None, "events": connection}
-            reply = await connection.read_json(now() + min(limit, LONGEST_BODY))
+                reply: Json = {"position": None, "events": connection}
+            else:
+                reply = await connection.read_json(now() + min(limit, LONGEST_BODY))
+            if not is_from_palisade(reply):
+                connection.is_reusable &= path == "/healthz"
+            elif not is_answer(reply):
+                raise ValueError("the reply belongs to another request")
         except BaseException as error:
             connection.close()
             if not isinstance(error, (OSError, EOFError, ValueError)):
                 raise
             raise NoAnswer(f"no answer ({_describe_error(error)})", True) from None
+        if connection.is_stream:
+            return status, reply
         if connection.is_reusable:
             sockets.put_idle(self, connection)
         else:

@@ -84,10 +84,19 @@ class Lease:
         # it would swallow the exceptions of signal handlers. Such an exception can also keep Python from calling
         # `__exit__`.
         self.lock_ref: Callable[[], object] = lambda: True
-        # Whether the program uses the lock in a `with` statement.
+        # Whether the program uses the lock as a context manager.
         self.is_in_with = False
+        # Whether a `with` statement has a reference to the lock object. If the object is deleted, its block has ended.
+        self.is_kept_by_with = False
         self.tokens: dict[str, int] = {}
         self.deadline = 0.0
+        # The fencing tokens of the grant, even before the program gets them, and the position of the last confirmation.
+        self._granted: dict[str, int] | None = None
+        self._position: str | None = None
+        # Set when a renewal shows that the grant has ended. Says how.
+        self._grant_end: str | None = None
+        # Until when the lease lives while it waits. This says nothing about a grant.
+        self._waits_until = 0.0
         self._hold_until = math.inf
         self._process: int | None = None
         # The lease's secret, or None if there is no lease.
@@ -98,7 +107,7 @@ class Lease:
         self._undecided: str | None = None
         # Why the lock is not held, or None while it is held.
         self._loss: str | None = "it has not been acquired"
-        self._is_reported = False
+        self._reported_at: float | None = None
         # Why the last failed renewal failed, as a suffix for error messages.
         self._failure = ""
         self._renew_at = math.inf
@@ -112,6 +121,8 @@ class Lease:
             raise LockLost("the lock belongs to the parent process; take one of your own, or pass its token on")
         time = now()
         left = min(self.deadline, self._hold_until) - time
+        if self._loss is None and self._grant_end is not None:
+            self._loss = self._grant_end
         if self._loss is None and left <= 0:
             # The loss is final, even if a renewal succeeds later.
             if time >= self._hold_until:
@@ -176,15 +187,17 @@ class Lease:
         sent, secret = now(), os.urandom(16).hex()
         # Store the secret before sending anything, so that the lease can be ended after an interruption.
         self.secret, self._undecided = secret, None
+        self._granted = self._position = self._grant_end = None
         self.on_secret(secret)
         start_renewals(secret, self)
         if wait:
-            self._extend_deadline(sent, await call("/v1/leases", {**self._lease_fields, "lease": secret}))
+            self._extend_wait(sent, await call("/v1/leases", {**self._lease_fields, "lease": secret}))
         self._undecided = os.urandom(16).hex()
         ids = {"lease": secret, "request_id": self._undecided, "wait_ms": math.ceil(wait * 1000)}
         body = {**self._lease_fields, **self._options.request, "locks": self._options.locks, **ids}
         reply: Json = {}
         while not reply.get("granted"):
+            sent = now()
             try:
                 reply = await call(
                     "/v1/acquire",
@@ -199,17 +212,18 @@ class Lease:
                 # While an access token is being replaced, the nodes may reject it for a while. Keep trying, because the
                 # request keeps its place in the queue as long as the lease lives.
                 can_change = error.code == "unauthenticated" and self.cluster.credentials.has_file
-                if not (wait and can_change and now() < self.deadline):
+                if not (wait and can_change and now() < self._waits_until):
                     raise
                 await self._sleep(sockets, 1)
-        if not wait:
-            # Count from `sent`. Any attempt may have created the lease, but not before that time.
-            self._extend_deadline(sent, reply)
-        if now() >= self.deadline:
-            # The deadline passed during an outage. Only a successful renewal shows that the lease is still safe to use.
+        # Count only from the grant's own reply. The renewals during the wait may have reached another lease with the
+        # same secret: a late copy of the request creates one, after the lease that got the grant has expired.
+        self._granted = tokens = _tokens(reply["locks"])
+        self._extend_deadline(sent, reply)
+        if now() >= min(self._renew_at, self.deadline):
+            # The reply may be old. Only a renewal shows that the lease still holds the locks.
+            self._renew_at = math.inf
             await self._renew(sockets)
-        tokens = {hold["lock"]: hold["token"] for hold in reply["locks"]}
-        if now() >= self.deadline:
+        if self._grant_end is not None or now() >= self.deadline:
             raise Unavailable(f"the lock was granted, but could not be renewed{self._failure}", maybe_applied=True)
         self._hold_until = now() + self._options.maximum_hold
         self.tokens = {lock["name"]: tokens[lock["name"]] for lock in self._options.locks}
@@ -257,7 +271,7 @@ class Lease:
         """
         time = now()
         if self.lock_ref() is None and self.is_wanted:
-            if self.is_in_with:
+            if self.is_kept_by_with:
                 self.is_wanted = False
             else:
                 # The program may want to hold the lock for as long as it runs.
@@ -282,53 +296,76 @@ class Lease:
 
     def _report_loss(self, loss: LockLost) -> float:
         """Reports a loss once. After the maximum hold, it gives the program time to stop, and then frees the lock."""
-        free_at = self._hold_until + self._options.stop_time
-        if not self._is_reported:
-            self._is_reported = True
+        if self._reported_at is None:
+            self._reported_at = now()
             warn("%s", loss)
             self.on_loss(loss)
-        if now() < self._hold_until:
+        # Count from the report, which is late if the process was paused.
+        free_at = self._reported_at + self._options.stop_time
+        if self._reported_at < self._hold_until:
             self._stop_renewals()
         elif now() >= free_at:
             self._end_later()
         return free_at
 
     async def _renew(self, sockets: Sockets) -> None:
-        sent = now()
+        sent, secret, granted = now(), self.secret, self._granted
         held = self._loss is None
-        if held and sent >= self.deadline:
-            return  # `check` reports the loss.
+        if secret is None or (held and sent >= self.deadline):
+            return  # The lease has ended, or `check` reports the loss.
         try:
             reply = await self.cluster.call(
                 sockets,
                 "/v1/renew",
-                {"lease": self.secret},
+                {"lease": secret},
                 # Give up just before the deadline, so that `LockLost` can say why the renewal failed.
                 until=self.deadline - 0.05 if held else sent + self.cluster.timeout,
                 attempt=min(ATTEMPT, self._options.ttl / 6),
                 is_renewal=True,
+                after=self._position,
             )
         except PalisadeError as error:
-            self._failure = f" ({error})"
-            self._renew_at = now() + 0.5
-            if held and isinstance(error, Refused) and error.code in LEASE_IS_GONE:
-                self._loss = self._loss or f"the cluster ended its lease{self._failure}"
-        else:
-            self._failure = ""
+            if self._is_current(secret, granted):
+                self._failure = f" ({error})"
+                self._renew_at = now() + 0.5
+                if granted is not None and isinstance(error, Refused) and error.code in LEASE_IS_GONE:
+                    self._grant_end = f"the cluster ended its lease{self._failure}"
+            return
+        if not self._is_current(secret, granted):
+            return
+        self._failure = ""
+        if granted is None:
+            self._extend_wait(sent, reply)
+        elif _has_all(reply["holds"], granted):
             self._extend_deadline(sent, reply)
+        else:
+            self._grant_end = "its lease no longer holds it"
+            self._failure = f" ({self._grant_end})"
+
+    def _is_current(self, secret: str, granted: dict[str, int] | None) -> bool:
+        """Whether a renewal still counts. It says nothing about a later lease, or about a grant that came after it."""
+        return secret == self.secret and granted is self._granted
+
+    def _extend_wait(self, sent: float, reply: Json) -> None:
+        self._waits_until, self._renew_at = self._times(sent, reply)
 
     def _extend_deadline(self, sent: float, reply: Json) -> None:
-        """Sets the local deadline and the time of the next renewal.
-
-        The lease lives for its TTL from when the node *received* the request, so it is safe to count from `sent`. The
-        margin covers three things: clocks whose rates differ by 1%, delays in scheduling, and the time that the holder
-        needs to stop.
-        """
-        ttl = reply["ttl_ms"] / 1000
+        """Sets the local deadline and the time of the next renewal, from a reply that names the locks."""
         if self._loss is None and now() >= self.deadline:
             return  # The reply is too late: the program may already have seen that the lock is lost.
-        self.deadline = max(self.deadline, sent + ttl * 0.99 - 0.25 - self._options.stop_time)
-        self._renew_at = sent + min(reply["renew_after_ms"] / 1000, ttl / 3)
+        self._position = reply["position"]
+        self.deadline, self._renew_at = self._times(sent, reply)
+
+    def _times(self, sent: float, reply: Json) -> tuple[float, float]:
+        """Returns until when the lease is safe to use, and when to renew it.
+
+        The node made its reply after `sent`, so it is safe to count from then. The margin covers three things: clocks
+        whose rates differ by 1%, delays in scheduling, and the time that the holder needs to stop.
+        """
+        ttl = reply["ttl_ms"] / 1000
+        # A repeated request does not renew the lease, so a part of the TTL may be over.
+        began = sent - max(ttl - reply["remaining_ms"] / 1000, 0)
+        return began + ttl * 0.99 - 0.25 - self._options.stop_time, began + min(reply["renew_after_ms"] / 1000, ttl / 3)
 
     async def end(self, sockets: Sockets) -> None:
         """Ends the lease, which frees its locks and removes its requests from the queues.
@@ -378,6 +415,15 @@ class Lease:
             advice = "the cluster's version does not know minimum_hold: upgrade its nodes, or take the lock without it"
             return Refused({**problem, "detail": advice})
         return error
+
+
+def _tokens(holds: list[Json]) -> dict[str, int]:
+    return {hold["lock"]: hold["token"] for hold in holds}
+
+
+def _has_all(holds: list[Json], tokens: dict[str, int]) -> bool:
+    """Whether `holds` names each of the locks with its fencing token."""
+    return tokens.items() <= _tokens(holds).items()
 
 
 RELEASED = "it has been released"

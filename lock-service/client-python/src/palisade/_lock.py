@@ -13,7 +13,7 @@ import threading
 import weakref
 from collections.abc import Coroutine
 from types import TracebackType
-from typing import Any, Callable, TypeVar
+from typing import Any, Callable, TypeVar, cast
 
 from ._background import call_in_thread, is_background
 from ._errors import LockLost
@@ -21,7 +21,28 @@ from ._lease import Lease
 from ._sockets import run
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., object])
 Lost = Callable[[LockLost], object]
+
+
+class _Exit:
+    """An `__exit__` method that notices when a `with` statement binds it, which happens before `__enter__`.
+
+    If an exception skips `__exit__`, the lock is freed when its object is deleted. That is safe only after a `with`
+    statement. A program that calls `__enter__` itself, or through an `ExitStack`, may drop the object and work on.
+    """
+
+    def __init__(self, method: Any) -> None:
+        self._method = method
+
+    def __get__(self, lock: BaseLock | None, kind: type | None = None) -> Any:
+        if lock is not None and lock._owner is None:
+            lock._lease.is_kept_by_with = True
+        return self._method.__get__(lock, kind)
+
+
+def _ends_with_statement(method: F) -> F:
+    return cast(F, _Exit(method))
 
 
 class BaseLock:
@@ -121,6 +142,7 @@ class Lock(BaseLock):
             self._end()
             raise
 
+    @_ends_with_statement
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -175,6 +197,7 @@ class AsyncLock(BaseLock):
         self._lease.is_in_with = True
         return await self.acquire()
 
+    @_ends_with_statement
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
