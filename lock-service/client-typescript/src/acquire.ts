@@ -12,12 +12,12 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { now } from "./clock.js";
 import type { Cluster } from "./cluster.js";
-import { leaseId } from "./election.js";
 import { LockHeldError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./node.js";
 import { Lease, LEASE_GONE_CODES, type LeaseOptions } from "./lease.js";
 import { Lock } from "./lock.js";
 import { log } from "./log.js";
+import { leaseId, tokensOf } from "./question.js";
 
 /** The longest time for which the cluster lets a request wait. After this time, the client joins the queue again. */
 const MAX_WAIT = 24 * 3600 * 1000;
@@ -117,7 +117,7 @@ async function requestLocks(
   signal: AbortSignal | undefined,
 ): Promise<Lock> {
   const { traceparent } = wanted;
-  const sent = now();
+  let sent = now();
   if (wait > 0) {
     const body = { ...wanted.leaseRequest, lease: lease.secret };
     lease.confirm(sent, await cluster.call("/v1/leases", body, { traceparent }));
@@ -128,12 +128,12 @@ async function requestLocks(
   const longest = Math.min(wait, wanted.ttl / 2, MAX_POLL);
   const options = wait > 0 ? { until: until + cluster.timeout, wait: longest, signal, traceparent } : { traceparent };
   let reply: Json;
-  do reply = await cluster.call("/v1/acquire", body, options);
-  while (reply["granted"] !== true);
-  // Any of the attempts may have created the lease, but none of them was sent before `sent`.
-  if (wait === 0) lease.confirm(sent, reply);
-  if (!(await lease.hold())) throw new UnavailableError("the lock was granted, but could not be renewed", true);
-  const tokens = new Map((reply["locks"] as { lock: string; token: number }[]).map(({ lock, token }) => [lock, token]));
+  do {
+    sent = now();
+    reply = await cluster.call("/v1/acquire", body, options);
+  } while (reply["granted"] !== true);
+  await lease.hold(sent, reply);
+  const tokens = tokensOf(reply["locks"]);
   return new Lock(lease, new Map(wanted.names.map((name) => [name, tokens.get(name) as number])));
 }
 

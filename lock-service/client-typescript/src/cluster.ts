@@ -12,6 +12,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { now } from "./clock.js";
 import { RefusedError, UnavailableError, type Problem } from "./errors.js";
 import { NoAnswer, Node, parseObject, type Json } from "./node.js";
+import { Question } from "./question.js";
 import { parseEndpoints, type Credentials } from "./settings.js";
 
 /**
@@ -63,6 +64,8 @@ export interface CallOptions {
    * Renewals keep locks held. So they need no retry budget, and are sent before other requests that wait for a turn.
    */
   readonly isRenewal?: boolean;
+  /** A position. A reply that is not newer belongs to an earlier request. */
+  readonly after?: string | undefined;
   readonly traceparent?: string | undefined;
 }
 
@@ -100,6 +103,7 @@ export class Cluster {
   async call(path: string, content: Json | undefined, options: CallOptions = {}): Promise<Json> {
     const { wait = 0, signal, isRenewal = false, traceparent } = options;
     const body = content && JSON.stringify(content);
+    const question = new Question(path, content, options.after);
     let until = options.until ?? now() + this.timeout;
     const failures = new Map<Node, NoAnswer>();
     let maybeApplied = false;
@@ -126,7 +130,8 @@ export class Cluster {
         if (limit <= 0) throw this.unavailableError(failures, maybeApplied);
         const trace = traceparent ? `traceparent: ${traceparent}\r\n` : "";
         const headers = token === undefined ? trace : `authorization: Bearer ${token}\r\n${trace}`;
-        const { status, reply } = await node.request({ path, body, headers, limit, isWait: wait > 0, signal });
+        const request = { path, body, headers, limit, isWait: wait > 0, question, signal };
+        const { status, reply } = await node.request(request);
         if (isFinal(reply)) {
           this.recordSuccess(node);
           if (isProblem(reply) && reply["granted"] !== false) throw new RefusedError(reply);

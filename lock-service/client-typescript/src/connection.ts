@@ -88,6 +88,12 @@ export class Connection {
     if (headEnd < 0) return;
     const head = this.received.toString("latin1", 0, headEnd).toLowerCase();
     const rest = this.received.subarray(headEnd + 4);
+    if (head[9] === "1") {
+      // A proxy may send interim responses first. They have no body.
+      this.received = rest;
+      this.parseAnswer(isClosed);
+      return;
+    }
     const length = Number(/\r\ncontent-length: *(\d+)/.exec(head)?.[1] ?? (isClosed ? rest.length : Infinity));
     const isChunked = head.includes("\r\ntransfer-encoding: chunked");
     const body = isChunked ? joinChunks(rest) : rest.length >= length ? rest : undefined;

@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import type { Cluster } from "./cluster.js";
@@ -6,11 +5,6 @@ import { PalisadeError, RefusedError } from "./errors.js";
 import type { Holder } from "./types.js";
 import { warn } from "./log.js";
 import { watch } from "./watch.js";
-
-/** The public id of a lease. */
-export function leaseId(secret: string): string {
-  return createHash("sha256").update(secret, "hex").digest("hex").slice(0, 32);
-}
 
 /**
  * Calls `onLeader` whenever another process becomes the leader, or nobody leads any more. Runs until `signal` is

@@ -3,9 +3,10 @@ import { randomBytes } from "node:crypto";
 
 import { now } from "./clock.js";
 import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
-import { LockLostError, PalisadeError, RefusedError } from "./errors.js";
+import { LockLostError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./node.js";
 import { log, warn } from "./log.js";
+import { tokensOf } from "./question.js";
 
 export const LEASE_GONE_CODES: readonly string[] = ["lease_ended", "lease_not_found"];
 
@@ -55,6 +56,13 @@ export class Lease {
   /** Whether the lease holds the locks. While it still waits for them, a late renewal is not a loss. */
   private isHolding = false;
   private isEnded = false;
+  /** The fencing tokens of the grant, even before the program gets them. */
+  private granted: ReadonlyMap<string, number> | undefined;
+  /** Whether a renewal has shown that the lease no longer holds the locks. */
+  private hasGrantEnded = false;
+  /** The position of the last reply that confirmed the lease. */
+  private position: string | undefined;
+  private lostAt = Infinity;
   private deadline = -Infinity;
   private holdUntil = Infinity;
   private renewAt = Infinity;
@@ -90,14 +98,18 @@ export class Lease {
     return left;
   }
 
-  /** Marks the locks as held, after the cluster has granted them. Returns false if the lease may have expired. */
-  async hold(): Promise<boolean> {
-    // The local deadline can have passed during an outage, or while this process was paused. Then only a renewal shows
-    // whether the lease still exists.
-    if (this.remainingMs() <= 0) await this.renew();
-    this.isHolding = this.remainingMs() > 0;
+  /** Marks the locks as held. `grant` is the reply to a request that was sent at `sent`. Throws if it may have ended. */
+  async hold(sent: number, grant: Json): Promise<void> {
+    // Count only from the grant's own reply. The renewals during the wait may have reached another lease with the same
+    // secret: a late copy of the request creates one, after the lease that got the grant has expired.
+    this.granted = tokensOf(grant["locks"]);
+    this.confirm(sent, grant);
+    // The reply may be old. Then only a renewal shows that the lease still holds the locks.
+    if (now() >= Math.min(this.renewAt, this.deadline)) await this.renew();
+    this.isHolding = !this.hasGrantEnded && this.remainingMs() > 0;
+    if (!this.isHolding)
+      throw new UnavailableError(`the lock was granted, but could not be renewed${this.failure}`, true);
     this.holdUntil = now() + this.options.maximumHold;
-    return this.isHolding;
   }
 
   /**
@@ -108,11 +120,11 @@ export class Lease {
     // A confirmation after the deadline is too late: the program may have seen the loss already.
     if (this.isEnded || (this.isHolding && this.remainingMs() <= 0)) return;
     const ttl = reply["ttl_ms"] as number;
-    this.deadline = Math.max(
-      this.deadline,
-      sent + ttl * (1 - RATE_DIFFERENCE) - SCHEDULING_MARGIN - this.options.stopTime,
-    );
-    this.renewAt = sent + Math.min(reply["renew_after_ms"] as number, ttl / 3);
+    // A repeated request does not renew the lease, so a part of the TTL may be over.
+    const began = sent - Math.max(ttl - (reply["remaining_ms"] as number), 0);
+    this.deadline = began + ttl * (1 - RATE_DIFFERENCE) - SCHEDULING_MARGIN - this.options.stopTime;
+    this.renewAt = began + Math.min(reply["renew_after_ms"] as number, ttl / 3);
+    this.position = reply["position"] as string;
     startRenewing(this);
   }
 
@@ -149,7 +161,8 @@ export class Lease {
     const time = now();
     if (this.loss) {
       // After the maximum hold, the program gets `stopTime` to stop. Then the client releases the lock.
-      const endAt = time >= this.holdUntil ? this.holdUntil + this.options.stopTime : -Infinity;
+      // Count from the report of the loss, which is late if the event loop was blocked.
+      const endAt = this.lostAt >= this.holdUntil ? this.lostAt + this.options.stopTime : -Infinity;
       if (time < endAt) return endAt;
       leases.delete(this);
       if (endAt > 0) this.cluster.freeInBackground([], this.end());
@@ -179,15 +192,33 @@ export class Lease {
     const until = this.isHolding ? this.deadline - 50 : sent + this.cluster.timeout;
     const attempt = Math.min(ATTEMPT_TIMEOUT, this.options.ttl / 6);
     this.renewAt = Infinity;
+    const { granted } = this;
     try {
-      const options = { until, attempt, isRenewal: true };
-      this.confirm(sent, await this.cluster.call("/v1/renew", { lease: this.secret }, options));
+      const options = { until, attempt, isRenewal: true, after: granted && this.position };
+      const reply = await this.cluster.call("/v1/renew", { lease: this.secret }, options);
+      // A renewal says nothing about a grant that came after it.
+      if (granted !== this.granted) return;
+      if (this.isGrantIn(reply["holds"])) this.confirm(sent, reply);
+      else this.endGrant("its lease no longer holds it");
     } catch (error) {
       if (!(error instanceof PalisadeError)) throw error;
+      if (granted !== this.granted) return;
       this.failure = ` (${error.message})`;
       this.renewAt = now() + 500;
-      if (this.isHolding && isLeaseGone(error)) this.markLost(`the cluster ended its lease${this.failure}`);
+      if (granted && isLeaseGone(error)) this.endGrant(`the cluster ended its lease${this.failure}`);
     }
+  }
+
+  /** Whether `holds` names each lock that was granted, with its fencing token. */
+  isGrantIn(holds: unknown): boolean {
+    const held = tokensOf(holds);
+    return [...(this.granted ?? [])].every(([name, token]) => held.get(name) === token);
+  }
+
+  private endGrant(reason: string): void {
+    this.hasGrantEnded = true;
+    this.failure = ` (${reason})`;
+    if (this.isHolding) this.markLost(reason);
   }
 
   lostError(reason: string): LockLostError {
@@ -197,6 +228,7 @@ export class Lease {
   private markLost(reason: string): void {
     if (this.loss) return;
     this.loss = this.lostError(reason);
+    this.lostAt = now();
     log("%s", this.loss.message);
     this.onLoss?.(this.loss);
   }

@@ -7,6 +7,7 @@ import type { ConnectionOptions } from "node:tls";
 import { now } from "./clock.js";
 import { Connection } from "./connection.js";
 import type { RefusedError } from "./errors.js";
+import type { Question } from "./question.js";
 import type { Endpoint } from "./settings.js";
 
 export type Json = Record<string, unknown>;
@@ -52,6 +53,8 @@ export interface Request {
   readonly limit: number;
   /** Whether the request waits in a queue of the cluster. */
   readonly isWait?: boolean;
+  /** After a reply that does not answer this question, the connection is closed. */
+  readonly question?: Question;
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -100,7 +103,8 @@ export class Node {
   }
 
   /** Sends a request and reads the whole answer. */
-  async request({ path, body, headers, limit, isWait, signal }: Request): Promise<{ status: number; reply: Json }> {
+  async request(request: Request): Promise<{ status: number; reply: Json }> {
+    const { path, body, headers, limit, isWait, question, signal } = request;
     let connection = this.idle.pop();
     while (connection && !connection.isOpen) connection = this.idle.pop();
     const current = connection ?? (await this.connect(Math.min(limit, CONNECT_TIMEOUT)));
@@ -120,9 +124,13 @@ export class Node {
           : `POST ${path} HTTP/1.1\r\n${common}${content}\r\n${body}`,
         limit,
       );
-      if (this.idle.length < MAX_IDLE_CONNECTIONS) this.idle.push(current);
+      const reply = parseObject(answer.body);
+      const isAnswer = question?.isAnsweredBy(reply) ?? true;
+      if (isAnswer && this.idle.length < MAX_IDLE_CONNECTIONS) this.idle.push(current);
       else current.close();
-      return { status: answer.status, reply: parseObject(answer.body) };
+      const isFromPalisade = "position" in reply || "code" in reply || "granted" in reply;
+      if (!isAnswer && isFromPalisade) throw new Error("the reply belongs to another request");
+      return { status: answer.status, reply };
     } catch (error) {
       throw new NoAnswer(`no answer (${describeError(error)})`, true);
     } finally {

@@ -9,6 +9,7 @@ import { createInterface } from "node:readline";
 
 import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError, type Lock } from "../src/index.js";
 import { Lease } from "../src/lease.js";
+import { Question } from "../src/question.js";
 import { now } from "../src/clock.js";
 
 interface Request {
@@ -186,7 +187,7 @@ switch (process.env["PLANTED_BUG"] ?? "") {
     // The client believes that the TTL is three times as long as it is.
     Lease.prototype.confirm = function (sent, reply) {
       const [ttl, renewal] = [reply["ttl_ms"] as number, reply["renew_after_ms"] as number];
-      confirm.call(this, sent, { ...reply, ttl_ms: 3 * ttl, renew_after_ms: 3 * renewal });
+      confirm.call(this, sent, { ...reply, ttl_ms: 3 * ttl, remaining_ms: 3 * ttl, renew_after_ms: 3 * renewal });
     };
     break;
   case "forgets-to-cancel":
@@ -201,6 +202,12 @@ switch (process.env["PLANTED_BUG"] ?? "") {
       const ttl = reply["ttl_ms"] as number;
       setTimeout(() => (this["deadline"] = now() + ttl), ttl / 2).unref();
     };
+    break;
+  case "believes-any-answer":
+    Question.prototype.isAnsweredBy = () => true;
+    break;
+  case "ignores-holds":
+    Lease.prototype.isGrantIn = () => true;
     break;
   default:
     throw new TypeError("unknown PLANTED_BUG");

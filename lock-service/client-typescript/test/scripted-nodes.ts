@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import http from "node:http";
 import type { AddressInfo } from "node:net";
 import type { TestContext } from "node:test";
@@ -11,8 +12,27 @@ export interface Received {
   readonly headers: http.IncomingHttpHeaders;
 }
 
-export const LEASE = { ttl_ms: 15000, renew_after_ms: 5000, position: "1.0" };
-export const GRANT = { ...LEASE, granted: true, locks: [{ lock: "a", token: 7 }] };
+export const LEASE = { ttl_ms: 15000, renew_after_ms: 5000 };
+export const GRANT = { ...LEASE, granted: true };
+
+let positions = 0;
+
+/** Adds to an answer with a TTL the fields that a node derives from the request, unless the script has set them. */
+function complete({ path, body }: Received, answer: Json): Json {
+  const lease = body["lease"] as string | undefined;
+  if (!("ttl_ms" in answer) || lease === undefined) return answer;
+  const locks = (body["locks"] ?? [{ name: "a" }]) as { name: string }[];
+  const holds = locks.map(({ name }) => ({ lock: name, token: 7 }));
+  const fields: Record<string, Json> = {
+    "/v1/acquire": { lease, request_id: body["request_id"], locks: holds },
+    "/v1/leases": { lease },
+    "/v1/renew": { holds },
+    "/v1/cancel": { result: "cancelled" },
+    "/v1/leases/revoke": { was_live: true },
+  };
+  const lease_id = createHash("sha256").update(lease, "hex").digest("hex").slice(0, 32);
+  return { lease_id, remaining_ms: answer["ttl_ms"], position: `${(positions += 1)}.0`, ...fields[path], ...answer };
+}
 
 /** Returns the status and the body for a request. `undefined` closes the connection without an answer. */
 export type Script = (request: Received) => [number, unknown] | undefined | Promise<[number, unknown] | undefined>;
@@ -63,6 +83,6 @@ export class ScriptedNodes {
       return;
     }
     response.statusCode = reply[0];
-    response.end(typeof reply[1] === "string" ? reply[1] : JSON.stringify(reply[1]));
+    response.end(typeof reply[1] === "string" ? reply[1] : JSON.stringify(complete(received, reply[1] as Json)));
   }
 }
