@@ -324,6 +324,16 @@ final class JudgeProgram {
         }
 
         @Override
+        Call call(String path, Map<String, Object> body) {
+            return !BUG.equals("believes-any-answer") ? super.call(path, body) : new Call(cluster, path, body) {
+                @Override
+                boolean isAnsweredBy(Map<String, Object> reply) {
+                    return true;
+                }
+            };
+        }
+
+        @Override
         Lease newLease(LockRequest request) {
             return BUG.isEmpty() ? super.newLease(request) : new BuggyLease(cluster, request);
         }
@@ -347,6 +357,11 @@ final class JudgeProgram {
                 // it.
                 cluster.background.execute(() -> believe(ttl));
             }
+        }
+
+        @Override
+        synchronized boolean isGrantIn(Object holds) {
+            return BUG.equals("ignores-holds") || super.isGrantIn(holds);
         }
 
         private void believe(long ttl) {

@@ -141,8 +141,8 @@ class RetriesTest {
             return Answer.of(200, request.path().equals("/v1/acquire") ? GRANT : LEASE);
         })) {
             Lease lease = new Lease(nodes.client().build().cluster, nodes.client().build().lock("a"));
-            lease.confirm(BootClock.now(), 3_000, 1_000);
-            HeldLock lock = lease.hold(Map.of());
+            Map<String, Object> grant = Map.of("ttl_ms", 3_000, "remaining_ms", 3_000, "renew_after_ms", 1_000);
+            HeldLock lock = lease.hold(BootClock.now(), grant, Map.of());
             eventually("it is lost", () -> !lock.isHeld());
             lease.confirm(BootClock.now(), 15_000, 5_000);
             assertThrows(LockLostException.class, lease::check);
@@ -206,7 +206,7 @@ class RetriesTest {
     void a_trace_is_passed_on_except_with_renewals() throws Exception {
         String trace = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
         try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, Map.of("ttl_ms", 15_000, "renew_after_ms", 0,
-                "position", "1.0", "granted", true, "locks", List.of(Map.of("lock", "a", "token", 7)))))) {
+                "granted", true)))) {
             try (var lock = nodes.client().build().lock("a").traceparent(trace).acquire()) {
                 eventually("it is renewed", () -> lock.isHeld() && nodes.paths().contains("/v1/renew"));
             }

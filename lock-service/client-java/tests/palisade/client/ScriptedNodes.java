@@ -7,19 +7,23 @@ import java.io.OutputStream;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
+import java.security.MessageDigest;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicLong;
 
 /** Nodes that follow a script, and remember what they were asked. */
 final class ScriptedNodes implements AutoCloseable {
-    static final Map<String, Object> LEASE = Map.of("ttl_ms", 15_000, "renew_after_ms", 5_000, "position", "1.0");
-    static final Map<String, Object> GRANT = Map.of("ttl_ms", 15_000, "renew_after_ms", 5_000, "position", "1.0",
-            "granted", true, "locks", List.of(Map.of("lock", "a", "token", 7)));
+    static final Map<String, Object> LEASE = Map.of("ttl_ms", 15_000, "renew_after_ms", 5_000);
+    static final Map<String, Object> GRANT = Map.of("ttl_ms", 15_000, "renew_after_ms", 5_000, "granted", true);
+    private static final AtomicLong POSITIONS = new AtomicLong();
 
     /** {@code port} is the client's port, which identifies the connection. */
     record Request(int node, String path, Map<String, Object> body, String authorization, String traceparent, int port) {}
@@ -68,7 +72,7 @@ final class ScriptedNodes implements AutoCloseable {
             if (answer == null) {
                 return;
             }
-            byte[] bytes = answer.body.getBytes(StandardCharsets.UTF_8);
+            byte[] bytes = complete(request, answer.body).getBytes(StandardCharsets.UTF_8);
             exchange.sendResponseHeaders(answer.status, bytes.length);
             OutputStream out = exchange.getResponseBody();
             if (answer.delay == 0) {
@@ -85,6 +89,28 @@ final class ScriptedNodes implements AutoCloseable {
         } catch (Exception error) {
             throw new IOException(error);
         }
+    }
+
+    /** Adds to an answer with a TTL the fields that a node derives from the request, unless the script has set them. */
+    private static String complete(Request request, String text) throws Exception {
+        Map<String, Object> answer = Json.readObject(text);
+        String lease = Json.text(request.body, "lease");
+        if (lease == null || !answer.containsKey("ttl_ms")) {
+            return text;
+        }
+        byte[] hash = MessageDigest.getInstance("SHA-256").digest(HexFormat.of().parseHex(lease));
+        Map<String, Object> fields = new HashMap<>(Map.of("lease_id", HexFormat.of().formatHex(hash, 0, 16),
+                "remaining_ms", answer.get("ttl_ms"), "position", POSITIONS.incrementAndGet() + ".0"));
+        switch (request.path) {
+            case "/v1/acquire" -> fields.putAll(Map.of("lease", lease, "request_id", request.body.get("request_id"), "locks",
+                    Json.objects(request.body.get("locks")).stream().map(lock -> Map.of("lock", lock.get("name"), "token", 7)).toList()));
+            case "/v1/renew" -> fields.put("holds", List.of(Map.of("lock", "a", "token", 7)));
+            case "/v1/cancel" -> fields.put("result", "cancelled");
+            case "/v1/leases/revoke" -> fields.put("was_live", true);
+            default -> fields.put("lease", lease);
+        }
+        fields.putAll(answer);
+        return Json.write(fields);
     }
 
     /** Prepares a client of these nodes. Its timeout is long, so that tests also pass on a busy machine. */

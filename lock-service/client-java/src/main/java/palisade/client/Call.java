@@ -22,7 +22,7 @@ import java.util.stream.Collectors;
  *
  * <p>A retry carries the same ids, so it never has a second effect. All times are in milliseconds.
  */
-final class Call {
+class Call {
     /**
      * How long one node may take before the client asks the next node. The time doubles with each round, so that a busy
      * machine makes calls slow but does not make them fail.
@@ -51,6 +51,7 @@ final class Call {
     private final Cluster cluster;
     private final String path;
     private final String body;
+    private final Question question;
     private long until;
     private long attempt = ATTEMPT_TIMEOUT;
     private long wait;
@@ -75,6 +76,7 @@ final class Call {
         this.cluster = cluster;
         this.path = path;
         this.body = body == null ? null : Json.write(body);
+        this.question = new Question(path, body);
     }
 
     /**
@@ -112,9 +114,14 @@ final class Call {
         return this;
     }
 
-    /** When the first attempt was sent. */
-    long began() {
-        return began;
+    /** Sets a position, or null. A reply that is not newer belongs to an earlier request. */
+    Call after(String position) {
+        question.after = position;
+        return this;
+    }
+
+    boolean isAnsweredBy(Map<String, Object> reply) {
+        return question.isAnsweredBy(reply);
     }
 
     /** When the attempt that got the answer was sent. */
@@ -143,7 +150,7 @@ final class Call {
                     asked.add(node);
                     long limit = beginAttempt();
                     Node.Reply reply = send(node, limit);
-                    Map<String, Object> answer = reply == null ? Map.of() : Json.readObject(reply.body());
+                    Map<String, Object> answer = reply == null ? Map.of() : reply.body();
                     if (reply != null && isAnswer(answer)) {
                         node.recordSuccess();
                         cluster.hasAnswered = true;
@@ -209,7 +216,11 @@ final class Call {
         }
         request.append("\r\n\r\n").append(body == null ? "" : body);
         try {
-            return node.send(cluster, request.toString(), limit, wait > 0);
+            Node.Reply reply = node.send(cluster, request.toString(), limit, wait > 0, this::isAnsweredBy);
+            if (!reply.isExpected() && (isAnswer(reply.body()) || reply.body().containsKey("code"))) {
+                throw new IOException("its reply belongs to another request");
+            }
+            return reply;
         } catch (IOException error) {
             boolean isUntrusted = causeOf(error) instanceof CertificateException;
             untrustedInRow = isUntrusted ? untrustedInRow + 1 : 0;

@@ -74,6 +74,14 @@ final class Connection implements Closeable {
     int send(byte[] request, long limit) throws IOException {
         deadline = now() + limit;
         socket.getOutputStream().write(request);
+        int status;
+        do {
+            status = readHead(); // A proxy may send interim responses first.
+        } while (status < 200);
+        return status;
+    }
+
+    private int readHead() throws IOException {
         String line = readLine();
         if (!line.startsWith("HTTP/1.") || line.length() < 12) {
             throw new IOException("it does not speak HTTP");

@@ -45,6 +45,10 @@ class Lease {
 
     /** Whether the locks were granted. From then on, the locks are lost if the deadline passes. */
     boolean isHeld;
+    /** The fencing tokens of the grant, even before the program gets them, or null. */
+    private Map<String, Long> granted;
+    /** The position of the last reply that confirmed the lease, or null. */
+    private String position;
     /** Why the lease can no longer be used, or null. Once set, it never changes. */
     private String loss;
     private boolean isReported;
@@ -79,6 +83,10 @@ class Lease {
 
     /** The public id of the lease, which the cluster shows. */
     String id() {
+        return idOf(secret);
+    }
+
+    static String idOf(String secret) {
         try {
             byte[] hash = MessageDigest.getInstance("SHA-256").digest(HexFormat.of().parseHex(secret));
             return HexFormat.of().formatHex(hash, 0, 16);
@@ -112,7 +120,7 @@ class Lease {
     synchronized void markNotGranted() {
         undecidedRequest = null;
         // A failed acquire creates no lease. So the lease exists only if a node has confirmed it earlier.
-        mayExist = deadline > 0;
+        mayExist = position != null;
     }
 
     /** Whether this thread holds one of these locks, so that it would wait for itself. */
@@ -132,14 +140,28 @@ class Lease {
 
     // Holding locks.
 
-    /** Marks the locks as held, after the cluster has granted them. Throws if the lease may have expired. */
-    HeldLock hold(Map<String, Long> tokens) throws InterruptedException {
-        if (isPastDeadline()) {
-            // The local deadline has passed, for example in an outage. Only a renewal shows whether the lease still
-            // exists.
-            renew();
+    /**
+     * Marks the locks as held. {@code grant} is the reply to a request that was sent at {@code sent}. Throws if the grant
+     * may have ended.
+     */
+    HeldLock hold(long sent, Map<String, Object> grant, Map<String, Long> tokens) throws InterruptedException {
+        boolean isOld;
+        synchronized (this) {
+            // Count only from the grant's own reply. The renewals during the wait may have reached another lease with the
+            // same secret: a late copy of the request creates one, after the lease that got the grant has expired.
+            granted = tokens;
+            confirm(sent, grant);
+            isOld = now() >= Math.min(renewAt, deadline);
+            renewAt = isOld ? FOREVER : renewAt;
+        }
+        if (isOld) {
+            renew(); // Only a renewal shows that the lease still holds the locks.
         }
         synchronized (this) {
+            if (cluster.isClosed) {
+                // Nobody would renew the lock, or report its loss.
+                throw new IllegalStateException("the client was closed");
+            }
             if (loss != null || isPastDeadline()) {
                 throw new UnavailableException("the lock was granted, but could not be renewed" + failure, true, false);
             }
@@ -245,15 +267,26 @@ class Lease {
     }
 
     private void renew() throws InterruptedException {
-        long until;
+        Call call = new Call(cluster, "/v1/renew", Map.of("lease", secret)).renewal(ttl / 6);
+        Map<String, Long> grantedBefore;
         synchronized (this) {
+            grantedBefore = granted;
             // The call gives up shortly before the deadline, so that the report of the loss can contain its error.
-            until = isHeld ? deadline - 50 : now() + cluster.timeout;
+            call.until(isHeld ? deadline - 50 : now() + cluster.timeout).after(granted == null ? null : position);
         }
-        Call call = new Call(cluster, "/v1/renew", Map.of("lease", secret)).until(until).renewal(ttl / 6);
         try {
             Map<String, Object> answer = call.answer();
-            confirm(call.sent(), Json.number(answer, "ttl_ms"), Json.number(answer, "renew_after_ms"));
+            synchronized (this) {
+                if (grantedBefore != granted) {
+                    return; // A renewal says nothing about a grant that came after it.
+                }
+                if (isGrantIn(answer.get("holds"))) {
+                    confirm(call.sent(), answer);
+                } else {
+                    failure = " (its lease no longer holds it)";
+                    markLost("its lease no longer holds it");
+                }
+            }
         } catch (PalisadeException error) {
             synchronized (this) {
                 failure = " (" + error.getMessage() + ")";
@@ -265,6 +298,20 @@ class Lease {
         }
     }
 
+    /** Whether {@code holds} names each lock that was granted, with its fencing token. */
+    synchronized boolean isGrantIn(Object holds) {
+        return granted == null || Question.tokensOf(holds).entrySet().containsAll(granted.entrySet());
+    }
+
+    /** Moves the local deadline according to the reply to a request that was sent at {@code sent}. */
+    synchronized void confirm(long sent, Map<String, Object> reply) {
+        long confirmedTtl = Json.number(reply, "ttl_ms");
+        // A repeated request does not renew the lease, so a part of the TTL may be over.
+        long began = sent - Math.max(confirmedTtl - Json.number(reply, "remaining_ms"), 0);
+        position = Json.text(reply, "position");
+        confirm(began, confirmedTtl, Json.number(reply, "renew_after_ms"));
+    }
+
     /**
      * Moves the local deadline after a node has confirmed the lease. The TTL starts when the node <em>receives</em> the
      * request, so the client counts from {@code sent}, which is earlier. It subtracts 1% for clocks that run at
@@ -274,7 +321,7 @@ class Lease {
         if (isHeld && isPastDeadline()) {
             return; // Too late: the program may have seen the loss already.
         }
-        deadline = Math.max(deadline, sent + confirmedTtl * 99 / 100 - 250 - stopTime);
+        deadline = sent + confirmedTtl * 99 / 100 - 250 - stopTime;
         renewAt = sent + Math.min(renewAfter, confirmedTtl / 3);
         failure = "";
     }

@@ -253,7 +253,8 @@ public final class LockRequest {
         Map<String, Object> fields = Map.of("lease", lease.secret, "ttl_ms", ttl, "owner", client.owner);
         if (wait > 0) {
             Call create = client.call("/v1/leases", fields);
-            confirm(lease, create, lease.create(create));
+            Map<String, Object> created = lease.create(create);
+            lease.confirm(create.sent(), created);
         }
         String id = Lease.newId();
         Map<String, Object> body = new HashMap<>(options);
@@ -269,18 +270,10 @@ public final class LockRequest {
             }
             reply = lease.acquire(acquire, id);
         } while (!Boolean.TRUE.equals(reply.get("granted")));
-        if (wait == 0) {
-            confirm(lease, acquire, reply);
-        }
         Map<String, Long> tokens = new LinkedHashMap<>();
         locks.forEach(lock -> tokens.put((String) lock.get("name"), null));
-        Json.objects(reply.get("locks")).forEach(lock -> tokens.put(Json.text(lock, "lock"), Json.number(lock, "token")));
-        return lease.hold(Collections.unmodifiableMap(tokens));
-    }
-
-    /** Counts the TTL from the first attempt of the call, because any attempt may have created the lease. */
-    private static void confirm(Lease lease, Call call, Map<String, Object> reply) {
-        lease.confirm(call.began(), Json.number(reply, "ttl_ms"), Json.number(reply, "renew_after_ms"));
+        tokens.putAll(Question.tokensOf(reply.get("locks")));
+        return lease.hold(acquire.sent(), reply, Collections.unmodifiableMap(tokens));
     }
 
     private String names() {

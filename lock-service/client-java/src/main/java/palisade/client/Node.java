@@ -11,12 +11,14 @@ import java.util.Arrays;
 import java.util.Deque;
 import java.util.List;
 import java.util.Locale;
+import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import java.util.function.Predicate;
 
 /** One node: its address, the connections to it, and whether it works. */
 final class Node {
@@ -108,7 +110,7 @@ final class Node {
     private void checkHealth(Cluster cluster) {
         boolean isAlive = true;
         try {
-            send(cluster, "GET /healthz HTTP/1.1\r\nhost: " + host + "\r\n\r\n", HEALTH_CHECK_INTERVAL, false);
+            send(cluster, "GET /healthz HTTP/1.1\r\nhost: " + host + "\r\n\r\n", HEALTH_CHECK_INTERVAL, false, body -> true);
         } catch (IOException | InterruptedException error) {
             isAlive = false;
             closeWaits();
@@ -138,7 +140,8 @@ final class Node {
 
     // Requests.
 
-    record Reply(int status, String body) {}
+    /** {@code isExpected} is false if the body does not belong to the request. */
+    record Reply(int status, Map<String, Object> body, boolean isExpected) {}
 
     /**
      * Sends a request. If a reused connection turns out to be closed, sends the request again on a new connection. The
@@ -146,8 +149,10 @@ final class Node {
      *
      * @param isWait whether the request may wait for a lock at the node. Such a request fails as soon as a health check
      *     fails.
+     * @param belongs whether a body belongs to this request. After any other body, the connection is closed.
      */
-    Reply send(Cluster cluster, String request, long limit, boolean isWait) throws IOException, InterruptedException {
+    Reply send(Cluster cluster, String request, long limit, boolean isWait, Predicate<Map<String, Object>> belongs)
+            throws IOException, InterruptedException {
         byte[] bytes = request.getBytes(StandardCharsets.UTF_8);
         long until = now() + limit;
         Connection connection = takeIdle();
@@ -166,8 +171,10 @@ final class Node {
                 if (isWait) {
                     beginWait(connection);
                 }
-                Reply reply = new Reply(connection.send(bytes, until - now()), connection.readBody());
-                if (connection.isReusable) {
+                int status = connection.send(bytes, until - now());
+                Map<String, Object> body = Json.readObject(connection.readBody());
+                Reply reply = new Reply(status, body, belongs.test(body));
+                if (connection.isReusable && reply.isExpected()) {
                     putIdle(connection);
                 } else {
                     connection.close();
