@@ -3,11 +3,14 @@
 //!
 //! `program` starts one such program and talks to it. `competition` tells all programs what to do, and records what they
 //! answer. Meanwhile, `faults` breaks the cluster and its links, and `tokens` replaces access tokens. This module starts
-//! everything, and judges the history while it grows.
+//! everything, and judges the history while it grows. Before the competition, `answers` tests each program alone, behind
+//! a `relay`.
 
+mod answers;
 mod competition;
 mod faults;
 mod program;
+mod relay;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -29,6 +32,7 @@ use serde_json::json;
 use strum::VariantArray;
 use tokio::time::{Instant, sleep};
 
+use self::answers::judge_answers;
 use self::competition::Competition;
 use self::faults::{Fault, Injector, rules_between};
 use self::program::ClientProgram;
@@ -104,6 +108,16 @@ async fn judge(
         node.preload.clock_rate = has_faketime.then_some(rate);
     }
     cluster.start_all().await?;
+    let trials = arguments
+        .programs
+        .iter()
+        .enumerate()
+        .unique_by(|(_, command)| *command)
+        .map(|(number, command)| {
+            let name = format!("p{}-alone", number + 1);
+            judge_answers(name, command, &cluster, &tokens, directory)
+        });
+    try_join_all(trials).await?;
     let mut programs = Vec::new();
     for (number, command) in arguments.programs.iter().enumerate() {
         let name = format!("p{}", number + 1);

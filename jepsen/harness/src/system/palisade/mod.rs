@@ -84,7 +84,7 @@ fn version(program: &Path) -> Result<String, String> {
 }
 
 impl Palisade {
-    /// With `access`, the nodes are started with that `--auth-file`, and GET requests carry that access token.
+    /// With `access`, the nodes are started with that `--auth-file`, and `get` and `post` send that access token.
     pub(crate) fn new(access: Option<(PathBuf, String)>) -> Self {
         Palisade {
             http: Http::new(),
@@ -115,6 +115,30 @@ impl Palisade {
         let asked = self.http.call(address, path, header, None, STATUS_TIMEOUT);
         let (head, body) = asked.await.ok()?;
         Some((head.status, body))
+    }
+
+    /// Sends a POST request once. Returns the body of a successful answer.
+    pub(crate) async fn post(
+        &self,
+        node: &NodeSpec,
+        path: &str,
+        body: &Json,
+    ) -> Result<Json, String> {
+        let bearer = self
+            .access
+            .as_ref()
+            .map(|(_, token)| format!("Bearer {token}"));
+        let header = bearer.as_deref().map(|bearer| ("authorization", bearer));
+        let (address, limit) = (node.addresses.client, Duration::from_secs(10));
+        match self
+            .http
+            .call(address, path, header, Some(body), limit)
+            .await
+        {
+            Ok((head, answer)) if head.status == StatusCode::OK => Ok(answer),
+            Ok((_, problem)) => Err(format!("{path} failed: {problem}")),
+            Err(error) => Err(format!("{path} got no answer: {}", error.reason)),
+        }
     }
 
     /// Lists the leases that have not ended. Returns `None` if the node does not return them in time.
