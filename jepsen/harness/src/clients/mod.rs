@@ -3,7 +3,7 @@
 //!
 //! `program` starts one such program and talks to it. `competition` tells all programs what to do, and records what they
 //! answer. Meanwhile, `faults` breaks the cluster and its links, and `tokens` replaces access tokens. This module starts
-//! everything, and judges the history while it grows. Before the competition, `answers` tests each program alone, behind
+//! everything, and judges the history while it grows. After the competition, `answers` tests each program alone, behind
 //! a `relay`.
 
 mod answers;
@@ -108,16 +108,6 @@ async fn judge(
         node.preload.clock_rate = has_faketime.then_some(rate);
     }
     cluster.start_all().await?;
-    let trials = arguments
-        .programs
-        .iter()
-        .enumerate()
-        .unique_by(|(_, command)| *command)
-        .map(|(number, command)| {
-            let name = format!("p{}-alone", number + 1);
-            judge_answers(name, command, &cluster, &tokens, directory)
-        });
-    try_join_all(trials).await?;
     let mut programs = Vec::new();
     for (number, command) in arguments.programs.iter().enumerate() {
         let name = format!("p{}", number + 1);
@@ -173,6 +163,16 @@ async fn judge(
         .await?;
     judge_history(&recorder)?;
     wait_until_leases_ended(&tokens.palisade, &cluster).await?;
+    let trials = arguments
+        .programs
+        .iter()
+        .enumerate()
+        .unique_by(|(_, command)| *command)
+        .map(|(number, command)| {
+            let name = format!("p{}-alone", number + 1);
+            judge_answers(name, command, &cluster, &tokens, directory)
+        });
+    try_join_all(trials).await?;
     if let Some(problem) = cluster.describe_unexpected_exits().into_iter().next() {
         return Err(Ended::Failed(problem));
     }
