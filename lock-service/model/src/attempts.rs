@@ -1,8 +1,8 @@
-//! Remembers which attempts can still tell a client that its request was granted.
+//! Remembers which attempts can still tell a client that its request was granted, and at which nodes the client waits.
 
 use serde::{Deserialize, Serialize};
 
-use crate::Position;
+use crate::{NodeNumber, Position};
 
 /// How many earlier open attempts a request remembers. If there are more, the request forgets all earlier attempts.
 const EARLIER_ATTEMPTS_MAX: usize = 8;
@@ -77,12 +77,38 @@ impl Attempts {
     }
 
     /// Whether the last attempt is over, and the client has not tried again.
-    pub(crate) fn is_client_away(&self) -> bool {
+    pub(crate) fn is_last_over(&self) -> bool {
         self.last == LastAttempt::Over
     }
 
     /// Whether all attempts have ended, so that the client can learn of a grant only if it tries again.
     pub(crate) fn have_all_ended(&self) -> bool {
-        self.is_client_away() && self.others.is_empty() && self.is_complete
+        self.is_last_over() && self.others.is_empty() && self.is_complete
+    }
+}
+
+/// The attempts of a waiting request that no node has reported yet, oldest first, each with its node. While there is
+/// one, the client counts as connected. Empty before model version 8.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Connections(Vec<(Position, NodeNumber)>);
+
+impl Connections {
+    pub(crate) fn add(&mut self, position: Position, node: NodeNumber) {
+        if self.0.len() > EARLIER_ATTEMPTS_MAX {
+            self.0.remove(0);
+        }
+        self.0.push((position, node));
+    }
+
+    pub(crate) fn remove(&mut self, position: Position) {
+        self.0.retain(|(other, _)| *other != position);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Position, NodeNumber)> {
+        self.0.iter().copied()
     }
 }

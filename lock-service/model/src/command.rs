@@ -38,6 +38,9 @@ pub enum ModelVersion {
     V6 = 6,
     /// A waiting request is passed over (skipped in its queues) while its client is away (not connected).
     V7 = 7,
+    /// Attempts have a node, a node can withdraw a request without cancelling a known grant, and the state remembers
+    /// what a restore needs.
+    V8 = 8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -45,9 +48,17 @@ pub enum ModelVersion {
 pub struct UnknownModelVersion(pub u32);
 
 impl ModelVersion {
-    const ALL: [Self; 6] = [Self::V1, Self::V3, Self::V4, Self::V5, Self::V6, Self::V7];
+    const ALL: [Self; 7] = [
+        Self::V1,
+        Self::V3,
+        Self::V4,
+        Self::V5,
+        Self::V6,
+        Self::V7,
+        Self::V8,
+    ];
     /// The newest version that this build knows.
-    pub const LATEST: Self = Self::V7;
+    pub const LATEST: Self = Self::V8;
 }
 
 impl From<ModelVersion> for u32 {
@@ -114,6 +125,10 @@ pub struct Attempt {
     pub position: Position,
 }
 
+/// The id of a member of the cluster. The model only stores and compares it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NodeNumber(pub u64);
+
 /// How an attempt has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttemptState {
@@ -123,6 +138,9 @@ pub enum AttemptState {
     Abandoned,
     /// The node of the attempt no longer answers. That node may have told the client of a grant, or may still do so.
     Lost,
+    /// Like `Ended`, but the client cannot try again. If no other attempt is open, a waiting request leaves its queues,
+    /// and a grant that the client cannot know of is released. Since model version 8.
+    Withdrawn,
 }
 
 /// A lock as the sender of the command has read it, and the change to make if the lock is still the same.
@@ -196,7 +214,8 @@ pub enum Command {
         tokens: Vec<Token>,
     },
     /// Cancels an acquire: removes it from its queues, or releases its locks if it has been granted.
-    /// If the acquire has not arrived yet, it will be refused.
+    /// If the acquire has not arrived yet, it will be refused. Only the owner of the lease may ask for this. A node
+    /// that gives up on a client reports [`AttemptState::Withdrawn`].
     Cancel {
         lease: LeaseId,
         request: RequestId,
@@ -303,6 +322,18 @@ pub enum Command {
         attempts: Vec<Attempt>,
         state: AttemptState,
     },
+    /// [`Command::AcquireFor`] with the node at which the client waits. Since model version 8.
+    AcquireAt {
+        node: NodeNumber,
+        acquire: Acquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+    },
+    /// Stores by how much a restore has raised the fencing tokens above the floor that the wall clock gave. The next
+    /// restore adds this to its own floor. Like [`Command::Restore`], it is applied offline. Since model version 8.
+    SetTokenLead {
+        lead: u64,
+    },
 }
 
 impl Command {
@@ -312,17 +343,33 @@ impl Command {
         match self {
             Self::ChangeCompleteQuota { .. } => ModelVersion::V4,
             Self::ChangeTokens(_) | Self::EndRestoreHold => ModelVersion::V6,
+            Self::ReportAttempts {
+                state: AttemptState::Withdrawn,
+                ..
+            }
+            | Self::AcquireAt { .. }
+            | Self::SetTokenLead { .. } => ModelVersion::V8,
             Self::ReportAttempts { .. } => ModelVersion::V7,
             _ => ModelVersion::V1,
+        }
+    }
+
+    /// The request, if the command is an acquire.
+    pub fn acquire(&self) -> Option<&Acquire> {
+        match self {
+            Self::Acquire(acquire)
+            | Self::AcquireFor { acquire, .. }
+            | Self::AcquireAt { acquire, .. } => Some(acquire),
+            _ => None,
         }
     }
 
     /// The principal whose quota is charged for the leases and tombstones that the command creates.
     pub fn principal(&self) -> Option<&Principal> {
         match self {
-            Self::AcquireFor { principal, .. } | Self::CompareAndChange { principal, .. } => {
-                principal.as_ref()
-            }
+            Self::AcquireFor { principal, .. }
+            | Self::AcquireAt { principal, .. }
+            | Self::CompareAndChange { principal, .. } => principal.as_ref(),
             Self::OpenLeaseFor { principal, .. } | Self::CancelFor { principal, .. } => {
                 Some(principal)
             }

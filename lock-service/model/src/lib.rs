@@ -105,6 +105,7 @@ pub mod planted_bugs;
 mod quota;
 mod read;
 mod refusal;
+mod restore_needs;
 mod settings;
 mod snapshot;
 mod state;
@@ -115,7 +116,7 @@ pub use access_tokens::{AccessToken, AccessTokens, Role, TokenChange, TokenRefus
 pub use apply::WAIT_WITHOUT_CLIENT_MS;
 pub use command::{
     Acquire, Attempt, AttemptState, BodyHash, Command, ComparedLock, Entry, LockChange,
-    LockRequest, ModelVersion, SeenHolder, UnknownModelVersion,
+    LockRequest, ModelVersion, NodeNumber, SeenHolder, UnknownModelVersion,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};
 pub use lock_api::{

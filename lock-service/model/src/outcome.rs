@@ -87,6 +87,7 @@ pub enum Response {
         remaining_ms: u64,
     },
     AttemptsNoted,
+    TokenLeadSet,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

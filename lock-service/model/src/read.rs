@@ -10,8 +10,8 @@ use serde::Serialize;
 use crate::state::{Delay, DelayCounts, Held, Hold, Lease, Lock, LockTable, Wait};
 use crate::{
     Attempt, ClusterId, Event, Grant, LeaseId, LockHeldReason, LockName, LockRequest, Metadata,
-    Mode, ModelVersion, Origin, Owner, Position, Principal, Quota, RequestId, Settings, Timestamp,
-    Token, Usage, Value,
+    Mode, ModelVersion, NodeNumber, Origin, Owner, Position, Principal, Quota, RequestId, Settings,
+    Timestamp, Token, Usage, Value,
 };
 
 /// A lock that is held, waited for or delayed.
@@ -393,14 +393,24 @@ impl LockTable {
         })
     }
 
-    /// The last attempt of each waiting request, unless this attempt is over.
-    pub fn waiting_attempts(&self) -> impl Iterator<Item = Attempt> {
-        self.waits.iter().filter_map(|(_, wait)| {
-            Some(Attempt {
-                lease: wait.lease,
-                request: wait.request,
-                position: wait.attempts.last_open()?,
-            })
+    /// The attempts through which clients count as connected, each with its node. Before model version 8, this is the
+    /// last attempt of each waiting request, and its node is not known.
+    pub fn waiting_attempts(&self) -> impl Iterator<Item = (Attempt, Option<NodeNumber>)> {
+        self.waits.values().flat_map(|wait| {
+            let has_node = |last: &Position| wait.connections.iter().any(|(it, _)| it == *last);
+            let without_node = wait.attempts.last_open().filter(|last| !has_node(last));
+            wait.connections
+                .iter()
+                .map(|(position, node)| (position, Some(node)))
+                .chain(without_node.map(|position| (position, None)))
+                .map(|(position, node)| {
+                    let attempt = Attempt {
+                        lease: wait.lease,
+                        request: wait.request,
+                        position,
+                    };
+                    (attempt, node)
+                })
         })
     }
 
@@ -409,7 +419,7 @@ impl LockTable {
         let lease = self.leases.get(&id);
         let waiting = lease.and_then(|lease| lease.waiting(&request));
         let wait = waiting.and_then(|request| self.waits.get(&request.queued_position));
-        wait.is_some_and(|wait| wait.attempts.is_client_away())
+        wait.is_some_and(|wait| wait.is_client_away())
     }
 
     /// The total length, in bytes, of the names of the locks that the lease holds.
@@ -477,7 +487,7 @@ impl LockTable {
                 queued_position,
                 queued_at: wait.additions.queued_at,
                 deadline: wait.deadline,
-                is_client_away: wait.attempts.is_client_away(),
+                is_client_away: wait.is_client_away(),
             })
         };
         // If `most` cut the list, use the stored total. This total includes overdue items that have not been ended yet.

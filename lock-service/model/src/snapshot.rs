@@ -3,7 +3,7 @@
 //! ```text
 //! magic "PALISADE" · format version (u32, little-endian)
 //! header · leases · waits · lock delays · tombstones · events · additions ·
-//! quota of locks · access tokens · attempts · end mark
+//! quota of locks · access tokens · attempts · needs of a restore · connections · end mark
 //! ```
 //!
 //! The header contains the number of leases, waits and so on. Everything is written in records. A record is a length
@@ -15,6 +15,7 @@
 //! - Format 4, the quota of locks: `locks_max`, and the principal of each delay.
 //! - Format 5, access tokens: their number, then each access token with its name.
 //! - Format 6, attempts: the numbers of waits and of leases that have attempts, then these attempts.
+//! - Format 7: what a restore needs, the number of waits that have connections, then these connections.
 //!
 //! Damaged bytes are safe to read: the reader allocates no more than it has read, and rejects a state that contradicts
 //! itself. The reader does not detect every flipped bit, so the caller must keep a checksum.
@@ -38,7 +39,7 @@ const MAGIC: [u8; 8] = *b"PALISADE";
 
 /// The formats that this build reads, besides format 1. The build writes the oldest format that fits the cluster's
 /// model version. So older builds can read the snapshots until the model version is raised.
-const FORMATS: RangeInclusive<u32> = 3..=6;
+const FORMATS: RangeInclusive<u32> = 3..=7;
 
 /// No valid record is this long: a lease holds at most 10,000 locks (`Settings::validate`), and the name and value of
 /// each lock have less than 67,000 bytes together.
@@ -136,6 +137,7 @@ impl Frozen {
             Some(ModelVersion::V4 | ModelVersion::V5) => 4,
             Some(ModelVersion::V6) => 5,
             Some(ModelVersion::V7) => 6,
+            Some(ModelVersion::V8) => 7,
         };
         to.write_all(&format.to_le_bytes())?;
         let mut writer = Writer {
@@ -183,6 +185,17 @@ impl Frozen {
         }
         if format >= 6 {
             writer.attempts(table)?;
+        }
+        if format >= 7 {
+            let connections = || {
+                let waits = table
+                    .waits
+                    .iter()
+                    .map(|(place, it)| (place, &it.connections));
+                waits.filter(|(_, connections)| !connections.is_empty())
+            };
+            writer.record(&(table.restore_needs, connections().count() as u64))?;
+            writer.records(connections())?;
         }
         writer.record(&END)
     }
@@ -356,6 +369,14 @@ impl Reader<'_> {
         }
         if format >= 6 {
             self.attempts(&mut table)?;
+        }
+        if format >= 7 {
+            let (needs, waits) = self.record("needs of a restore")?;
+            table.restore_needs = needs;
+            self.read_pairs("connections", waits, |place: Position, connections| {
+                let wait = table.waits.get_mut(&place).map(Arc::make_mut);
+                wait.map(|wait| wait.connections = connections).is_some()
+            })?;
         }
         if self.record::<u32>("end mark")? != END {
             return Err(damage_error("the end mark is wrong".to_owned()));

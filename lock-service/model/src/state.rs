@@ -10,8 +10,9 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
-use crate::attempts::Attempts;
+use crate::attempts::{Attempts, Connections};
 use crate::decided_requests::{Decided, RecentAnswers};
+use crate::restore_needs::RestoreNeeds;
 use crate::{
     AccessTokens, BodyHash, ClusterId, Event, Grant, LeaseEnd, LeaseId, LockHeldReason, LockName,
     LockRequest, Metadata, Mode, ModelVersion, Owner, Position, Principal, Quota, Refusal,
@@ -55,6 +56,7 @@ pub struct LockTable {
     pub(crate) usage: OrdMap<Principal, Usage>,
     /// Empty before model version 6.
     pub(crate) access_tokens: AccessTokens,
+    pub(crate) restore_needs: RestoreNeeds,
     /// Every deadline, earliest first. Derived from the other fields.
     pub(crate) deadlines: OrdSet<Deadline>,
     /// How many locks are delayed. Derived from `locks`.
@@ -142,6 +144,9 @@ pub(crate) struct Wait {
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) attempts: Attempts,
+    /// Snapshots store this field separately, because older formats do not have it.
+    #[serde(skip)]
+    pub(crate) connections: Connections,
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) additions: WaitAdditions,
@@ -343,6 +348,11 @@ impl WaitingRequest {
 }
 
 impl Wait {
+    /// Whether the last attempt is over, and the client waits through no earlier attempt.
+    pub(crate) fn is_client_away(&self) -> bool {
+        self.attempts.is_last_over() && self.connections.is_empty()
+    }
+
     pub(crate) fn is_for(&self, lock: &LockName) -> bool {
         self.locks.binary_search_by(|it| it.lock.cmp(lock)).is_ok()
     }
@@ -432,7 +442,7 @@ impl Lock {
     }
 
     fn queue_of(&mut self, wait: &Wait) -> &mut Queue {
-        if wait.attempts.is_client_away() {
+        if wait.is_client_away() {
             &mut self.away
         } else {
             &mut self.queue
@@ -734,14 +744,14 @@ impl LockTable {
     pub(crate) fn change_attempts(
         &mut self,
         queued_position: Position,
-        change: impl FnOnce(&mut Attempts),
+        change: impl FnOnce(&mut Wait),
     ) -> Vec<LockName> {
         let Some(wait) = self.waits.get_mut(&queued_position).map(Arc::make_mut) else {
             return Vec::new();
         };
-        let was_away = wait.attempts.is_client_away();
-        change(&mut wait.attempts);
-        if wait.attempts.is_client_away() == was_away {
+        let was_away = wait.is_client_away();
+        change(wait);
+        if wait.is_client_away() == was_away {
             return Vec::new();
         }
         let locks = wait.locks.iter().map(|request| request.lock.clone());

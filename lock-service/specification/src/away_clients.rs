@@ -5,10 +5,13 @@ use lock_model::*;
 use crate::attempts::Attempts;
 use crate::state::*;
 
+/// A request remembers the nodes of this many attempts, and forgets the oldest first.
+const CONNECTED_MAX: usize = 9;
+
 impl Wait {
     /// Whether the client of this request is away, so that later requests go first.
     pub fn is_passed_over(&self) -> bool {
-        self.attempts.is_last_over()
+        self.attempts.is_last_over() && self.connected.is_empty()
     }
 }
 
@@ -30,6 +33,29 @@ impl Specification {
         if let Some(attempts) = self.attempts_of(acquire.lease, acquire.request, true) {
             attempts.add_repeat(position);
         }
+    }
+
+    /// Notes that the client of a waiting request is connected through the attempt at this position.
+    pub(crate) fn connect(&mut self, acquire: &Acquire, position: Position) {
+        if let Some(wait) = self.wait_mut(acquire.lease, acquire.request) {
+            wait.connected.insert(position);
+            if wait.connected.len() > CONNECTED_MAX {
+                wait.connected.pop_first();
+            }
+        }
+    }
+
+    /// Since model version 8, a client knows of its grant after any response with a fencing token of its lease.
+    pub(crate) fn tell_of_grant(&mut self, id: LeaseId) {
+        if let (8.., Some(lease)) = (self.model_version, self.leases.get_mut(&id)) {
+            lease.attempts = Attempts::default();
+        }
+    }
+
+    fn wait_mut(&mut self, id: LeaseId, request: RequestId) -> Option<&mut Wait> {
+        self.waits
+            .values_mut()
+            .find(|wait| (wait.acquire.lease, wait.acquire.request) == (id, request))
     }
 
     /// The attempts of a waiting request. With `also_granted`, also those of the lease's last granted request.
@@ -56,12 +82,20 @@ impl Specification {
     ) -> Response {
         for attempt in attempts {
             let (id, request) = (attempt.lease, attempt.request);
-            let is_abandoned = state == AttemptState::Abandoned;
-            let Some(attempts) = self.attempts_of(id, request, is_abandoned) else {
+            let is_withdrawn = state == AttemptState::Withdrawn;
+            let may_release = is_withdrawn || state == AttemptState::Abandoned;
+            let Some(attempts) = self.attempts_of(id, request, may_release) else {
                 continue;
             };
             attempts.report(attempt.position, state);
-            if !attempts.can_have_told() && is_abandoned {
+            let is_unknown_to_client = !attempts.can_have_told();
+            if let Some(wait) = self.wait_mut(id, request) {
+                wait.connected.remove(&attempt.position);
+                let place = wait.place;
+                if is_withdrawn && is_unknown_to_client {
+                    self.end_wait(place, WaitEnd::Cancelled);
+                }
+            } else if is_unknown_to_client {
                 let is_of = |_: &LockName, hold: &Hold| hold.acquire.request == request;
                 self.end_holds(id, ReleasedBy::Cancel, is_of);
                 self.end_if_unused(id);

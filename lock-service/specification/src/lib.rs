@@ -125,6 +125,23 @@ impl Specification {
                 minimum_hold_ms,
                 ..
             } => self.acquire(acquire, *minimum_hold_ms, position),
+            Command::AcquireAt { .. }
+            | Command::SetTokenLead { .. }
+            | Command::ReportAttempts {
+                state: AttemptState::Withdrawn,
+                ..
+            } if self.model_version < 8 => Err(Refusal::NeedsModelVersion { needed: 8 }),
+            Command::AcquireAt {
+                acquire,
+                minimum_hold_ms,
+                ..
+            } => self
+                .acquire(acquire, *minimum_hold_ms, position)
+                .inspect(|_| self.connect(acquire, position)),
+            Command::SetTokenLead { lead } => {
+                self.token_lead = *lead;
+                Ok(Response::TokenLeadSet)
+            }
             Command::Release { lease, tokens } => self.release(*lease, tokens),
             Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
                 self.cancel(*lease, request)

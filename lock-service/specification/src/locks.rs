@@ -264,6 +264,7 @@ impl Specification {
         };
         hold.acquire.value.clone_from(value);
         let (lock, lease) = (lock.clone(), id);
+        self.tell_of_grant(id);
         self.event(EventKind::Updated {
             lock: lock.clone(),
             lease,

@@ -150,6 +150,7 @@ impl Specification {
             deadline,
             minimum_hold_ms,
             attempts: self.first_attempt(position),
+            connected: Default::default(),
         };
         let queued = self.queued(&wait, false);
         self.waits.insert(position, wait);

@@ -99,6 +99,9 @@ impl Specification {
 
     /// Refuses a request, and remembers the refusal.
     pub(crate) fn refuse(&mut self, acquire: &Acquire, refusal: Refusal) -> Refusal {
+        if let Refusal::AlreadyHeld { .. } = refusal {
+            self.tell_of_grant(acquire.lease);
+        }
         let decided = Decided::new(acquire, Vec::new(), refusal.clone());
         if self.leases.contains_key(&acquire.lease) {
             self.remember_request(acquire.lease, decided)

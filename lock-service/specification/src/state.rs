@@ -1,6 +1,6 @@
 //! The state, which is the same on all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lock_model::*;
 
@@ -16,6 +16,7 @@ pub struct Specification {
     pub quota: Quota,
     pub clock: Timestamp,
     pub last_token: Token,
+    pub token_lead: u64,
     pub restore_hold_until: Option<Timestamp>,
     /// Live leases, and overdue leases that have not been ended yet.
     pub leases: BTreeMap<LeaseId, Lease>,
@@ -89,6 +90,8 @@ pub struct Wait {
     pub deadline: Timestamp,
     pub(crate) minimum_hold_ms: u64,
     pub(crate) attempts: Attempts,
+    /// The attempts that name their node, until they are reported.
+    pub(crate) connected: BTreeSet<Position>,
 }
 
 /// A request that is over.

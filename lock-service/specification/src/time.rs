@@ -84,7 +84,9 @@ impl Specification {
             }
             Command::ForceRelease { lock, lease, .. } => (vec![*lease], vec![lock.clone()]),
             Command::EndDelay { lock } => (Vec::new(), vec![lock.clone()]),
-            Command::Acquire(acquire) | Command::AcquireFor { acquire, .. } => {
+            Command::Acquire(acquire)
+            | Command::AcquireFor { acquire, .. }
+            | Command::AcquireAt { acquire, .. } => {
                 let locks = acquire.locks.iter().map(|request| request.lock.clone());
                 (vec![acquire.lease], locks.collect())
             }

@@ -162,7 +162,7 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
             let answered: BTreeSet<u64> = tokens.collect();
             let mut granted = BTreeSet::new();
             let mut refused = false;
-            if let Command::Acquire(acquire) | Command::AcquireFor { acquire, .. } = command
+            if let Some(acquire) = command.acquire()
                 && is_lease(&acquire.lease)
                 && is_request(&acquire.request)
             {

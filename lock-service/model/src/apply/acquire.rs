@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::Transition;
 use super::grant::Request;
 use super::lease::{check_limit, check_size};
+use crate::attempts::Connections;
 use crate::decided_requests::{Decided, Verdict};
 use crate::state::{Delay, DelayReason, Lease, Lock, Origin, Wait, WaitAdditions, WaitingRequest};
 use crate::{
@@ -384,6 +385,7 @@ impl Transition<'_> {
             value: request.value.clone(),
             lock_delay_ms: request.lock_delay_ms,
             attempts: request.attempts.clone(),
+            connections: Connections::default(),
             additions: WaitAdditions {
                 minimum_hold_ms: request.minimum_hold_ms,
                 queued_at: Some(now),
@@ -421,6 +423,9 @@ impl Transition<'_> {
 
     /// Remembers a refusal in the lease. If the lease does not exist, creates a tombstone that remembers the refusal.
     fn refuse(&mut self, acquire: &Acquire, refusal: Refusal) -> Refusal {
+        if matches!(refusal, Refusal::AlreadyHeld { .. }) {
+            self.mark_grant_as_known(acquire.lease);
+        }
         let decided = Decided {
             request: acquire.request,
             body: Some(acquire.body),

@@ -3,7 +3,11 @@
 
 use super::Transition;
 use crate::attempts::Attempts;
-use crate::{Acquire, Attempt, AttemptState, ModelVersion, Position, ReleasedBy, Response};
+use crate::state::Wait;
+use crate::{
+    Acquire, Attempt, AttemptState, LeaseId, ModelVersion, NodeNumber, Position, ReleasedBy,
+    Response, WaitEnd,
+};
 
 impl Transition<'_> {
     pub(super) fn first_attempt(&self, position: Position) -> Attempts {
@@ -26,7 +30,7 @@ impl Transition<'_> {
         }
         match answer {
             Response::Queued(queued) => {
-                self.change_attempts(queued.queued_position, |attempts| attempts.begin(position));
+                self.change_attempts(queued.queued_position, |wait| wait.attempts.begin(position));
             }
             Response::Granted(_) => {
                 if let Some(lease) = self.table.lease_mut(acquire.lease)
@@ -39,6 +43,29 @@ impl Transition<'_> {
         }
     }
 
+    /// Records the node of the attempt at `position`, if its request waits.
+    pub(super) fn add_connection(
+        &mut self,
+        answer: &Response,
+        position: Position,
+        node: NodeNumber,
+    ) {
+        if let Response::Queued(queued) = answer {
+            self.change_attempts(queued.queued_position, |wait| {
+                wait.connections.add(position, node)
+            });
+        }
+    }
+
+    /// Records that a response names a fencing token of the lease. No report of a node can release its locks then.
+    pub(super) fn mark_grant_as_known(&mut self, id: LeaseId) {
+        if self.table.model_version() >= Some(ModelVersion::V8)
+            && let Some(lease) = self.table.lease_mut(id)
+        {
+            lease.attempts = Attempts::default();
+        }
+    }
+
     pub(super) fn report_attempts(
         &mut self,
         attempts: &[Attempt],
@@ -48,21 +75,35 @@ impl Transition<'_> {
             let Some(lease) = self.table.leases.get(&attempt.lease) else {
                 continue;
             };
-            let position = attempt.position;
+            let will_not_return =
+                matches!(state, AttemptState::Abandoned | AttemptState::Withdrawn);
             if let Some(waiting) = lease.waiting(&attempt.request) {
-                self.change_attempts(waiting.queued_position, |attempts| match state {
-                    AttemptState::Ended | AttemptState::Abandoned => attempts.end(position),
-                    AttemptState::Lost => attempts.lose(position),
-                });
-            } else if state == AttemptState::Abandoned && lease.is_last_grant(&attempt.request) {
+                self.end_waiting_attempt(waiting.queued_position, attempt.position, state);
+            } else if will_not_return && lease.is_last_grant(&attempt.request) {
                 self.end_attempt_after_grant(attempt);
             }
         }
         Response::AttemptsNoted
     }
 
+    /// Ends an attempt of the request that waits at `place`. A withdrawal of the only open attempt ends the request.
+    fn end_waiting_attempt(&mut self, place: Position, attempt: Position, state: AttemptState) {
+        self.change_attempts(place, |wait| {
+            wait.connections.remove(attempt);
+            if state == AttemptState::Lost {
+                wait.attempts.lose(attempt);
+            } else {
+                wait.attempts.end(attempt);
+            }
+        });
+        let wait = self.table.waits.get(&place);
+        if state == AttemptState::Withdrawn && wait.is_some_and(|it| it.attempts.have_all_ended()) {
+            self.end_wait(place, WaitEnd::Cancelled);
+        }
+    }
+
     /// Changes the attempts of a waiting request. This may take the request out of its queues, or put it back.
-    fn change_attempts(&mut self, place: Position, change: impl FnOnce(&mut Attempts)) {
+    fn change_attempts(&mut self, place: Position, change: impl FnOnce(&mut Wait)) {
         let changed = self.table.change_attempts(place, change);
         self.changed_queues.extend(changed);
     }

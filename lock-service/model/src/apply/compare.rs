@@ -178,6 +178,7 @@ impl Transition<'_> {
         let before = std::mem::replace(&mut lease.deadline, deadline);
         lease.ttl_ms = ttl_ms;
         self.table.move_deadline(id, before, deadline);
+        self.table.remember_hold(ttl_ms);
     }
 }
 

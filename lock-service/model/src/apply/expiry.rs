@@ -85,6 +85,7 @@ impl Transition<'_> {
             | Command::RaiseModelVersion { .. }
             | Command::Restore { .. }
             | Command::ChangeTokens(_)
+            | Command::SetTokenLead { .. }
             | Command::EndRestoreHold => {}
             Command::OpenLease { lease, .. }
             | Command::OpenLeaseFor { lease, .. }
@@ -113,7 +114,9 @@ impl Transition<'_> {
                     }
                 }
             }
-            Command::Acquire(acquire) | Command::AcquireFor { acquire, .. } => {
+            Command::Acquire(acquire)
+            | Command::AcquireFor { acquire, .. }
+            | Command::AcquireAt { acquire, .. } => {
                 self.collect_lease(acquire.lease, &mut overdue);
                 acquire
                     .locks

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Transition;
 use crate::attempts::Attempts;
+use crate::restore_needs::blocking_ms;
 use crate::state::{Delay, DelayReason, Hold, LastGrant, Origin, Wait, change_lock};
 use crate::{
     BodyHash, EventKind, Grant, LeaseId, LockName, LockRequest, Position, RequestId, Token, Value,
@@ -143,6 +144,10 @@ impl Transition<'_> {
         table.change_usage(principal.as_ref(), |usage| {
             usage.locks += grants.len() as u64;
         });
+        let (lock_delay_ms, minimum_hold_ms) = (request.lock_delay_ms, request.minimum_hold_ms);
+        if origin == Origin::Compared || lock_delay_ms > 0 || minimum_hold_ms > 0 {
+            table.remember_hold(blocking_ms(ttl_ms, lock_delay_ms, minimum_hold_ms));
+        }
         let remaining_ms = now.ms_until(deadline);
         for grant in &grants {
             if request.minimum_hold_ms > 0 {

@@ -161,6 +161,16 @@ impl<'a> Transition<'a> {
                 minimum_hold_ms,
                 ..
             } => self.acquire(acquire, *minimum_hold_ms, position),
+            Command::AcquireAt {
+                node,
+                acquire,
+                minimum_hold_ms,
+                ..
+            } => {
+                let response = self.acquire(acquire, *minimum_hold_ms, position)?;
+                self.add_connection(&response, position, *node);
+                Ok(response)
+            }
             Command::Renew { leases } => Ok(self.renew(leases, position)),
             Command::Release { lease, tokens } => self.release(*lease, tokens),
             Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
@@ -211,6 +221,10 @@ impl<'a> Transition<'a> {
             Command::EndRestoreHold => Ok(self.end_restore_hold()),
             Command::ReportAttempts { attempts, state } => {
                 Ok(self.report_attempts(attempts, *state))
+            }
+            Command::SetTokenLead { lead } => {
+                self.table.restore_needs.token_lead = *lead;
+                Ok(Response::TokenLeadSet)
             }
         }
     }

@@ -121,6 +121,7 @@ impl Transition<'_> {
         };
         hold.value.clone_from(value);
         let lock = hold.lock.clone();
+        self.mark_grant_as_known(id);
         self.event(EventKind::Updated {
             lock: lock.clone(),
             lease: id,

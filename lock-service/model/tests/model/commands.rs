@@ -7,13 +7,14 @@
 //! bootstrap [floor=N] [cluster=N] [version=N] [SETTING=N]...       tick
 //! open LEASE ttl=MS [owner=O] [KEY:VALUE]... [by=PRINCIPAL]        renew LEASE...
 //! acquire LEASE LOCK... as=REQUEST [ttl=MS] [wait=MS] [delay=MS] [hold=MS] [owner=O] [value=V] [body=N] [by=PRINCIPAL]
+//!     [at=NODE]
 //! release LEASE TOKEN...             cancel LEASE REQUEST [by=PRINCIPAL]       update LEASE TOKEN [value=V]
 //! force-release LOCK TOKEN LEASE [now]         revoke LEASE        revoke-by-id LEASE [now]
 //! change LOCK SEEN [CHANGE] [+ LOCK SEEN [CHANGE]]... [owner=O] [by=PRINCIPAL]
 //! settings [SETTING=N]...            model-version N               end-delay LOCK
 //! quota [leases_max=N] [tombstones_max=N] [queue_places_max=N] [locks_max=N]
-//! restore-cluster [cluster=N] [floor=N] [hold=MS]                  end-restore-hold
-//! attempts ended|abandoned|lost LEASE REQUEST POSITION [+ LEASE REQUEST POSITION]...
+//! restore-cluster [cluster=N] [floor=N] [hold=MS]                  end-restore-hold        token-lead N
+//! attempts ended|abandoned|lost|withdrawn LEASE REQUEST POSITION [+ LEASE REQUEST POSITION]...
 //! token-add NAME HASH ROLE [PREFIX]...    token-rotate NAME HASH [overlap=MS]    token-remove NAME
 //! ```
 //!
@@ -145,6 +146,14 @@ fn acquire(words: &mut Words<'_>) -> Command {
         value: words.value(),
         lock_delay_ms: words.number("delay").unwrap_or(0),
     };
+    if let Some(node) = words.number("at") {
+        return Command::AcquireAt {
+            node: NodeNumber(node),
+            acquire,
+            principal,
+            minimum_hold_ms: minimum_hold_ms.unwrap_or(0),
+        };
+    }
     if principal.is_none() && minimum_hold_ms.is_none() {
         return Command::Acquire(acquire);
     }
@@ -287,6 +296,7 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             token_floor: Token(words.number("floor").unwrap_or(0)),
             hold_ms: words.number("hold").unwrap_or(0),
         },
+        ["token-lead", lead] => Command::SetTokenLead { lead: number(lead) },
         ["end-restore-hold"] => Command::EndRestoreHold,
         ["attempts", state, ref attempts @ ..] => Command::ReportAttempts {
             attempts: {
@@ -297,6 +307,7 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
                 "ended" => AttemptState::Ended,
                 "abandoned" => AttemptState::Abandoned,
                 "lost" => AttemptState::Lost,
+                "withdrawn" => AttemptState::Withdrawn,
                 _ => panic!("{state} is not the state of an attempt"),
             },
         },

@@ -43,7 +43,11 @@ const COMMANDS: &str = "
     end-restore-hold | 16
     attempts ended A r1 300.2 + B r2 4.0 | 17 02 41x16 027231 ac02 02 42x16 027232 04 00 00
     attempts abandoned | 17 00 01
-    attempts lost | 17 00 02";
+    attempts lost | 17 00 02
+    attempts withdrawn | 17 00 03
+    acquire A job as=r1 body=187 ttl=5000 owner=alice wait=300 value=here by=ci hold=1000 at=7 \
+        | 18 07 41x16 027231 bbx16 01036a6f6200 018827 05616c696365 ac02 010468657265 00 01026369 e807
+    token-lead 300 | 19 ac02";
 
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";
@@ -78,10 +82,10 @@ fn encoding_of_commands_does_not_change() {
 fn model_version_rejects_an_unknown_number() {
     let version = postcard::from_bytes::<ModelVersion>(&[3]).unwrap();
     assert_eq!(version, ModelVersion::V3);
-    assert!(postcard::from_bytes::<ModelVersion>(&[8]).is_err());
+    assert!(postcard::from_bytes::<ModelVersion>(&[9]).is_err());
 }
 
-/// A snapshot of each format from 3 to 6.
+/// A snapshot of each format from 3 to 7.
 const SNAPSHOTS: &str = include_str!("../snapshots.hex");
 
 #[test]
@@ -127,6 +131,12 @@ fn encoding_of_snapshots_does_not_change() {
             "now=210 acquire J other as=r1 ttl=5000 wait=60000",
             "now=220 attempts ended J r1 22.0",
             "now=230 acquire K more as=r1 ttl=5000",
+        ]),
+        snapshot_after(&[
+            "now=240 model-version 8",
+            "now=250 acquire J other as=r1 ttl=5000 wait=60000 at=7",
+            "now=260 acquire L long as=r1 ttl=5000 delay=9000",
+            "now=270 token-lead 300",
         ]),
     ];
     let (newest, older) = written.split_last().unwrap();

@@ -17,6 +17,7 @@ pub fn check_reads(judged: &Judged) -> Result<(), String> {
     ensure(version == expected.model_version, "model version")?;
     ensure(*table.settings() == expected.settings, "settings")?;
     ensure(table.quota() == expected.quota, "quota")?;
+    ensure(table.token_lead() == expected.token_lead, "token lead")?;
     for (principal, usage) in table.usage() {
         ensure(usage == expected.usage(principal), "usage")?;
     }

@@ -5,7 +5,8 @@
 //! test writes the actual results into the scripts. Review the diff afterwards.
 //!
 //! These lines show the state: `locks [PREFIX]`, `leases`, `fence LOCK TOKEN`, `deadline`, `tokens`, `access-tokens`,
-//! `usage` and `events [AFTER]`. The line `restore` writes a snapshot, and continues with the state read from it.
+//! `usage`, `needed-restore-hold` and `events [AFTER]`. The line `restore` writes a snapshot, and continues with the
+//! state read from it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -93,6 +94,7 @@ impl Runner {
                 let tokens = tokens.map(|(name, token)| format!("{name}: {}", words(&**token)));
                 tokens.collect()
             }
+            ["needed-restore-hold"] => vec![format!("{} ms", table.needed_restore_hold_ms())],
             ["tokens"] => vec![format!("the last is {}", table.token_counter())],
             ["events"] => table.events().map(event).collect(),
             ["events", after] => match table.events_after(after.parse().unwrap()) {

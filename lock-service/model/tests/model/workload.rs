@@ -58,7 +58,7 @@ pub struct Workload {
     clusters: u64,
 }
 
-const VERSIONS: [u64; 7] = [1, 3, 4, 5, 6, 7, 7];
+const VERSIONS: [u64; 8] = [1, 3, 4, 5, 6, 7, 8, 8];
 
 /// The values to choose from for each setting. They are small, so that limits and caps are sometimes reached.
 const SETTINGS: [(&str, &[u64]); 16] = [
@@ -137,7 +137,11 @@ impl Workload {
             self.line(table)
         } else {
             let (floor, version) = (self.random.below(50), self.random.from(&VERSIONS));
-            let version = if self.has_absent_clients { 7 } else { version };
+            let version = if self.has_absent_clients {
+                version.max(7)
+            } else {
+                version
+            };
             let settings = self.settings();
             format!("bootstrap floor={floor} version={version} {settings}")
         };
@@ -145,6 +149,10 @@ impl Workload {
         let has_additions = table.model_version() != Some(ModelVersion::V1);
         if has_additions && self.random.one_in(2) {
             line += &self.additions(&line);
+        }
+        let has_nodes = table.model_version() >= Some(ModelVersion::V8);
+        if line.starts_with("acquire") && self.random.one_in(if has_nodes { 2 } else { 100 }) {
+            line += &format!(" at={}", self.random.below(3));
         }
         let command = command(&mut Words::of(&line));
         (self.entry, command.unwrap_or_else(|| panic!("{line}")))
@@ -353,6 +361,7 @@ impl Workload {
             }
             980 => "end-restore-hold".to_owned(),
             981..=989 => self.token_change(),
+            990..=992 => format!("token-lead {}", self.random.below(9)),
             _ => "tick".to_owned(),
         }
     }
@@ -370,7 +379,7 @@ impl Workload {
         }
         let state = self
             .random
-            .from(&["ended", "abandoned", "abandoned", "lost"]);
+            .from(&["ended", "abandoned", "abandoned", "lost", "withdrawn"]);
         format!("attempts {state} {}", attempts.join(" + "))
     }
 
