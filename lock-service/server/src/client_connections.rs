@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::certificate::Certificate;
 use crate::plain_request::answer_without_tls;
+use crate::tcp_state::TcpState;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that is silent for this long gets keepalive probes. So vanished clients lose their places in queues,
@@ -81,7 +82,7 @@ impl ClientListener {
     pub async fn run<F: Future<Output = io::Result<()>> + Send + 'static>(
         self,
         stop: CancellationToken,
-        serve: impl Fn(Box<dyn Stream>, Arc<Activity>) -> F + Clone + Send + 'static,
+        serve: impl Fn(Box<dyn Stream>, Arc<Activity>, TcpState) -> F + Clone + Send + 'static,
     ) {
         let mut connections = Connections::default();
         let shortest = self.idle_timeout.unwrap_or(FIRST_REQUEST_TIMEOUT);
@@ -121,12 +122,13 @@ impl ClientListener {
             }
             // Do the TLS handshake and serve the connection in a separate task.
             let activity = Arc::new(Activity::new());
-            let opening = open(stream, self.certificate.clone());
+            let certificate = self.certificate.clone();
             let (serve, active) = (serve.clone(), activity.clone());
             let task = connections.tasks.spawn(async move {
                 let served = async move {
-                    let stream = opening.await?;
-                    serve(stream, active).await
+                    let state = TcpState::of(&stream)?;
+                    let stream = open(stream, certificate).await?;
+                    serve(stream, active, state).await
                 };
                 if let Err(error) = served.await {
                     tracing::debug!(%error, "a client's connection failed");

@@ -107,8 +107,12 @@ pub fn whole_ms(duration: Duration) -> u64 {
 /// since 1970, so it is above all earlier fencing tokens. It is computed from microseconds, so that it also rises if a
 /// cluster is created and restored within the same second.
 pub fn token_floor() -> Token {
-    let floor = (since_1970().as_micros() << 20) / 1_000_000;
-    let floor = u64::try_from(floor).unwrap_or(u64::MAX);
+    token_floor_at(since_1970())
+}
+
+/// Returns what [`token_floor`] gives at this time since 1970.
+pub fn token_floor_at(time: Duration) -> Token {
+    let floor = u64::try_from((time.as_micros() << 20) / 1_000_000).unwrap_or(u64::MAX);
     Token(floor.min(Token::MAX.0 / 2))
 }
 

@@ -58,6 +58,18 @@ pub struct ServeArgs {
     )]
     pub redis_must_expire: Option<bool>,
 
+    /// With --listen-redis: reject locks that last longer than the cluster's setting `ttl_max_ms`. The wait after a
+    /// restore then covers all locks of the Redis port
+    #[arg(
+        long,
+        env = "PALISADE_REDIS_LIMIT_TTL",
+        num_args = 0..=1,
+        default_missing_value = "true",
+        value_name = "BOOL",
+        value_parser = values::boolean
+    )]
+    pub redis_limit_ttl: Option<bool>,
+
     /// Address at which clients reach this node [default: the HTTP listen address]
     #[arg(long, env = "PALISADE_ADVERTISE_HTTP", value_name = "HOST:PORT")]
     pub advertise_http: Option<String>,
@@ -226,6 +238,7 @@ pub struct ServeConfig {
     pub listen_peer: SocketAddr,
     pub listen_redis: Option<SocketAddr>,
     pub redis_must_expire: bool,
+    pub redis_limit_ttl: bool,
     /// Certificate and key for clients; `None` for plain HTTP.
     pub http_certificate: Option<(PathBuf, PathBuf)>,
     pub auth_file: Option<PathBuf>,
@@ -241,11 +254,12 @@ impl ServeConfig {
     /// Returns the settings that are usually the same on all nodes. The keys are those of the TOML file.
     pub fn common_settings(&self) -> BTreeMap<String, String> {
         let node = &self.node;
-        let settings: [(&str, &dyn Display); 11] = [
+        let settings: [(&str, &dyn Display); 12] = [
             ("http_cert", &self.http_certificate.is_some()),
             ("peer_cert", &(node.security != PeerSecurity::Plaintext)),
             ("listen_redis", &self.listen_redis.is_some()),
             ("redis_must_expire", &self.redis_must_expire),
+            ("redis_limit_ttl", &self.redis_limit_ttl),
             ("election_timeout_ms", &node.election_timeout.0.as_millis()),
             ("snapshot_after_entries", &node.snapshot_after_entries),
             ("snapshot_after_bytes", &node.snapshot_after_bytes),
@@ -363,6 +377,7 @@ impl ServeArgs {
             listen_peer,
             listen_redis: settings.listen_redis,
             redis_must_expire: settings.redis_must_expire.unwrap_or(false),
+            redis_limit_ttl: settings.redis_limit_ttl.unwrap_or(false),
             http_certificate,
             auth_file: settings.auth_file,
             initial_admin: settings.initial_admin,
@@ -383,7 +398,8 @@ impl ServeArgs {
             ($($setting:ident)*) => { $(self.$setting = self.$setting.or(file.$setting);)* };
         }
         merge! {
-            name data_dir listen_http listen_peer listen_redis redis_must_expire advertise_http advertise_peer
+            name data_dir listen_http listen_peer listen_redis redis_must_expire redis_limit_ttl
+            advertise_http advertise_peer
             initial_peers bootstrap_until join learner peer_cert peer_key peer_ca http_cert http_key auth_file initial_admin
             insecure
             snapshot_after_entries snapshot_after_bytes election_timeout_ms keep_entries max_in_flight_proposals

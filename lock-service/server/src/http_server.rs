@@ -39,7 +39,7 @@ const MAX_UNSENT_BYTES: usize = 128 << 20;
 pub async fn run(listener: ClientListener, router: Router, stop: CancellationToken) {
     let unsent = Arc::new(Unsent::default());
     let stopping = stop.clone();
-    let serve = move |stream, activity| {
+    let serve = move |stream, activity, _| {
         let (unsent, router) = (unsent.clone(), router.clone());
         serve(stream, activity, unsent, router, stopping.clone())
     };

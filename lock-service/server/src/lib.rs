@@ -20,7 +20,6 @@
 //!   `problem`.
 //! - **The replicated lock table:** `machine`, `node_context`, `cluster_clock`, `expiry_ticker`, `applied_record`.
 //! - **What operators see:** `metrics`, `traces`, `last_hour`, `oldest_lock`, `member_reports`, `node_details`.
-#![forbid(unsafe_code)]
 
 mod applied_record;
 mod auth;
@@ -61,6 +60,7 @@ mod setup;
 #[path = "../../../tests/inputs/rows.rs"]
 mod shared_inputs;
 mod survivor;
+mod tcp_state;
 mod toml_file;
 mod traces;
 mod waiters;

@@ -10,10 +10,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use clap::Args;
 use humantime::format_rfc3339_millis;
 use lock_api::END_EARLIER;
-use lock_model::{ClusterId, Command, LockTable, NEVER_MS, Response, Token};
+use lock_model::{ClusterId, Command, LockTable, ModelVersion, NEVER_MS, Response, Token};
 use raft_core::{BackupInfo, EntryContext, StartError, StateMachine};
 
-use crate::cluster_clock::{token_floor, unix_ms};
+use crate::cluster_clock::{token_floor, token_floor_at, unix_ms};
 use crate::config::data_directory;
 use crate::file_owner::FileOwner;
 use crate::machine::LockMachine;
@@ -23,6 +23,9 @@ use crate::setting_values as values;
 
 /// Half of the highest fencing token. The default floor reaches this value in the year 2106.
 const HIGHEST_TOKEN_FLOOR: Token = Token(Token::MAX.0 / 2);
+/// If the fencing tokens of a backup are ahead of the clock for a reason that the backup does not store, the old cluster
+/// is assumed to have issued fewer than this many before the backup was dated. That is three years at 10,000 a second.
+const UNSEEN_TOKENS_MAX: u64 = 1 << 40;
 
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
@@ -44,13 +47,13 @@ pub struct RestoreArgs {
     #[arg(long, env = "PALISADE_CONFIG", value_name = "FILE", value_parser = values::path())]
     pub config: Option<PathBuf>,
 
-    /// Issue only fencing tokens above this number. It must not be lower than the default, which is 2^20 for each
-    /// second since 1970. The default is above all fencing tokens that the old cluster has issued
+    /// Issue only fencing tokens above this number. It must be at least 2^20 for each second since 1970. The default
+    /// is above all fencing tokens that the backup's cluster has issued
     #[arg(long, value_name = "TOKEN", value_parser = values::whole_number::<u64>)]
     pub token_floor: Option<u64>,
 
     /// Grant no locks for this long, in milliseconds, because locks granted after the backup may still be
-    /// held [default: the longest TTL that the backup's settings allow, or that one of its leases has]
+    /// held [default: the longest TTL that the backup's settings allow, or the longest hold or delay that it knows of]
     #[arg(long, value_name = "MS", value_parser = values::whole_number::<u64>)]
     pub hold_ms: Option<u64>,
 
@@ -80,6 +83,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         )));
     }
     let (mut hold, mut without_expiry, mut tokens) = (Duration::ZERO, 0, None);
+    let mut needed_hold = Duration::ZERO;
     let machine = LockMachine::new(NodeContext::default());
     // Changes the lock table of the backup, before it becomes the first snapshot of the new cluster.
     let prepare = |state: &mut LockMachine,
@@ -89,11 +93,14 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         check_clock(backup)?;
         let leases = state.table.leases(None);
         without_expiry = leases.filter(|lease| lease.ttl_ms == NEVER_MS).count();
+        let needed_hold_ms = state.table.needed_restore_hold_ms();
+        needed_hold = Duration::from_millis(needed_hold_ms);
+        let lead = token_lead(&state.table, backup).max(floor.0 - lowest.0);
         // End all leases, and grant no locks for a while, because their old holders may still work.
         let command = Command::Restore {
             cluster_id: ClusterId(cluster.0.to_be_bytes()),
-            token_floor: floor,
-            hold_ms: args.hold_ms.unwrap_or_else(|| longest_ttl_ms(&state.table)),
+            token_floor: Token(lowest.0.saturating_add(lead)),
+            hold_ms: args.hold_ms.unwrap_or(needed_hold_ms),
         };
         let outcome = state.apply(entry, command);
         match outcome.map_err(|error| error.to_string())?.response {
@@ -107,10 +114,15 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         }
         // Replace the access tokens, because the backup may contain some that were removed later.
         tokens = RestoredTokens::choose(&state.table, &args.keep_tokens)?;
-        let changes = tokens.iter().flat_map(|tokens| tokens.changes());
-        for (ordinal, change) in (1..).zip(changes) {
+        let can_store_lead = state.table.model_version() >= Some(ModelVersion::V8);
+        let commands = tokens
+            .iter()
+            .flat_map(|tokens| tokens.changes())
+            .map(Command::ChangeTokens)
+            .chain(can_store_lead.then_some(Command::SetTokenLead { lead }));
+        for (ordinal, command) in (1..).zip(commands) {
             let entry = EntryContext { ordinal, ..entry };
-            let outcome = state.apply(entry, Command::ChangeTokens(change));
+            let outcome = state.apply(entry, command);
             if let Response::Refused(why) = outcome.map_err(|error| error.to_string())?.response {
                 return Err(format!("the access tokens cannot be changed: {why}"));
             }
@@ -149,6 +161,24 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
             humantime::format_duration(hold)
         );
     }
+    if hold < needed_hold {
+        tracing::warn!(
+            "--hold-ms is shorter than the {} for which old locks can last: stop their holders first",
+            humantime::format_duration(needed_hold)
+        );
+    } else {
+        tracing::warn!(
+            "the backup cannot know of locks that were acquired after it, and that last longer than this wait: through \
+             a Redis port without --redis-limit-ttl, after ttl_max_ms was raised, or with a lock delay or a minimum \
+             hold. If there may be such locks, stop their holders, or restore again with a larger --hold-ms"
+        );
+    }
+    if args.token_floor.is_some() {
+        tracing::warn!(
+            "make a new backup as soon as the cluster runs: older backups do not know of --token-floor, and restoring \
+             one of them needs a --token-floor above all fencing tokens that this cluster has issued"
+        );
+    }
     if without_expiry > 0 {
         // These holders never give up their locks, so no waiting time is long enough.
         tracing::warn!(
@@ -159,11 +189,16 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
     Ok(hold)
 }
 
-/// Returns how long old holders may still believe that they hold their locks. Ignores leases that never expire.
-fn longest_ttl_ms(table: &LockTable) -> u64 {
-    let ttls = table.leases(None).map(|lease| lease.ttl_ms);
-    let longest = ttls.filter(|ttl_ms| *ttl_ms != NEVER_MS).max();
-    longest.unwrap_or(0).max(table.settings().ttl_max_ms)
+/// Returns how far the fencing tokens of the backup's cluster can be ahead of [`token_floor`].
+fn token_lead(table: &LockTable, backup: &BackupInfo) -> u64 {
+    let floor_then = token_floor_at(Duration::from_millis(backup.taken_unix_ms));
+    let seen_lead = table.token_counter().0.saturating_sub(floor_then.0);
+    if seen_lead > table.token_lead() {
+        // The model version could not store the lead, or the cluster began on a machine whose clock was ahead.
+        seen_lead + UNSEEN_TOKENS_MAX
+    } else {
+        table.token_lead()
+    }
 }
 
 /// Fails if this machine's clock is behind the backup. The floor could then be lower than old fencing tokens.
@@ -186,7 +221,7 @@ mod tests {
     use std::fs::File;
     use std::time::Instant;
 
-    use lock_model::{ModelVersion, Settings};
+    use lock_model::Settings;
 
     use super::*;
     use crate::service::tests::{PATIENCE, cluster, open_lease};

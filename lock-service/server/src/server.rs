@@ -27,7 +27,7 @@ use crate::metrics::Exposition;
 use crate::node_context::NodeContext;
 use crate::node_details::NodeDetails;
 use crate::planted_bugs;
-use crate::redis;
+use crate::redis::{self, TtlPolicy};
 use crate::routes::{Shared, router};
 use crate::service::Service;
 use crate::traces::{Exporter, SpanRecorder};
@@ -139,6 +139,7 @@ pub async fn run(
         background.spawn(service.clone().renew_waiting_leases());
         background.spawn(service.clone().report_ended_attempts());
         background.spawn(service.clone().report_lost_nodes());
+        background.spawn(service.clone().report_leftover_attempts());
         background.spawn(service.clone().watch_leader());
         let ticker = Ticker {
             node: node.clone(),
@@ -155,8 +156,17 @@ pub async fn run(
             // No idle timeout, because Redis clients keep their connections open.
             let listener = accept(socket.listen(BACKLOG)?, None);
             let (service, auth) = (service.clone(), protection.auth.clone());
-            let (must_expire, stop) = (config.redis_must_expire, stopping.clone());
-            clients.spawn(redis::run(listener, service, auth, must_expire, stop));
+            let policy = TtlPolicy {
+                must_expire: config.redis_must_expire,
+                is_limited: config.redis_limit_ttl,
+            };
+            clients.spawn(redis::run(
+                listener,
+                service,
+                auth,
+                policy,
+                stopping.clone(),
+            ));
         }
         tracing::info!(
             name = config.node.member.name,

@@ -137,8 +137,20 @@ impl Waiters {
 }
 
 impl Waiter {
-    /// Waits for the decision. Cancellation safe.
-    pub async fn decision(&mut self) -> WaitOutcome {
+    /// Waits for the decision about a request that still waited at the position `queued`. A node that lags behind can
+    /// apply an older decision first, about an earlier lease with the same id. That counts as `Missed`.
+    pub async fn decision_after(&mut self, queued: Position) -> WaitOutcome {
+        match self.decision().await {
+            WaitOutcome::Granted { position, .. } | WaitOutcome::Ended { position, .. }
+                if position < queued =>
+            {
+                WaitOutcome::Missed
+            }
+            decision => decision,
+        }
+    }
+
+    async fn decision(&mut self) -> WaitOutcome {
         let decision = &mut self.decision;
         decision.await.unwrap_or(WaitOutcome::Missed)
     }
@@ -217,6 +229,16 @@ mod tests {
         assert_eq!(position.ordinal, 4);
         let tokens: Vec<_> = granted.grants.iter().map(|grant| grant.token.0).collect();
         assert_eq!(tokens, [4, 6]);
+    }
+
+    #[tokio::test]
+    async fn decision_after_ignores_an_older_decision() {
+        let waiters = Waiters::default();
+        let (lease, request) = (LeaseId([1; 16]), RequestId::new("r").unwrap());
+        let mut waiter = waiters.register(lease, request);
+        waiters.notify(&[ended(lease, &request)]);
+        let queued = "9.0".parse().unwrap();
+        assert_eq!(waiter.decision_after(queued).await, WaitOutcome::Missed);
     }
 
     #[test]

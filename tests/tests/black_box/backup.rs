@@ -104,3 +104,55 @@ async fn restore_continues_with_higher_fencing_tokens() {
     let high = format!("--token-floor {}", (1_u64 << 52) - 1_000);
     restore(&backup, &directory, &high, 0).await;
 }
+
+/// Restores a backup as a cluster of one node, and starts it.
+async fn start_restored(backup: &Path, options: &str) -> Cluster {
+    let mut cluster = Cluster::builder(1).prepare();
+    restore(backup, &cluster.files(0).data.clone(), options, 0).await;
+    cluster.restart_all_and_wait().await;
+    cluster
+}
+
+#[tokio::test]
+async fn restore_keeps_the_lead_of_an_earlier_token_floor() {
+    let first = Cluster::builder(1).init().await;
+    let backup = back_up(&first.http(0), first.folder()).await;
+    let ahead = start_restored(
+        &backup,
+        &format!("--hold-ms 0 --token-floor {}", 1_u64 << 51),
+    )
+    .await;
+    let older = back_up(&ahead.http(0), first.folder()).await;
+    let newer = back_up(&ahead.http(0), ahead.folder()).await;
+    let mut highest = ahead.take(0, "job", 10).await.last().unwrap().token;
+    // An operator may restore the wrong backup first.
+    for backup in [&older, &newer, &older] {
+        let cluster = start_restored(backup, "--hold-ms 0").await;
+        let token = Acquire::new("next").granted(&cluster.http(0)).await.token;
+        assert!(token > highest, "{token} after {highest}");
+        highest = token;
+    }
+}
+
+#[tokio::test]
+async fn restore_waits_for_delays_and_an_earlier_restore() {
+    let held_back_minutes = async |cluster: &Cluster| {
+        let ready = cluster.http(0).get("/readyz").await.expect(200);
+        ready["held_back_ms"].as_u64().unwrap().div_ceil(600_000) * 10
+    };
+    let old = Cluster::builder(1).init().await;
+    let http = old.http(0);
+    let limits = json!({"ttl_max_ms": 600_000});
+    http.post(path::SETTINGS, &limits).await.expect(200);
+    for (field, ms, minutes) in [
+        ("minimum_hold_ms", 1_200_000, 20),
+        ("lock_delay_ms", 1_800_000, 40),
+    ] {
+        Acquire::new(field).with(field, ms).granted(&http).await;
+        let restored = start_restored(&back_up(&http, old.folder()).await, "").await;
+        assert_eq!(held_back_minutes(&restored).await, minutes, "{field}");
+    }
+    let once = start_restored(&back_up(&http, old.folder()).await, "--hold-ms 7200000").await;
+    let twice = start_restored(&back_up(&once.http(0), once.folder()).await, "").await;
+    assert_eq!(held_back_minutes(&twice).await, 120);
+}

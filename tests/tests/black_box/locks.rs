@@ -254,7 +254,7 @@ async fn renewals_with_too_many_locks_for_one_response_are_refused() {
 }
 
 /// Sends an acquire on a connection of its own and does not read the answer.
-async fn send_and_hold(cluster: &Cluster, node: usize, body: &Value) -> RawConnection {
+pub async fn send_and_hold(cluster: &Cluster, node: usize, body: &Value) -> RawConnection {
     let connection = RawConnection::open(cluster.http_address(node)).await;
     let mut connection = connection.unwrap();
     let request = post_json(path::ACQUIRE, body.to_string().as_bytes());
@@ -263,7 +263,7 @@ async fn send_and_hold(cluster: &Cluster, node: usize, body: &Value) -> RawConne
 }
 
 /// Waits until exactly `count` requests wait for the lock `job`, and returns their lease ids.
-async fn wait_until_queued(http: &Http, count: usize) -> Vec<String> {
+pub async fn wait_until_queued(http: &Http, count: usize) -> Vec<String> {
     eventually("the queue has changed", async || {
         let queue = queue(&http.lock("job").await);
         (queue.len() == count).then_some(queue)
@@ -297,7 +297,7 @@ async fn wait_without_ids_ends_with_its_connection() {
 }
 
 /// Waits until the lock has this many waiters whose clients are away.
-async fn wait_until_away(http: &Http, count: usize) {
+pub async fn wait_until_away(http: &Http, count: usize) {
     until("the clients are away", async || {
         let lock = http.lock("job").await;
         let queue = lock["queue"].as_array().unwrap();

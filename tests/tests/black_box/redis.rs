@@ -1,16 +1,18 @@
 //! Tests the Redis port with a minimal client. `scripts/test-redis-clients` tests real Redis clients.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tests::{
     Acquire, Cluster, ClusterBuilder, PATIENCE, Scrape, eventually, free_in_a_row, holder,
-    make_token, until,
+    make_token, others, until,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::backup::{back_up, restore};
 
 /// Starts three nodes with consecutive Redis ports. Returns the cluster and the first of these ports.
 async fn start(builder: ClusterBuilder) -> (Cluster, u16) {
@@ -274,4 +276,116 @@ async fn bad_input_is_rejected_while_others_are_served() {
     half.send(b"\r\n").await;
     assert_eq!(half.reply().await, "$-1");
     flooding.await.unwrap();
+}
+
+#[tokio::test]
+async fn late_command_ends_no_later_hold() {
+    let (mut cluster, port) = start(Cluster::builder(3)).await;
+    let leader = cluster.leader().await;
+    let [paused, _] = others(leader);
+    let mut client = Client::connect(port, leader).await;
+    for (late, next, is_pooled) in [
+        ("DEL job", "SET job other NX PX 600000", true),
+        ("DELIFEQ job me", "SET job me NX PX 600000", false),
+        ("PEXPIRE job 60000", "PEXPIRE job 600000", true),
+    ] {
+        let mut pooled = Client::connect(port, paused).await;
+        assert_eq!(pooled.run("SET job me NX PX 600000").await, "+OK");
+        cluster.stop(paused);
+        let mut impatient = if is_pooled {
+            pooled
+        } else {
+            Client::connect(port, paused).await
+        };
+        impatient.send(&encode(late.split(' '))).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        // For the node, this is the same as closing the connection. But the test can see when the command is over.
+        impatient.0.get_mut().shutdown().await.unwrap();
+        assert_eq!(client.run(late).await, ":1");
+        assert!(matches!(&*client.run(next).await, "+OK" | ":1"));
+        cluster.cont(paused);
+        impatient.rest().await;
+        let left: i64 = client.run("PTTL job").await[1..].parse().unwrap();
+        assert!(left > 60_000, "{late}: {left} ms are left");
+        assert_eq!(client.run("DEL job").await, ":1");
+    }
+}
+
+#[tokio::test]
+async fn del_of_an_own_lock_needs_no_open_connection() {
+    let (mut cluster, port) = start(Cluster::builder(3)).await;
+    let node = cluster.follower().await;
+    let mut client = Client::connect(port, node).await;
+    assert_eq!(client.run("SET job me NX PX 600000").await, "+OK");
+    cluster.stop(node);
+    client.send(&encode("DEL job".split(' '))).await;
+    drop(client);
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    cluster.cont(node);
+    let mut next = Client::connect(port, node).await;
+    until("it is free", async || next.run("EXISTS job").await == ":0").await;
+}
+
+#[tokio::test]
+async fn del_runs_for_a_client_that_closes_at_once() {
+    let (_cluster, port) = start(Cluster::builder(3)).await;
+    let mut holder = Client::connect(port, 0).await;
+    assert_eq!(holder.run("SET job me NX PX 600000").await, "+OK");
+    // On a busy machine, the command can be too late. It is refused then.
+    until("it is deleted", async || {
+        let mut script = Client::connect(port, 0).await;
+        script.send(&encode("DEL job".split(' '))).await;
+        script.0.get_mut().shutdown().await.unwrap();
+        script.rest().await;
+        holder.run("EXISTS job").await == ":0"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn pttl_counts_the_time_since_the_last_entry() {
+    let (_cluster, port) = start(Cluster::builder(3)).await;
+    let mut client = Client::connect(port, 0).await;
+    // A failover or a stall rightly extends a lock, so one exact answer is enough.
+    let mut too_much = Vec::new();
+    while too_much.len() < 5 {
+        assert_eq!(client.run("SET job me PX 60000").await, "+OK");
+        let set = Instant::now();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let most = 60_001 - set.elapsed().as_millis();
+        let left: u128 = client.run("PTTL job").await[1..].parse().unwrap();
+        if left <= most {
+            return;
+        }
+        too_much.push(left - most);
+    }
+    panic!("PTTL promises {too_much:?} ms too much");
+}
+
+#[tokio::test]
+async fn redis_limit_ttl_applies_the_clusters_limit() {
+    let (cluster, port) = start(Cluster::builder(3).arguments(["--redis-limit-ttl"])).await;
+    let mut client = Client::connect(port, 0).await;
+    let day = "SET job me NX PX 86400000";
+    let said = client.run(day).await;
+    assert!(said.contains("within 3600000 ms"), "{said}");
+    let raise = json!({"ttl_max_ms": 86_400_000});
+    cluster
+        .http(0)
+        .post(lock_api::path::SETTINGS, &raise)
+        .await
+        .expect(200);
+    assert_eq!(client.run(day).await, "+OK");
+}
+
+#[tokio::test]
+async fn restore_waits_for_the_longest_recent_redis_lock() {
+    let (cluster, port) = start(Cluster::builder(3)).await;
+    let mut client = Client::connect(port, 0).await;
+    assert_eq!(client.run("SET job me NX PX 86400000").await, "+OK");
+    assert_eq!(client.run("DEL job").await, ":1");
+    let backup = back_up(&cluster.http(0), cluster.folder()).await;
+    let said = restore(&backup, &cluster.folder().join("new"), "", 0).await;
+    assert!(said.contains("no lock in its first 1day,"), "{said}");
+    assert!(said.contains("without --redis-limit-ttl"), "{said}");
 }

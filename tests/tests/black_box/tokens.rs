@@ -7,13 +7,13 @@ use tests::{Acquire, Cluster, Http, queue, run_to_end, until};
 use super::backup::{back_up, restore};
 
 /// The access token of the first administrator. All other access tokens are equal to their names.
-const ADMIN: &str = "the administrator's token";
+pub const ADMIN: &str = "the administrator's token";
 
-fn add(name: &str, role: &str, prefixes: Option<&[&str]>) -> Value {
+pub fn add(name: &str, role: &str, prefixes: Option<&[&str]>) -> Value {
     json!({"name": name, "sha256": TokenHash::of(name), "role": role, "prefixes": prefixes})
 }
 
-async fn start_with_administrator(nodes: usize) -> Cluster {
+pub async fn start_with_administrator(nodes: usize) -> Cluster {
     let hash = TokenHash::of(ADMIN).to_string();
     let builder = Cluster::builder(nodes).arguments(["--initial-admin", &hash]);
     let cluster = match nodes {
@@ -28,7 +28,7 @@ async fn start_with_administrator(nodes: usize) -> Cluster {
     cluster
 }
 
-fn admin(cluster: &Cluster, node: usize) -> Http {
+pub fn admin(cluster: &Cluster, node: usize) -> Http {
     cluster.http(node).with_token(ADMIN)
 }
 

@@ -95,7 +95,16 @@ pub struct Keys<'a> {
     /// Leases that an earlier run of the same command created, but whose reply never reached the client. This run can
     /// take over their locks, so it treats these locks as free.
     repeated: &'a [LeaseId],
-    must_expire: bool,
+    limits: TtlLimits,
+    /// Whether a reply or a change depends on the remaining time of a lock.
+    pub uses_remaining_time: bool,
+}
+
+/// The TTLs that a command may set.
+#[derive(Clone, Copy, Default)]
+pub struct TtlLimits {
+    pub must_expire: bool,
+    pub max_ms: Option<u64>,
 }
 
 /// The value of an existing key, and its remaining time in milliseconds.
@@ -107,13 +116,14 @@ struct Entry {
 type CommandResult = Result<Reply, String>;
 
 impl<'a> Keys<'a> {
-    pub fn new(seen: &'a [SeenLock], repeated: &'a [LeaseId], must_expire: bool) -> Self {
+    pub fn new(seen: &'a [SeenLock], repeated: &'a [LeaseId], limits: TtlLimits) -> Self {
         Self {
             seen,
             changes: vec![None; seen.len()],
             usable: (0..seen.len()).collect(),
             repeated,
-            must_expire,
+            limits,
+            uses_remaining_time: false,
         }
     }
 
@@ -148,7 +158,7 @@ impl<'a> Keys<'a> {
                 Ok(keys.entry(at).is_some() || keys.is_unavailable(at))
             }),
             ("TTL" | "PTTL", [key]) => {
-                let entry = self.entry(self.find(key)?);
+                let entry = self.timed_entry(self.find(key)?);
                 Ok(Reply::Integer(match entry.map(|it| it.remaining_ms) {
                     None => -2,
                     Some(NEVER_MS) => -1,
@@ -250,10 +260,16 @@ impl<'a> Keys<'a> {
         let new_ms = ms_from_now(unit, time)?;
         let conditions = expire_conditions(conditions)?;
         let at = self.find(key)?;
-        let entry = self.entry(at);
+        let entry = if conditions.is_empty() {
+            self.entry(at)
+        } else {
+            self.timed_entry(at)
+        };
         let is_met = entry.is_some_and(|entry| may_expire(&conditions, entry.remaining_ms, new_ms));
         if is_met {
-            self.set_ttl(at, Some(u64::try_from(new_ms).unwrap_or(0)))?;
+            let ttl_ms = Some(u64::try_from(new_ms).unwrap_or(0));
+            self.check_expiry(ttl_ms)?;
+            self.set_ttl(at, ttl_ms)?;
         }
         Ok(Reply::Integer(i64::from(is_met)))
     }
@@ -313,6 +329,13 @@ impl<'a> Keys<'a> {
                 remaining_ms: ttl_ms.unwrap_or(NEVER_MS),
             }),
         }
+    }
+
+    /// Like [`Self::entry`], for a caller that uses the remaining time.
+    fn timed_entry(&mut self, at: usize) -> Option<Entry> {
+        let entry = self.entry(at)?;
+        self.uses_remaining_time |= self.changes[at].is_none() && entry.remaining_ms != NEVER_MS;
+        Some(entry)
     }
 
     fn value(&self, at: usize) -> Reply {
@@ -394,10 +417,18 @@ impl<'a> Keys<'a> {
     }
 
     fn check_expiry(&self, ttl_ms: Option<u64>) -> Result<(), String> {
-        if self.must_expire && ttl_ms.is_none() {
+        if self.limits.must_expire && ttl_ms.is_none() {
             let why = "this node only accepts locks that expire: set a timeout, or start the node without \
                        --redis-must-expire";
             return Err(why.to_owned());
+        }
+        if let Some(max_ms) = self.limits.max_ms
+            && ttl_ms.is_none_or(|ttl_ms| ttl_ms > max_ms)
+        {
+            return Err(format!(
+                "this node only accepts locks that expire within {max_ms} ms: set a shorter timeout, raise the \
+                 cluster's setting ttl_max_ms, or start the node without --redis-limit-ttl"
+            ));
         }
         Ok(())
     }

@@ -9,6 +9,7 @@
 //! script runs on the locks that this node has read. Its changes are committed only if these locks are still unchanged.
 
 mod commands;
+mod late_commands;
 mod operation;
 mod protocol;
 mod script;
@@ -27,8 +28,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, copy, sink};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use self::late_commands::LateCommands;
 use self::protocol::{Reply, read_command};
 use self::script_cache::ScriptCache;
+pub use self::session::TtlPolicy;
 use self::session::{Session, Shared};
 use self::unanswered::UnansweredLeases;
 use crate::auth::Auth;
@@ -53,7 +56,7 @@ pub async fn run(
     listener: ClientListener,
     service: Arc<Service>,
     auth: Arc<Auth>,
-    must_expire: bool,
+    ttl_policy: TtlPolicy,
     stop: CancellationToken,
 ) {
     let shared = Arc::new(Shared {
@@ -61,14 +64,14 @@ pub async fn run(
         auth,
         scripts: ScriptCache::default(),
         unanswered: UnansweredLeases::default(),
-        must_expire,
+        ttl_policy,
         password_ignored: Once::new(),
     });
     let stopping = stop.clone();
-    let serve = move |stream, activity| {
+    let serve = move |stream, activity, state| {
         let connection = Connection {
             stream: BufWriter::with_capacity(BUFFER_BYTES, stream),
-            session: Session::new(shared.clone(), activity),
+            session: Session::new(shared.clone(), activity, LateCommands::new(state)),
             stop: stopping.clone(),
         };
         connection.serve()
@@ -203,7 +206,13 @@ mod tests {
             idle_timeout: None,
         };
         let (auth, stop) = (Arc::new(auth), CancellationToken::new());
-        tokio::spawn(run(listener, service.clone(), auth, false, stop));
+        tokio::spawn(run(
+            listener,
+            service.clone(),
+            auth,
+            TtlPolicy::default(),
+            stop,
+        ));
         (folder, service, address)
     }
 

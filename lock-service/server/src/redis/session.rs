@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use lock_api::Outcome;
 use lock_model::{LockChange, LockName, Owner};
 
-use super::commands::{self, Keys, lock_name, only_reads, wrong_count};
+use super::commands::{self, Keys, TtlLimits, lock_name, only_reads, wrong_count};
+use super::late_commands::{self, LateCommands};
 use super::operation::Operation;
 use super::protocol::{CommandLimits, Reply, Version};
 use super::script_cache::ScriptCache;
@@ -17,7 +18,7 @@ use crate::auth::{Auth, Caller, Role};
 use crate::client_connections::Activity;
 use crate::metrics::measure_redis;
 use crate::problem::Failure;
-use crate::service::{SeenLock, Service, Taker};
+use crate::service::{Decision, SeenLock, Service, Taker};
 
 /// The Redis version that this port reports, and whose lock commands it supports. Some clients adapt to the version.
 const REDIS_VERSION: &str = "7.4.0";
@@ -35,12 +36,20 @@ const CHANNEL_COMMANDS: [&str; 4] = ["PSUBSCRIBE", "PUNSUBSCRIBE", "SUBSCRIBE", 
 
 type Answer = Result<Reply, Reply>;
 
+/// Which TTLs this node accepts from Redis clients.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TtlPolicy {
+    pub must_expire: bool,
+    /// Whether the cluster's setting `ttl_max_ms` applies.
+    pub is_limited: bool,
+}
+
 pub struct Shared {
     pub service: Arc<Service>,
     pub auth: Arc<Auth>,
     pub scripts: ScriptCache,
     pub unanswered: UnansweredLeases,
-    pub must_expire: bool,
+    pub ttl_policy: TtlPolicy,
     /// Logs only once that a client has sent a password to a node without access tokens.
     pub password_ignored: Once,
 }
@@ -56,12 +65,13 @@ pub struct Session {
     name: String,
     transaction: Transaction,
     subscriptions: Subscriptions,
+    late_commands: LateCommands,
     /// Whether the client has asked to close the connection.
     pub has_quit: bool,
 }
 
 impl Session {
-    pub fn new(shared: Arc<Shared>, activity: Arc<Activity>) -> Self {
+    pub fn new(shared: Arc<Shared>, activity: Arc<Activity>, late_commands: LateCommands) -> Self {
         Self {
             shared,
             activity,
@@ -71,6 +81,7 @@ impl Session {
             name: String::new(),
             transaction: Transaction::default(),
             subscriptions: Subscriptions::default(),
+            late_commands,
             has_quit: false,
         }
     }
@@ -110,7 +121,11 @@ impl Session {
             ("AUTH", [token] | [_, token]) => self.authenticate(token).await,
             ("HELLO", _) => self.hello(&command).await,
             ("RESET", []) => {
-                *self = Self::new(self.shared.clone(), self.activity.clone());
+                *self = Self::new(
+                    self.shared.clone(),
+                    self.activity.clone(),
+                    self.late_commands.clone(),
+                );
                 Ok(Reply::Status("RESET".to_owned()))
             }
             ("QUIT", _) => {
@@ -318,7 +333,7 @@ impl Session {
         let see = |seen: &[SeenLock]| {
             let holder = |lock: &SeenLock| lock.holder.as_ref().map(|holder| holder.seen);
             let watched = seen.iter().map(|lock| (lock.lock.clone(), holder(lock)));
-            (watched.collect::<Watched>(), vec![None; seen.len()])
+            Decision::only(watched.collect::<Watched>())
         };
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let (service, taker) = (&self.shared.service, self.taker(caller));
@@ -327,7 +342,7 @@ impl Session {
     }
 
     async fn execute_queued(
-        &self,
+        &mut self,
         caller: &Caller,
         watched: &Watched,
         queued: Vec<Queued>,
@@ -383,7 +398,7 @@ impl Session {
 
     /// Runs operations and commits their changes together. Returns their replies; `None` if a watched lock has changed.
     async fn commit(
-        &self,
+        &mut self,
         caller: &Caller,
         watched: &Watched,
         operations: &[Operation],
@@ -394,30 +409,50 @@ impl Session {
         }
         names.sort_unstable();
         names.dedup();
+        let (service, policy) = (&self.shared.service, self.shared.ttl_policy);
+        let limits = TtlLimits {
+            must_expire: policy.must_expire,
+            max_ms: policy
+                .is_limited
+                .then(|| service.read(|table| table.settings().ttl_max_ms)),
+        };
         let attempt = self.shared.unanswered.begin((caller.name(), operations));
+        // The answer has the replies, and the locks that are acquired or get a new TTL.
         let decide = |seen: &[SeenLock]| {
             if !are_unchanged(watched, seen) {
-                return (None, vec![None; seen.len()]);
+                return Decision::only(Ok((None, Vec::new())));
             }
             let repeated = attempt.take_unanswered_leases();
-            let mut keys = Keys::new(seen, &repeated, self.shared.must_expire);
+            let mut keys = Keys::new(seen, &repeated, limits);
             let mut steps = 0;
             let run = |operation: &Operation| operation.run(&mut keys, &mut steps);
             let replies: Vec<Reply> = operations.iter().map(run).collect();
-            let changes = keys.changes;
-            for change in changes.iter().flatten() {
-                if let LockChange::Grant { lease, .. } = change {
+            if self.late_commands.is_too_late(seen, &keys.changes) {
+                return Decision::only(Err(Reply::error(late_commands::ERROR)));
+            }
+            let mut kept = Vec::new();
+            for (lock, change) in seen.iter().zip(&keys.changes) {
+                if let Some(LockChange::Grant { lease, .. }) = change {
                     attempt.add_lease(*lease);
                 }
+                if let Some(LockChange::Grant { .. } | LockChange::SetTtl { .. }) = change {
+                    kept.push(lock.lock.clone());
+                }
             }
-            (Some(replies), changes)
+            Decision {
+                answer: Ok((Some(replies), kept)),
+                changes: keys.changes,
+                uses_remaining_time: keys.uses_remaining_time,
+            }
         };
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
-        let (service, taker) = (&self.shared.service, self.taker(caller));
-        let replies = service
+        let (deadline, taker) = (Instant::now() + CHANGE_TIMEOUT, self.taker(caller));
+        let (replies, kept) = service
             .change_locks(&names, &taker, deadline, decide)
-            .await?;
+            .await??;
         attempt.mark_answered();
+        if !kept.is_empty() {
+            self.late_commands.remember(service.see_locks(&kept));
+        }
         Ok(replies)
     }
 

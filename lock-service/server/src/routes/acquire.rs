@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use lock_api::{
     AcquireRequest, BlockReason, CancelRequest, CancelResponse, CancelResult, ErrorCode,
-    GrantedResponse, LeaseSecret, LockName, MAX_BATCH, MAX_HTTP_WAIT_MS, Mode, ReleaseRequest,
-    ReleaseResponse, ReleasedToken, UpdateRequest, UpdateResponse,
+    GrantedResponse, LockName, MAX_BATCH, MAX_HTTP_WAIT_MS, Mode, ReleaseRequest, ReleaseResponse,
+    ReleasedToken, UpdateRequest, UpdateResponse,
 };
 use lock_model::{Cancelled, Command, Response};
 use tracing::Span;
@@ -16,7 +16,7 @@ use super::locks::obstacle_to;
 use crate::auth::{Caller, Role};
 use crate::json::Json;
 use crate::problem::{Failure, blocked, invalid_field};
-use crate::service::{Service, cancel_command, unexpected};
+use crate::service::{Denial, Service, cancel_command, unexpected};
 
 pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
     let (app, caller, options, request) = (call.app, call.caller, call.options, call.request);
@@ -37,32 +37,28 @@ pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
     };
     let wait_until = deadline.min(Instant::now() + max_wait);
     let service = app.service()?;
-    let principal = caller.principal();
-    let lease = request.lease.as_ref().map(LeaseSecret::id);
-    let ids = lease.zip(request.request_id);
-    let can_wait = request.wait_ms > 0;
-    let (by, locks) = (principal.clone(), targets.clone());
-    let acquired = service.acquire(by, request, locks, options.timeout, wait_until);
-    // While the request waits, its access token may become invalid or lose a role.
-    let denied = app
-        .auth
-        .first_error(|| check_lock_role(&app.recheck(&caller)?, &targets));
-    let granted = tokio::select! {
-        biased;
-        denied = denied, if can_wait => {
-            // A request without ids from the client cancels itself when it is dropped. If the access token was
-            // replaced, the request keeps its place in the queue until the client repeats it with the new access token.
-            if let Some((lease, request_id)) = ids
-                && !app.auth.has_token(&caller, |new| check_lock_role(new, &targets).is_ok())
-            {
-                service.cancel_abandoned(cancel_command(principal, lease, request_id));
-            }
-            return Err(denied);
-        }
-        acquired = acquired => {
-            acquired.map_err(|failure| add_obstacle(failure, service, &targets, &caller))?
+    // While the request waits, its access token may become invalid or lose a role. If the access token was replaced, the
+    // request keeps its place in the queue until the client repeats it with the new access token.
+    let denial = async {
+        let check = || check_lock_role(&app.recheck(&caller)?, &targets);
+        let is_allowed = |new: &Caller| check_lock_role(new, &targets).is_ok();
+        Denial {
+            failure: app.auth.first_error(check).await,
+            has_other_token: app.auth.has_token(&caller, is_allowed),
         }
     };
+    let (principal, locks) = (caller.principal(), targets.clone());
+    let granted = service
+        .acquire(
+            principal,
+            request,
+            locks,
+            options.timeout,
+            wait_until,
+            denial,
+        )
+        .await
+        .map_err(|failure| add_obstacle(failure, service, &targets, &caller))?;
     Ok(Json::at(granted.position, &granted))
 }
 

@@ -8,15 +8,15 @@ use lock_api::{
     Principal, Problem, QueuePlace, RequestId, ResponseBody,
 };
 use lock_model::{
-    Acquire, BodyHash, Command, Granted, LockRequest, Refusal, Response, WAIT_WITHOUT_CLIENT_MS,
-    WaitEnd,
+    Acquire, BodyHash, Command, Granted, LockRequest, LockTable, ModelVersion, NodeNumber, Refusal,
+    Response, WAIT_WITHOUT_CLIENT_MS, WaitEnd,
 };
 use sha2::{Digest, Sha256};
 use tokio::time::{MissedTickBehavior, interval, sleep_until};
 use tracing::{Instrument, info_span};
 
-use super::attempts::OpenAttempt;
 use super::leader_loss::must_wait_elsewhere;
+use super::open_attempt::{Ending, OpenAttempt};
 use super::{Service, ttl_warning, unexpected};
 use crate::bodies;
 use crate::problem::{Failure, refused, unavailable};
@@ -25,21 +25,30 @@ use crate::waiters::WaitOutcome;
 /// How often the leases of waiting requests are renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WAIT_WITHOUT_CLIENT_MS / 3);
 const RENEWALS_PER_COMMAND: usize = 1_000;
-/// How long this node tries to cancel the request of a client that has disconnected.
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long this node tries to cancel a waiting request when the node stops.
-const CANCEL_AT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long this node tries to withdraw a waiting request when the node stops.
+const WITHDRAW_AT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The answer to a request that is not refused.
+/// Why a request may no longer wait: its access token has become invalid, or has lost a role.
+pub struct Denial {
+    pub failure: Failure,
+    /// Whether the client has another access token, with which it can repeat the request.
+    pub has_other_token: bool,
+}
+
+/// How the wait for an answer has ended, if the request was not refused.
 enum Answer {
     Granted(Granted, Position),
+    /// The request has waited, and has not got its locks.
+    Ended(Refusal, Position),
     /// The request is still in the queue, which it joined at this position.
     StillWaiting(Position),
+    /// The request was in the queue when this node lost its leader.
+    NoLeader,
 }
 
 impl Service {
     /// Acquires `locks` for `principal`. If the request still waits at `wait_until`, the call fails with
-    /// `still_waiting`. Each proposal may take up to `propose_timeout`.
+    /// `still_waiting`. Each proposal may take up to `propose_timeout`. If `denial` completes, the request stops waiting.
     pub async fn acquire(
         self: &Arc<Self>,
         principal: Option<Principal>,
@@ -47,42 +56,74 @@ impl Service {
         locks: Vec<(LockName, Mode)>,
         propose_timeout: Duration,
         wait_until: Instant,
+        denial: impl Future<Output = Denial>,
     ) -> Result<GrantedResponse, Failure> {
         let ids = Ids::from_request(&request)?;
-        // Only the side that chose the ids, the client or this node, can repeat or cancel the request.
-        let client_chose_ids = request.lease.is_some() && request.request_id.is_some();
-        let cancel = (!client_chose_ids)
-            .then(|| cancel_command(principal.clone(), ids.lease_id, ids.request_id));
         let can_wait = request.wait_ms > 0;
-        let command = Arc::new(acquire_command(principal, request, locks, &ids)?);
-        let mut on_disconnect = CancelOnDrop {
-            service: self,
-            cancel,
+        let is_version_8 = self.read(LockTable::model_version) >= Some(ModelVersion::V8);
+        let ending = match (&request.lease, request.request_id) {
+            (Some(_), Some(_)) => Ending::AwaitRepeat,
+            _ if is_version_8 => Ending::Withdraw,
+            (None, _) => {
+                let cancel = cancel_command(principal.clone(), ids.lease_id, ids.request_id);
+                Ending::Cancel(Box::new(cancel))
+            }
+            (Some(_), None) => Ending::AwaitRepeat,
         };
-        let answer = self.propose_and_wait(&command, &ids, can_wait, propose_timeout, wait_until);
-        let answer = answer.await;
-        let cancel = on_disconnect.cancel.take();
+        let node = (can_wait && is_version_8).then(|| NodeNumber(self.node.id().0));
+        let command = Arc::new(acquire_command(principal, node, request, locks, &ids)?);
+        let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, ending);
+        let answer = tokio::select! {
+            biased;
+            denial = denial, if can_wait => {
+                if is_version_8 && !denial.has_other_token {
+                    attempt.ending = Ending::Withdraw;
+                }
+                return Err(denial.failure);
+            }
+            answer = self.propose_and_wait(&mut attempt, &command, &ids, propose_timeout, wait_until) => answer,
+        };
         let failure = match answer {
-            Ok(Answer::Granted(granted, position)) => return Ok(ids.response(&granted, position)),
-            Ok(Answer::StillWaiting(queued_position)) => match cancel {
-                Some(cancel) if self.stopping.is_cancelled() => self.cancel_at_stop(&cancel).await,
-                _ => self.still_waiting(&command, queued_position),
-            },
-            Err(failure) => failure,
+            Ok(Answer::Granted(granted, position)) => {
+                attempt.finish();
+                return Ok(ids.response(&granted, position));
+            }
+            Ok(Answer::Ended(refusal, position)) => {
+                attempt.finish();
+                refused(&refusal, position)
+            }
+            Ok(Answer::StillWaiting(_))
+                if self.stopping.is_cancelled() && attempt.ending != Ending::AwaitRepeat =>
+            {
+                return Err(withdraw_at_stop(attempt, &ids).await);
+            }
+            Ok(Answer::StillWaiting(queued_position)) => {
+                attempt.expect_return();
+                self.still_waiting(&command, queued_position)
+            }
+            Ok(Answer::NoLeader) => {
+                attempt.expect_return();
+                must_wait_elsewhere()
+            }
+            Err(failure) => {
+                // If the outcome is unknown, the answer has the ids.
+                attempt.ending = Ending::AwaitRepeat;
+                failure
+            }
         };
         Err(ids.add_to(failure))
     }
 
     async fn propose_and_wait(
-        self: &Arc<Self>,
+        &self,
+        attempt: &mut OpenAttempt,
         command: &Arc<Command>,
         ids: &Ids,
-        can_wait: bool,
         propose_timeout: Duration,
         wait_until: Instant,
     ) -> Result<Answer, Failure> {
+        let can_wait = command.acquire().is_some_and(|acquire| acquire.wait_ms > 0);
         let mut was_queued = false;
-        let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id);
         loop {
             // Register before the proposal, so that no grant is missed.
             let waiter = can_wait.then(|| self.waiters.register(ids.lease_id, ids.request_id));
@@ -99,48 +140,38 @@ impl Service {
             })?;
             let (mut waiter, queued_position) = match (outcome.response, waiter) {
                 (Response::Granted(granted), _) => {
-                    attempt.finish();
                     return Ok(Answer::Granted(granted, outcome.position));
                 }
                 (Response::Queued(queued), Some(waiter)) => (waiter, queued.queued_position),
                 (other, _) => return Err(unexpected(&other)),
             };
             // The request is in the queue. Wait until the lock table decides it, this node stops or loses its leader,
-            // or `wait_until` is reached.
+            // or `wait_until` is reached. Without a decision, the client should repeat the request.
             let mut leader_losses = self.leader_losses.subscribe();
             let decision = async {
                 tokio::select! {
                     biased;
-                    decision = waiter.decision() => Ok(Some(decision)),
-                    () = self.stopping.cancelled() => Ok(None),
-                    _ = leader_losses.changed() => Err(must_wait_elsewhere()),
-                    () = sleep_until(wait_until.into()) => Ok(None),
+                    decision = waiter.decision_after(outcome.position) => Ok(decision),
+                    () = self.stopping.cancelled() => Err(Answer::StillWaiting(queued_position)),
+                    _ = leader_losses.changed() => Err(Answer::NoLeader),
+                    () = sleep_until(wait_until.into()) => Err(Answer::StillWaiting(queued_position)),
                 }
             };
-            let decision = decision.instrument(info_span!("wait for lock")).await;
-            // There is no decision yet. The client should repeat the request, and then keeps its place in the queue.
-            let Ok(Some(decision)) = decision else {
-                if !self.stopping.is_cancelled() {
-                    attempt.expect_return();
-                }
-                return decision.map(|_| Answer::StillWaiting(queued_position));
-            };
-            match decision {
-                WaitOutcome::Granted { granted, position } => {
-                    attempt.finish();
+            match decision.instrument(info_span!("wait for lock")).await {
+                Err(undecided) => return Ok(undecided),
+                Ok(WaitOutcome::Granted { granted, position }) => {
                     return Ok(Answer::Granted(granted, position));
                 }
-                WaitOutcome::Ended { reason, position } => {
-                    attempt.finish();
+                Ok(WaitOutcome::Ended { reason, position }) => {
                     let refusal = match reason {
                         WaitEnd::TimedOut => Refusal::WaitTimedOut,
                         WaitEnd::Cancelled => Refusal::Cancelled,
                         WaitEnd::LeaseEnded { how } => Refusal::LeaseEnded { how },
                     };
-                    return Err(refused(&refusal, position));
+                    return Ok(Answer::Ended(refusal, position));
                 }
                 // This node has missed the decision. Propose the request again, and the lock table repeats its answer.
-                WaitOutcome::Missed => was_queued = true,
+                Ok(WaitOutcome::Missed) => was_queued = true,
             }
         }
     }
@@ -166,12 +197,7 @@ impl Service {
     }
 
     fn still_waiting(&self, command: &Command, queued_position: Position) -> Failure {
-        let locks = match command {
-            Command::Acquire(acquire) | Command::AcquireFor { acquire, .. } => {
-                acquire.locks.as_slice()
-            }
-            _ => &[],
-        };
+        let locks = command.acquire().map_or(&[][..], |acquire| &acquire.locks);
         let (queue, position) = self.read(|table| {
             let places = locks.iter().map(|request| {
                 let place = table.place_in_queue(&request.lock, queued_position);
@@ -194,30 +220,25 @@ impl Service {
         }
         .into()
     }
+}
 
-    /// Cancels a request that its client cannot repeat on another node. Returns the error for that client.
-    async fn cancel_at_stop(&self, cancel: &Command) -> Failure {
-        let deadline = Instant::now() + CANCEL_AT_STOP_TIMEOUT;
-        match self.propose(cancel, deadline).await {
-            Ok(_) => unavailable(
-                ErrorCode::NoLeader,
-                "this node is stopping, so the request has left the queue. Send it to another node",
-            ),
-            Err(_) => raft_core::ProposeError::Unknown.into(),
-        }
+/// Withdraws a request that its client cannot repeat on another node. Returns the error for that client.
+async fn withdraw_at_stop(attempt: OpenAttempt, ids: &Ids) -> Failure {
+    let is_cancelled = matches!(attempt.ending, Ending::Cancel(_));
+    if attempt
+        .withdraw(Instant::now() + WITHDRAW_AT_STOP_TIMEOUT)
+        .await
+    {
+        let detail =
+            "this node is stopping, so the request has left the queue. Send it to another node";
+        return ids.add_to(unavailable(ErrorCode::NoLeader, detail));
     }
-
-    pub fn cancel_abandoned(self: &Arc<Self>, cancel: Command) {
-        let service = self.clone();
-        tokio::spawn(async move {
-            let deadline = Instant::now() + CANCEL_TIMEOUT;
-            if let Err(error) = service.node.propose(&cancel, deadline).await {
-                tracing::info!(
-                    %error,
-                    "cannot cancel the request of a disconnected client; its lease will expire"
-                );
-            }
-        });
+    let unknown = raft_core::ProposeError::Unknown.into();
+    // A cancel that is still on its way would release what a repeat gets. So the client must not learn the ids.
+    if is_cancelled {
+        unknown
+    } else {
+        ids.add_to(unknown)
     }
 }
 
@@ -235,6 +256,7 @@ pub fn cancel_command(principal: Option<Principal>, lease: LeaseId, request: Req
 
 fn acquire_command(
     principal: Option<Principal>,
+    node: Option<NodeNumber>,
     request: AcquireRequest,
     locks: Vec<(LockName, Mode)>,
     ids: &Ids,
@@ -254,8 +276,14 @@ fn acquire_command(
         value: request.value,
         lock_delay_ms: request.lock_delay_ms.unwrap_or(0),
     };
-    Ok(match (&principal, minimum_hold_ms) {
-        (None, 0) => Command::Acquire(acquire),
+    Ok(match (node, &principal, minimum_hold_ms) {
+        (Some(node), ..) => Command::AcquireAt {
+            node,
+            acquire,
+            principal,
+            minimum_hold_ms,
+        },
+        (None, None, 0) => Command::Acquire(acquire),
         _ => Command::AcquireFor {
             acquire,
             principal,
@@ -347,20 +375,6 @@ impl Ids {
             position,
             queued_position: granted.queued_position,
             warning: ttl_warning(granted.ttl_ms),
-        }
-    }
-}
-
-/// Cancels a request if its client disconnects before the answer.
-struct CancelOnDrop<'a> {
-    service: &'a Arc<Service>,
-    cancel: Option<Command>,
-}
-
-impl Drop for CancelOnDrop<'_> {
-    fn drop(&mut self) {
-        if let Some(cancel) = self.cancel.take() {
-            self.service.cancel_abandoned(cancel);
         }
     }
 }

@@ -8,6 +8,8 @@ use lock_model::{
     Command, ComparedLock, LeaseId, LockChange, LockName, LockTable, Mode, Origin, Owner,
     Principal, Refusal, Response, SeenHolder,
 };
+use raft_core::ReadError;
+use tokio::time::timeout_at;
 
 use super::{Service, unexpected};
 use crate::problem::{Failure, refused};
@@ -27,7 +29,7 @@ pub struct Holder {
     pub lease: LeaseId,
     pub seen: SeenHolder,
     pub value: Option<LockValue>,
-    /// Milliseconds until the holder's lease expires; `NEVER_MS` if the lease never expires.
+    /// Milliseconds from the last applied entry until the holder's lease expires; `NEVER_MS` if it never expires.
     pub remaining_ms: u64,
     /// Whether a client needs the lease secret to change this lock.
     pub has_secret: bool,
@@ -38,6 +40,26 @@ pub struct Holder {
 pub struct Taker {
     pub owner: Owner,
     pub principal: Option<Principal>,
+}
+
+/// What the caller of [`Service::change_locks`] makes of the locks that it was shown.
+pub struct Decision<T> {
+    pub answer: T,
+    /// One for each lock.
+    pub changes: Vec<Option<LockChange>>,
+    /// Whether the decision depends on [`Holder::remaining_ms`].
+    pub uses_remaining_time: bool,
+}
+
+impl<T> Decision<T> {
+    /// A decision that changes nothing.
+    pub fn only(answer: T) -> Self {
+        Self {
+            answer,
+            changes: Vec::new(),
+            uses_remaining_time: false,
+        }
+    }
 }
 
 impl SeenLock {
@@ -68,6 +90,31 @@ impl SeenLock {
 }
 
 impl Service {
+    /// Reads locks from this node's state, which can be stale.
+    pub fn see_locks(&self, names: &[LockName]) -> Vec<SeenLock> {
+        self.read(|table| {
+            names
+                .iter()
+                .map(|name| SeenLock::read(table, name))
+                .collect()
+        })
+    }
+
+    /// Waits until this node has applied an entry that was stamped after this call began. Calls that wait together share
+    /// one entry.
+    async fn advance_clock(&self, deadline: Instant) -> Result<(), ReadError> {
+        let called_at = Instant::now();
+        let locked = timeout_at(deadline.into(), self.ticked_at.lock()).await;
+        let mut ticked_at = locked.map_err(|_| ReadError::NoLeader)?;
+        if *ticked_at <= Some(called_at) {
+            let began = Instant::now();
+            let ticked = self.node.propose(&Command::Tick, deadline).await;
+            ticked.map_err(|_| ReadError::NoLeader)?;
+            *ticked_at = Some(began);
+        }
+        Ok(())
+    }
+
     /// Calls `decide` with the locks in `names`, and makes the changes that `decide` returns, one for each lock. If
     /// another client changes a lock first, `decide` is called again. The answer is linearizable.
     pub async fn change_locks<T>(
@@ -75,18 +122,24 @@ impl Service {
         names: &[LockName],
         taker: &Taker,
         deadline: Instant,
-        decide: impl Fn(&[SeenLock]) -> (T, Vec<Option<LockChange>>),
+        decide: impl Fn(&[SeenLock]) -> Decision<T>,
     ) -> Result<T, Failure> {
         // This node's state can be stale. If `decide` changes a lock based on a stale state, the lock table refuses the
         // change. If `decide` changes nothing, a linearizable read must confirm the state.
-        let mut is_fresh = false;
+        let (mut is_fresh, mut is_clock_fresh) = (false, false);
         loop {
-            let see = |table: &LockTable| {
-                let seen = names.iter().map(|name| SeenLock::read(table, name));
-                seen.collect::<Vec<SeenLock>>()
-            };
-            let locks = self.read(see);
-            let (answer, changes) = decide(&locks);
+            let locks = self.see_locks(names);
+            let Decision {
+                answer,
+                changes,
+                uses_remaining_time,
+            } = decide(&locks);
+            if uses_remaining_time && !is_clock_fresh {
+                // The last entry can be 400 ms old, and a client would count with this much too much time.
+                self.advance_clock(deadline).await?;
+                (is_fresh, is_clock_fresh) = (true, true);
+                continue;
+            }
             if changes.iter().all(Option::is_none) {
                 if is_fresh {
                     return Ok(answer);

@@ -1,67 +1,101 @@
-//! Tells the lock table to skip requests whose clients waited on a lost node: a node that no longer answers the leader.
-//! Only the lost node knows whether these clients still wait.
+//! Finds attempts whose end nobody will report, so that the lock table skips their requests. The report `Lost` never
+//! releases a lock, and a node at which the client still waits proposes the request again.
 //!
-//! The lock table does not record on which node a client waits. So the leader reports all attempts except its own. The
-//! nodes that still run then propose their requests again, and these requests keep their places in the queues.
+//! - The leader reports the attempts at a lost node: a node that no longer answers, or is no longer a member.
+//! - Each node reports its own attempts that have no HTTP request. They are left over from a restart, or from a
+//!   proposal whose outcome was unknown.
+//!
+//! Before model version 8, the lock table does not record the node of an attempt. If a member is lost, the leader then
+//! reports all attempts except its own, and their requests can be overtaken until they are proposed again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_model::{Attempt, AttemptState};
+use lock_model::{Attempt, AttemptState, NodeNumber, Position};
 use raft_core::NodeId;
 use tokio::time::sleep;
 
 use super::Service;
-use super::attempts::ATTEMPTS_PER_COMMAND;
+use super::attempts::{ATTEMPTS_PER_COMMAND, TIME_TO_RETURN};
 
 /// A member is silent when the leader has not heard from it for a second. After this further time, the member is lost.
 const LOST_AFTER: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause between two reports. Other nodes propose their requests again after each report, and the pause leaves room
-/// for other proposals.
+/// How often all attempts are visited. An attempt that two searches find without its HTTP request is lost, so this must
+/// be longer than a client has to repeat its request.
+const SEARCH_INTERVAL: Duration = TIME_TO_RETURN.saturating_mul(2);
+/// The pause between two reports, which leaves room for other proposals.
 const REPORT_PAUSE: Duration = Duration::from_millis(100);
 
-struct SilentMember {
-    since: Instant,
-    is_reported: bool,
-}
-
 impl Service {
-    /// Reports the attempts on lost members while this node leads. Never returns.
+    /// Reports the attempts at lost nodes while this node leads. Never returns.
     pub async fn report_lost_nodes(self: Arc<Self>) {
-        let mut silent: BTreeMap<NodeId, SilentMember> = BTreeMap::new();
+        let mut silent_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
+        let (mut lost_before, mut searched_at) = (BTreeSet::new(), Instant::now());
         loop {
             sleep(CHECK_INTERVAL).await;
-            // Only the leader knows which members are silent. On other nodes, this list is empty.
-            let members = self.node.status().members.into_iter();
-            let unheard = members.filter(|member| member.heard == Some(false));
-            let unheard: Vec<NodeId> = unheard.map(|member| member.node).collect();
-            silent.retain(|member, _| unheard.contains(member));
-            for member in unheard {
-                silent.entry(member).or_insert_with(|| SilentMember {
-                    since: Instant::now(),
-                    is_reported: false,
-                });
+            // Only the leader knows which members are silent.
+            let members = self.node.status().members;
+            silent_since = members
+                .iter()
+                .filter(|member| member.heard == Some(false))
+                .map(|member| {
+                    let since = silent_since.get(&member.node).copied();
+                    (member.node, since.unwrap_or_else(Instant::now))
+                })
+                .collect();
+            let lost: BTreeSet<NodeId> = silent_since
+                .iter()
+                .filter(|(_, since)| since.elapsed() >= LOST_AFTER)
+                .map(|(member, _)| *member)
+                .collect();
+            let has_new_loss = !lost.is_subset(&lost_before);
+            if self.node.is_leader() && (has_new_loss || searched_at.elapsed() >= SEARCH_INTERVAL) {
+                // Copy the table before reading the members. Then a node that has just joined does not look removed.
+                let table = self.table();
+                let members = self.node.membership().members;
+                let is_lost = |node: NodeId| lost.contains(&node) || !members.contains_key(&node);
+                let attempts: Vec<Attempt> = table
+                    .waiting_attempts()
+                    .filter(|(attempt, node)| match node {
+                        Some(node) => is_lost(NodeId(node.0)),
+                        None => {
+                            has_new_loss && !self.waiters.contains(attempt.lease, attempt.request)
+                        }
+                    })
+                    .map(|(attempt, _)| attempt)
+                    .collect();
+                drop(table);
+                self.report_lost(&attempts).await;
+                searched_at = Instant::now();
             }
-            let mut has_lost_member = false;
-            for member in silent.values_mut() {
-                if !member.is_reported && member.since.elapsed() >= LOST_AFTER {
-                    member.is_reported = true;
-                    has_lost_member = true;
-                }
-            }
-            if has_lost_member {
-                self.report_attempts_on_other_nodes().await;
-            }
+            lost_before = lost;
         }
     }
 
-    async fn report_attempts_on_other_nodes(&self) {
-        let table = self.table();
-        let is_elsewhere = |it: &Attempt| !self.waiters.contains(it.lease, it.request);
-        let attempts: Vec<Attempt> = table.waiting_attempts().filter(is_elsewhere).collect();
-        drop(table);
+    /// Reports this node's attempts that have no HTTP request. Never returns.
+    pub async fn report_leftover_attempts(self: Arc<Self>) {
+        let this_node = Some(NodeNumber(self.node.id().0));
+        let mut found_before: BTreeSet<Position> = BTreeSet::new();
+        loop {
+            let mut found: Vec<Attempt> = self
+                .table()
+                .waiting_attempts()
+                .filter(|(it, node)| {
+                    *node == this_node && !self.waiters.contains(it.lease, it.request)
+                })
+                .map(|(attempt, _)| attempt)
+                .collect();
+            let positions = found.iter().map(|attempt| attempt.position).collect();
+            found.retain(|attempt| found_before.contains(&attempt.position));
+            self.report_lost(&found).await;
+            found_before = positions;
+            sleep(SEARCH_INTERVAL).await;
+        }
+    }
+
+    async fn report_lost(&self, attempts: &[Attempt]) {
         for attempts in attempts.chunks(ATTEMPTS_PER_COMMAND) {
             self.report_attempts(attempts, AttemptState::Lost).await;
             sleep(REPORT_PAUSE).await;

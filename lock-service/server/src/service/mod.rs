@@ -9,7 +9,8 @@ mod acquire;
 mod attempts;
 mod compare;
 mod leader_loss;
-mod lost_nodes;
+mod lost_attempts;
+mod open_attempt;
 mod renew;
 
 use std::sync::Arc;
@@ -23,11 +24,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
-pub use self::acquire::cancel_command;
+pub use self::acquire::{Denial, cancel_command};
 use self::attempts::EndedAttempts;
 #[cfg(test)]
 pub use self::compare::Holder;
-pub use self::compare::{SeenLock, Taker};
+pub use self::compare::{Decision, SeenLock, Taker};
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::machine::LockMachine;
@@ -56,6 +57,8 @@ pub struct Service {
     pub events: EventBroadcaster,
     /// The time at which the last successful linearizable read began.
     confirmed_at: Mutex<Option<Instant>>,
+    /// The time at which the last tick for [`Service::change_locks`] was proposed. Locked while a tick is in flight.
+    ticked_at: tokio::sync::Mutex<Option<Instant>>,
     pub backups: Arc<Semaphore>,
     stopping: CancellationToken,
     leader_losses: watch::Sender<()>,
@@ -64,7 +67,7 @@ pub struct Service {
 impl Service {
     /// Creates the service. When `stopping` is cancelled, requests stop waiting for locks on this node. A request keeps
     /// its place in the queue if its client chose `lease` and `request_id`, because that client can repeat it on
-    /// another node. All other waiting requests are cancelled, because only this node knows their ids.
+    /// another node. All other waiting requests are withdrawn, because only this node knows their ids.
     pub fn new(
         node: Arc<Node<LockMachine>>,
         waiters: Waiters,
@@ -77,6 +80,7 @@ impl Service {
             ended_attempts: EndedAttempts::default(),
             events,
             confirmed_at: Mutex::new(None),
+            ticked_at: tokio::sync::Mutex::new(None),
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             stopping,
             leader_losses: watch::Sender::new(()),

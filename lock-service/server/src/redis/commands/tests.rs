@@ -39,7 +39,7 @@ fn run(locks: &str, commands: &str) -> (String, String) {
 /// Like [`run`], but earlier runs created the `repeated` leases, and their replies never reached the client.
 fn run_again(locks: &str, repeated: &[LeaseId], commands: &str) -> (String, String) {
     let seen: Vec<_> = locks.split(' ').map(lock).collect();
-    let mut keys = Keys::new(&seen, repeated, false);
+    let mut keys = Keys::new(&seen, repeated, TtlLimits::default());
     let mut reply = Vec::new();
     for command in commands.split("; ") {
         let words: Vec<Vec<u8>> = command.split(' ').map(Vec::from).collect();
@@ -184,7 +184,11 @@ fn encode_accepts_any_bytes() {
 #[test]
 fn must_expire_rejects_locks_without_a_timeout() {
     let seen = [lock("a")];
-    let mut keys = Keys::new(&seen, &[], true);
+    let limits = TtlLimits {
+        must_expire: true,
+        max_ms: None,
+    };
+    let mut keys = Keys::new(&seen, &[], limits);
     let mut run = |name, words: &str| {
         let words: Vec<_> = words.split(' ').map(|it| it.as_bytes().to_vec()).collect();
         keys.run(name, &words)
@@ -234,7 +238,7 @@ fn run_gives_a_repeated_command_its_unanswered_lock() {
 #[test]
 fn run_with_changes_nothing_after_an_error() {
     let seen = [lock("a=v"), lock("b=v")];
-    let mut keys = Keys::new(&seen, &[], false);
+    let mut keys = Keys::new(&seen, &[], TtlLimits::default());
     let key = |name: &str| name.as_bytes().to_vec();
     let reply = keys.run_with(&[key("a")], |keys| keys.run("DEL", &[key("a")]));
     assert_eq!(reply, Reply::Integer(1));
@@ -244,4 +248,30 @@ fn run_with_changes_nothing_after_an_error() {
     });
     assert!(matches!(&reply, Reply::Error(error) if error.contains("not in its KEYS")));
     assert_eq!(keys.changes, [Some(LockChange::Release), None]);
+}
+
+#[test]
+fn run_rejects_ttls_above_the_limit() {
+    let limits = TtlLimits {
+        must_expire: false,
+        max_ms: Some(5_000),
+    };
+    for (held, command, is_accepted) in [
+        ("a", "SET a v NX PX 5000", true),
+        ("a", "SET a v NX PX 5001", false),
+        ("a", "SETNX a v", false),
+        ("a", "SETEX a 6 v", false),
+        ("a=v", "PEXPIRE a 5000", true),
+        ("a=v", "EXPIRE a 6", false),
+        ("a=v", "PERSIST a", false),
+        ("a=v:ever", "DEL a", true),
+    ] {
+        let seen = [lock(held)];
+        let mut keys = Keys::new(&seen, &[], limits);
+        let (name, words) = command.split_once(' ').unwrap();
+        let reply = keys.run(name, &words.split(' ').map(Vec::from).collect_vec());
+        let is_rejected = matches!(&reply, Reply::Error(why) if why.contains("within 5000 ms"));
+        assert_eq!(is_rejected, !is_accepted, "{command}: {reply:?}");
+        assert_eq!(keys.changes[0].is_some(), is_accepted, "{command}");
+    }
 }
