@@ -30,12 +30,20 @@ pub(crate) async fn force_release(
     {
         return end_waiter(client, &view, waiter, now, yes, output).await;
     }
+    let not_acquired = |message| Failure::new(exit::NOT_ACQUIRED, message);
     if let (true, [], Some(delay)) = (now, view.holders.as_slice(), &view.delay)
         && delay.reason != BlockReason::Restored
     {
+        if let Some(token) = arguments.token {
+            // A delay does not say whose it is, so it may protect a later holder than the one that the user means.
+            return Err(not_acquired(format!(
+                "{} Nothing was changed, because that holder may not be the one with fencing token {token}. To free \
+                 the lock anyway, omit --token",
+                describe_delay(&view, delay)
+            )));
+        }
         return end_delay(client, &view, delay, yes, output).await;
     }
-    let not_acquired = |message| Failure::new(exit::NOT_ACQUIRED, message);
     let holder = choose_holder(&view, lease).map_err(not_acquired)?;
     if let Some(token) = arguments.token.filter(|token| *token != holder.token) {
         let (lock, current) = (&view.lock, holder.token);

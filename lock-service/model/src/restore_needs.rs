@@ -38,8 +38,9 @@ pub(crate) fn blocking_ms(ttl_ms: u64, lock_delay_ms: u64, minimum_hold_ms: u64)
 
 impl LockTable {
     /// Remembers a hold that `ttl_max_ms` does not limit: of a Redis client, or with a lock delay or a minimum hold.
+    /// A hold of more than a period stands for "for ever", and is not remembered.
     pub(crate) fn remember_hold(&mut self, duration_ms: u64) {
-        if self.model_version() >= Some(ModelVersion::V8) && duration_ms < NEVER_MS {
+        if self.model_version() >= Some(ModelVersion::V8) && duration_ms <= PERIOD_MS {
             let needs = &mut self.restore_needs;
             let [current, previous] = needs.longest_at(self.clock);
             needs.period = self.clock.0 / PERIOD_MS;
@@ -67,10 +68,10 @@ impl LockTable {
             .chain(self.restore_hold_until)
             .map(|until| self.clock.ms_until(until));
         of_leases
+            .filter(|duration_ms| *duration_ms < NEVER_MS)
             .chain(of_waits)
             .chain(of_delays)
             .chain(self.restore_needs.longest_at(self.clock))
-            .filter(|duration_ms| *duration_ms < NEVER_MS)
             .fold(self.settings.ttl_max_ms, u64::max)
     }
 

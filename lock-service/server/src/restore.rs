@@ -24,8 +24,8 @@ use crate::setting_values as values;
 /// Half of the highest fencing token. The default floor reaches this value in the year 2106.
 const HIGHEST_TOKEN_FLOOR: Token = Token(Token::MAX.0 / 2);
 /// If the fencing tokens of a backup are ahead of the clock for a reason that the backup does not store, the old cluster
-/// is assumed to have issued fewer than this many before the backup was dated. That is three years at 10,000 a second.
-const UNSEEN_TOKENS_MAX: u64 = 1 << 40;
+/// is assumed to have issued fewer than this many before the backup was dated. That is 30 hours at 10,000 a second.
+const UNSEEN_TOKENS_MAX: u64 = 1 << 30;
 
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
@@ -83,7 +83,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         )));
     }
     let (mut hold, mut without_expiry, mut tokens) = (Duration::ZERO, 0, None);
-    let mut needed_hold = Duration::ZERO;
+    let (mut needed_hold, mut has_new_lead) = (Duration::ZERO, false);
     let machine = LockMachine::new(NodeContext::default());
     // Changes the lock table of the backup, before it becomes the first snapshot of the new cluster.
     let prepare = |state: &mut LockMachine,
@@ -96,6 +96,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         let needed_hold_ms = state.table.needed_restore_hold_ms();
         needed_hold = Duration::from_millis(needed_hold_ms);
         let lead = token_lead(&state.table, backup).max(floor.0 - lowest.0);
+        has_new_lead = lead > state.table.token_lead();
         // End all leases, and grant no locks for a while, because their old holders may still work.
         let command = Command::Restore {
             cluster_id: ClusterId(cluster.0.to_be_bytes()),
@@ -173,10 +174,11 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
              hold. If there may be such locks, stop their holders, or restore again with a larger --hold-ms"
         );
     }
-    if args.token_floor.is_some() {
+    if has_new_lead {
         tracing::warn!(
-            "make a new backup as soon as the cluster runs: older backups do not know of --token-floor, and restoring \
-             one of them needs a --token-floor above all fencing tokens that this cluster has issued"
+            "the new fencing tokens are further ahead of the clock than older backups know. Make a new backup as soon as \
+             the cluster runs, after `palisade members finish-upgrade`: restoring an older one needs a --token-floor above \
+             all fencing tokens that this cluster has issued"
         );
     }
     if without_expiry > 0 {

@@ -245,6 +245,9 @@ async fn force_release_blocks_the_lock_until_it_is_freed() {
     for words in ["for another 59m", "--now"] {
         assert!(said.contains(words), "{said}");
     }
+    let of_an_earlier_holder = "force-release stuck --now --token 1";
+    let (_, said) = cluster.run_palisade(of_an_earlier_holder, 75).await;
+    assert!(said.contains("omit --token"), "{said}");
     let freed = cluster.run_palisade("force-release stuck --now", 0).await;
     assert_eq!(freed.0, "stuck: free now\n");
     Acquire::new("stuck").granted(&http).await;

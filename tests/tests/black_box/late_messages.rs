@@ -27,7 +27,9 @@ async fn wait_for_reports(cluster: &Cluster, node: usize, http: &Http) {
 #[tokio::test]
 async fn removed_access_token_ends_no_known_grant() {
     let mut cluster = start_with_administrator(3).await;
-    let leader = cluster.leader().await;
+    let view = admin(&cluster, 0).cluster().await;
+    let is_leader = |node: &usize| view["leader"]["name"] == format!("n{}", node + 1);
+    let leader = (0..3).find(is_leader).unwrap();
     let ([paused, other], http) = (others(leader), admin(&cluster, leader));
     http.post(path::TOKENS, &add("app", "lock", None))
         .await
