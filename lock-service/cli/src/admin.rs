@@ -34,11 +34,11 @@ pub(crate) async fn force_release(
     if let (true, [], Some(delay)) = (now, view.holders.as_slice(), &view.delay)
         && delay.reason != BlockReason::Restored
     {
-        if let Some(token) = arguments.token {
+        if arguments.token.is_some() || lease.is_some() {
             // A delay does not say whose it is, so it may protect a later holder than the one that the user means.
             return Err(not_acquired(format!(
-                "{} Nothing was changed, because that holder may not be the one with fencing token {token}. To free \
-                 the lock anyway, omit --token",
+                "{} Nothing was changed, because that holder may not be the one that you named. To free \
+                 the lock anyway, omit --token and --lease",
                 describe_delay(&view, delay)
             )));
         }
