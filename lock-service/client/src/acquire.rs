@@ -236,6 +236,7 @@ impl LockRequest {
             secret,
             stop_time,
             sent,
+            position: acquired.granted.position,
             ttl: Duration::from_millis(acquired.granted.ttl_ms),
             renew_after_ms: acquired.granted.renew_after_ms,
             owner: body.owner,
@@ -286,6 +287,7 @@ impl LockRequest<SessionLease> {
         body.ttl_ms = Some(whole_milliseconds(keep_alive.ttl));
         body.owner.clone_from(&keep_alive.owner);
         let cancel = cancel_on_drop(&client, &secret, request_id, keep_alive.ttl);
+        let position_before = *keep_alive.position.lock();
         let acquired = tokio::select! {
             biased;
             loss = session.lost() => Err(Error::Lost(loss)),
@@ -293,12 +295,17 @@ impl LockRequest<SessionLease> {
         };
         let acquired = match acquired {
             Ok(acquired) => acquired,
-            Err(error @ Error::Unknown { .. }) => return Err(error),
+            // A lease that counts as lost may still live in the cluster, and get the locks.
+            Err(error @ (Error::Unknown { .. } | Error::Lost(_))) => return Err(error),
             Err(error) => {
                 ScopeGuard::into_inner(cancel);
                 return Err(error);
             }
         };
+        if acquired.granted.position < position_before {
+            // A restore has set the positions back.
+            *keep_alive.position.lock() = acquired.granted.position;
+        }
         let grant = Grant {
             holds: acquired.holds.clone(),
             position: acquired.granted.position,

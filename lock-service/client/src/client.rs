@@ -7,7 +7,7 @@ use std::time::Duration;
 use lock_api::{
     CancelRequest, CancelResponse, FenceQuery, FenceResponse, FencingToken, LeaseId, LeasePage,
     LeaseQuery, LeaseResponse, LeaseSecret, LeasesQuery, LockName, LockPage, LockResponse,
-    LocksQuery, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, RequestId,
+    LocksQuery, Position, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, RequestId,
     ResponseBody, RevokeLeaseRequest, RevokeLeaseResponse, TraceParent, VersionResponse, path,
 };
 use serde::Serialize;
@@ -238,6 +238,15 @@ impl Client {
     /// [`Error::Refused`] with `lease_ended` or `lease_not_found` if there is nothing left to renew.
     /// After [`Error::Unknown`] the lease may have been renewed; do not rely on it.
     pub async fn renew(&self, lease: &LeaseSecret) -> Result<Renewed, Error> {
+        self.renew_checked(lease, |_| true).await
+    }
+
+    /// Renews a lease. Only its position tells an answer from that of an earlier renewal, so `is_new` must accept it.
+    pub(crate) async fn renew_checked(
+        &self,
+        lease: &LeaseSecret,
+        is_new: impl Fn(Position) -> bool,
+    ) -> Result<Renewed, Error> {
         let body = RenewRequest {
             lease: Some(lease.clone()),
             leases: None,
@@ -248,7 +257,9 @@ impl Client {
                 &body,
                 lease,
                 None,
-                |renewed: &RenewResponse| renewed.lease_id == lease.id(),
+                |renewed: &RenewResponse| {
+                    renewed.lease_id == lease.id() && is_new(renewed.position)
+                },
             )
             .await?;
         Ok(Renewed { response, sent })

@@ -37,7 +37,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) struct Http {
-    client: Client<Connector, Full<Bytes>>,
+    connector: Connector,
+    client: RwLock<Client<Connector, Full<Bytes>>>,
     authorization: RwLock<Option<HeaderValue>>,
     token_file: Option<PathBuf>,
     /// Whether the user named the CAs to trust.
@@ -72,12 +73,10 @@ impl Http {
             .https_or_http()
             .enable_http1()
             .wrap_connector(tcp);
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .build(Connector::new(Timeout::new(connector, CONNECT_TIMEOUT)));
+        let connector = Connector::new(Timeout::new(connector, CONNECT_TIMEOUT));
         Ok(Self {
-            client,
+            client: RwLock::new(new_client(&connector)),
+            connector,
             authorization: RwLock::new(authorization),
             token_file,
             knows_ca,
@@ -140,8 +139,8 @@ impl Http {
             may_have_arrived: false,
             reason: error.to_string(),
         })?;
-        let sending = self.client.request(request).await;
-        sending.map_err(|error| NoReply {
+        let sending = self.client.read().request(request);
+        sending.await.map_err(|error| NoReply {
             // Only if the connection failed is it certain that nothing was sent.
             may_have_arrived: !error.is_connect(),
             reason: if error.is_connect() {
@@ -178,6 +177,14 @@ impl Http {
     }
 }
 
+/// Creates an HTTP client with an empty pool of connections.
+fn new_client(connector: &Connector) -> Client<Connector, Full<Bytes>> {
+    Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE_TIMEOUT)
+        .build(connector.clone())
+}
+
 fn authorization(token: &str) -> Result<Option<HeaderValue>, Error> {
     let Some(token) = parse_token(token).map_err(Error::SetUp)? else {
         return Ok(None);
@@ -206,6 +213,10 @@ impl Exchange for Http {
             let is_complete = body.collect().await.is_ok();
             is_complete && (check == Check::Lives || head.status == StatusCode::OK)
         })
+    }
+
+    fn discard_connections(&self) {
+        *self.client.write() = new_client(&self.connector);
     }
 
     fn send<'a>(

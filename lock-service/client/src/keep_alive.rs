@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lock_api::{ErrorCode, LeaseHold, LeaseSecret, Owner, Problem};
+use lock_api::{ErrorCode, LeaseHold, LeaseSecret, Owner, Position, Problem};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::task::AbortHandle;
@@ -45,6 +45,8 @@ pub(crate) struct NewLease {
     pub(crate) stop_time: Duration,
     /// When the client sent the request that created the lease.
     pub(crate) sent: BootTime,
+    /// The position of its answer.
+    pub(crate) position: Position,
     pub(crate) ttl: Duration,
     pub(crate) renew_after_ms: u64,
     pub(crate) owner: Option<Owner>,
@@ -67,6 +69,8 @@ pub(crate) struct KeepAlive {
     task: AbortHandle,
     pub(crate) owner: Option<Owner>,
     grants: Arc<Mutex<SessionGrants>>,
+    /// The position of the last answer that confirmed the lease. The next renewal must have a later one.
+    pub(crate) position: Arc<Mutex<Position>>,
     renew_now: Arc<Notify>,
     revoke_on_drop: AtomicBool,
     stopped: CancellationToken,
@@ -93,6 +97,7 @@ impl KeepAlive {
             },
             holds: lease.holds,
             grants: Arc::default(),
+            position: Arc::new(Mutex::new(lease.position)),
             renew_now: Arc::default(),
             last_failure: None,
         };
@@ -108,6 +113,7 @@ impl KeepAlive {
         }
         let (sender, state) = watch::channel(Ok(renewer.live.clone()));
         let (grants, renew_now) = (Arc::clone(&renewer.grants), Arc::clone(&renewer.renew_now));
+        let position = Arc::clone(&renewer.position);
         let task = tokio::spawn(renewer.run(sender, timers));
         Ok(Self {
             client: client.clone(),
@@ -119,6 +125,7 @@ impl KeepAlive {
             revoke_on_drop: AtomicBool::new(lease.revoke_on_drop),
             owner: lease.owner,
             grants,
+            position,
             renew_now,
             stopped: CancellationToken::new(),
         })
@@ -279,6 +286,7 @@ struct Renewer {
     live: LiveLease,
     holds: Vec<LeaseHold>,
     grants: Arc<Mutex<SessionGrants>>,
+    position: Arc<Mutex<Position>>,
     last_failure: Option<String>,
 }
 
@@ -317,7 +325,7 @@ impl Renewer {
             }
             // Each call ends after the usual request timeout, and does not run until the local deadline. So
             // `last_failure` already has a reason when the local deadline passes.
-            match self.client.renew(&self.lease).await {
+            match self.send_renewal(&self.client).await {
                 // Once the deadline has passed the lease is lost, even if a confirmation arrives.
                 Ok(_) if self.client.now() >= self.live.deadline => return Err(self.not_renewed()),
                 Ok(renewed) => return self.confirm(&renewed),
@@ -337,7 +345,7 @@ impl Renewer {
     async fn renew_once(&mut self, ttl: Duration) -> Result<(), Error> {
         let client = &self.client;
         let client = client.with_timeout(client.request_timeout.min(ttl));
-        match client.renew(&self.lease).await {
+        match self.send_renewal(&client).await {
             Ok(renewed) => self.confirm(&renewed).map_err(Error::LostBeforeUse),
             Err(Error::Refused { problem }) if has_ended(&problem) => {
                 Err(Error::LostBeforeUse(Loss::LeaseEnded(problem)))
@@ -354,6 +362,11 @@ impl Renewer {
         }
     }
 
+    async fn send_renewal(&self, client: &Client) -> Result<Renewed, Error> {
+        let is_new = |position| position > *self.position.lock();
+        client.renew_checked(&self.lease, is_new).await
+    }
+
     /// Moves the deadline after an executed renewal, unless the answer came too late.
     fn confirm(&mut self, renewed: &Renewed) -> Result<(), Loss> {
         let renewal = &renewed.response.renewal;
@@ -361,6 +374,7 @@ impl Renewer {
             return Err(Loss::NotHeld);
         }
         self.grants.lock().record_renewal(renewed);
+        *self.position.lock() = renewed.response.position;
         let ttl = Duration::from_millis(renewal.ttl_ms.min(renewal.remaining_ms));
         let deadline = local_deadline(renewed.sent, ttl, self.stop_time);
         if self.client.now() >= deadline {

@@ -39,8 +39,6 @@ const BUSY_TIMEOUT_FACTOR: u32 = 4;
 /// A repeat with less time than this would most likely time out, and hide why the earlier attempts failed.
 const SHORTEST_REPEAT: Duration = Duration::from_millis(50);
 
-const FOREIGN_ANSWER: &str = "the answer belongs to another request";
-
 /// What happens if the request is sent twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
@@ -245,18 +243,27 @@ impl<'a> Call<'a> {
         answer: &Answer,
         belongs: impl Fn(&T) -> bool,
     ) -> Result<Option<T>, Error> {
-        let reason = match T::decode(&answer.reply.body) {
+        let failure = match T::decode(&answer.reply.body) {
             Ok(body) if belongs(&body) => {
                 self.accept_answer(answer);
                 return Ok(Some(body));
             }
-            Ok(_) => FOREIGN_ANSWER.to_owned(),
-            Err(error) => format!("the answer cannot be read ({error})"),
+            Ok(_) => self.reject_foreign_answer(),
+            Err(error) => {
+                // It may be the answer of another route.
+                self.transport.discard_connections();
+                Failure::of_node(format!("the answer cannot be read ({error})"), true)
+            }
         };
-        let failure = Failure::of_node(reason, true);
         self.handle_failure(self.last_endpoint, answer.sent, failure)
             .await?;
         Ok(None)
+    }
+
+    /// Gives up the connections, because the one that has delivered this answer may stay out of step.
+    fn reject_foreign_answer(&self) -> Failure {
+        self.transport.discard_connections();
+        Failure::of_node("the answer belongs to another request".to_owned(), true)
     }
 
     /// Records that the last endpoint works, and begins the rounds anew.
@@ -354,7 +361,7 @@ impl<'a> Call<'a> {
             };
         };
         if self.ids.differ_from(&problem) {
-            return Verdict::Failed(Failure::of_node(FOREIGN_ANSWER.to_owned(), true));
+            return Verdict::Failed(self.reject_foreign_answer());
         }
         if problem.code == ErrorCode::StillWaiting {
             return Verdict::Answered;

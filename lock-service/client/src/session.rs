@@ -119,6 +119,7 @@ impl SessionRequest {
             secret: secret.clone(),
             stop_time,
             sent,
+            position: created.position,
             ttl,
             renew_after_ms: created.renew_after_ms,
             owner: self.owner,

@@ -136,6 +136,10 @@ pub trait Exchange: Send + Sync + 'static {
         Box::pin(std::future::ready(true))
     }
 
+    /// Sends no further request over a connection that is open now, because one of them has delivered the answer to
+    /// another request. Exchanges that have begun go on. By default, does nothing.
+    fn discard_connections(&self) {}
+
     /// Sends the request and returns once the answer's headers have arrived. The caller sets the timeout.
     fn send<'a>(
         &'a self,
@@ -296,6 +300,10 @@ impl Transport {
         self.nodes
             .lock()
             .record_failure(endpoint, reason.to_owned(), now);
+    }
+
+    pub(crate) fn discard_connections(&self) {
+        self.exchange.discard_connections();
     }
 
     pub(crate) fn failures(&self) -> Vec<AttemptFailure> {

@@ -5,6 +5,7 @@
 #![allow(dead_code, reason = "not every test uses all of it")]
 
 use std::future::pending;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -36,6 +37,8 @@ pub struct Request {
     pub timeout_ms: u64,
     pub authorization: Option<String>,
     pub at: Instant,
+    /// The client's end of the connection.
+    pub from: SocketAddr,
 }
 
 type Handler = dyn Fn(&Request) -> Reaction + Send + Sync;
@@ -122,9 +125,9 @@ pub fn healthy() -> FakeServer {
 async fn serve(listener: std::net::TcpListener, log: Arc<Log>, handler: Arc<Handler>) {
     let listener = TcpListener::from_std(listener).unwrap();
     loop {
-        let (connection, _) = listener.accept().await.unwrap();
+        let (connection, from) = listener.accept().await.unwrap();
         let (log, handler) = (Arc::clone(&log), Arc::clone(&handler));
-        let service = service_fn(move |request| react(request, log.clone(), handler.clone()));
+        let service = service_fn(move |request| react(request, from, log.clone(), handler.clone()));
         tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(connection), service));
     }
 }
@@ -132,6 +135,7 @@ async fn serve(listener: std::net::TcpListener, log: Arc<Log>, handler: Arc<Hand
 /// Answers one request. Returning an error closes the connection.
 async fn react(
     request: hyper::Request<Incoming>,
+    from: SocketAddr,
     log: Arc<Log>,
     handler: Arc<Handler>,
 ) -> Result<Response<String>, &'static str> {
@@ -148,6 +152,7 @@ async fn react(
         timeout_ms: header("palisade-timeout-ms").map_or(0, |ms| ms.parse().unwrap()),
         authorization: header("authorization"),
         at: Instant::now(),
+        from,
     };
     if log.frozen.load(Ordering::SeqCst) {
         return pending().await;
@@ -177,13 +182,17 @@ async fn react(
 }
 
 /// Fills in what a scripted answer leaves open: a `lease_id` of zeros becomes that of the request's lease, and a first
-/// hold without a name gets the name of the lock that this lease asked for last.
+/// hold without a name gets the name of the lock that this lease asked for last. The position `9.0` grows with each
+/// request.
 fn fill_in(answer: &mut Value, request: &Request, log: &Log) {
     let Some(lease) = request.body["lease"].as_str() else {
         return;
     };
     if answer["lease_id"] == "0".repeat(32) {
         answer["lease_id"] = json!(lease.parse::<lock_api::LeaseSecret>().unwrap().id());
+    }
+    if answer["position"] == "9.0" {
+        answer["position"] = json!(format!("9.{}", log.requests.lock().unwrap().len()));
     }
     if let Some(name @ Value::Null) = answer.pointer_mut("/holds/0/lock") {
         let requests = log.requests.lock().unwrap();

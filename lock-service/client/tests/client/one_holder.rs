@@ -1,13 +1,17 @@
 //! Tests that a guard believes in no more than the cluster gave, and that the client ends no lock that is still in use.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use lock_client::{Client, Error, HoldState, Loss, Session};
 use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::fake_server::{
-    FakeServer, Reaction, Request, TOKEN, answer, cancelled, granted, released, renewed,
+    FakeServer, Reaction, Request, TOKEN, answer, cancelled, granted, problem_with, released,
+    renewed,
 };
 use crate::outages::client;
 
@@ -92,6 +96,73 @@ async fn renew_believes_no_answer_for_another_lease() {
     let client = client(&[&server.endpoint]).with_timeout(Duration::from_millis(300));
     let result = client.renew(&"2".repeat(32).parse().unwrap()).await;
     assert!(matches!(result, Err(Error::Unknown { .. })), "{result:?}");
+}
+
+#[tokio::test]
+async fn renew_leaves_the_connection_of_a_foreign_answer() {
+    let refusal = || problem_with("lease_ended", json!({"lease_id": "1".repeat(32)}));
+    let refusing = FakeServer::start(move |_| refusal());
+    let renewing = server("/v1/renew", |renewal| {
+        renewal["lease_id"] = json!("1".repeat(32))
+    });
+    for server in [refusing, renewing] {
+        let client = client(&[&server.endpoint]).with_timeout(PATIENCE);
+        let renewal =
+            tokio::spawn(async move { client.renew(&"2".repeat(32).parse().unwrap()).await });
+        let requests = spawn_blocking(move || server.wait_for("/v1/renew", 3))
+            .await
+            .unwrap();
+        renewal.abort();
+        let connections: HashSet<_> = requests.iter().map(|request| request.from).collect();
+        assert_eq!(connections.len(), requests.len());
+    }
+}
+
+#[tokio::test]
+async fn lost_returns_if_renewals_get_only_old_answers() {
+    // The grant has the position 7.0. So the first answer is older than the grant, and the second is repeated.
+    let tests = ["6.0", "8.0"].map(async |position| {
+        let server = server("/v1/renew", move |renewal| {
+            renewal["position"] = json!(position)
+        });
+        let client = client(&[&server.endpoint]);
+        let request = client.lock("a").ttl(Duration::from_millis(TTL_MS));
+        let guard = request.acquire().await.unwrap();
+        let loss = timeout(PATIENCE, guard.lost()).await;
+        assert!(
+            matches!(loss, Ok(Loss::NotRenewed { .. })),
+            "{position}: {loss:?}"
+        );
+    });
+    join_all(tests).await;
+}
+
+#[tokio::test]
+async fn acquire_in_a_session_follows_the_log_of_a_restore() {
+    let server = FakeServer::start(|request| {
+        let mut reaction = healthy_answer(request);
+        match (&mut reaction, request.path.as_str()) {
+            (Reaction::Answer(_, lease), "/v1/leases") => lease["position"] = json!("500.0"),
+            (_, "/v1/acquire") => return granted(request, false),
+            _ => {}
+        }
+        reaction
+    });
+    let (_, session) = open(&server, 180_000).await;
+    assert!(session.lock("a").acquire().await.unwrap().is_held());
+}
+
+#[tokio::test]
+async fn acquire_cancels_its_wait_if_the_session_is_lost() {
+    let server = FakeServer::start(|request| match request.path.as_str() {
+        "/v1/acquire" | "/v1/renew" => Reaction::Hang,
+        _ => healthy_answer(request),
+    });
+    let (client, session) = open(&server, TTL_MS).await;
+    let result = session.lock("a").wait(PATIENCE).acquire().await;
+    assert!(matches!(result, Err(Error::Lost(_))), "{result:?}");
+    assert!(client.settle(PATIENCE).await);
+    assert!(!server.requests("/v1/cancel").is_empty());
 }
 
 #[tokio::test]
