@@ -19,7 +19,7 @@ use lock_client::BootTime;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
+use nix::sys::signal::{SigEvent, SigHandler, SigSet, SigevNotify, Signal, signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::time::TimeSpec;
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
@@ -40,8 +40,14 @@ use crate::exit::{self, Failure};
 pub(crate) fn command(role: &str) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("palisade").arg(role);
-    // SAFETY: the closure only makes a system call.
-    unsafe { command.pre_exec(|| Ok(SigSet::all().thread_block()?)) };
+    // SAFETY: the closure only makes system calls, and the default action of a signal runs no code of ours.
+    unsafe {
+        command.pre_exec(|| {
+            // If our caller has ignored SIGCHLD, the kernel would discard the exit statuses of the watchdog's children.
+            signal(Signal::SIGCHLD, SigHandler::SigDfl)?;
+            Ok(SigSet::all().thread_block()?)
+        })
+    };
     command
 }
 
@@ -142,7 +148,10 @@ pub(crate) enum Event {
     /// Palisade has died or hung up. This comes once.
     Closed,
     /// A signal has arrived. The timer sends SIGCONT.
-    Signal(i32),
+    Signal {
+        number: i32,
+        sender: Pid,
+    },
 }
 
 impl Link {
@@ -200,7 +209,10 @@ impl Link {
                 break;
             }
             if let Some(signal) = self.signals.read_signal()? {
-                return Ok(Event::Signal(signal.ssi_signo.cast_signed()));
+                return Ok(Event::Signal {
+                    number: signal.ssi_signo.cast_signed(),
+                    sender: Pid::from_raw(signal.ssi_pid.cast_signed()),
+                });
             }
         }
         let mut line = String::new();

@@ -102,6 +102,10 @@ impl Work {
                 .all(|process| kill(process.id, None) == Err(Errno::EPERM))
     }
 
+    pub(crate) fn contains(&self, id: Pid) -> bool {
+        self.processes().iter().any(|process| process.id == id)
+    }
+
     /// Whether no process is left. Call [`reap`] first, because the root's zombies count as processes.
     pub(crate) fn is_gone(&self) -> bool {
         // If a daemon exits during the first walk, only the second finds the work that it leaves to the root.

@@ -3,6 +3,7 @@
 //!
 //! The time to the next leader is measured in cluster time, so that a slow machine makes no difference.
 
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -35,7 +36,16 @@ impl Sidecar {
     }
 
     async fn start_at(endpoints: &[String], id: &str, options: &[&str]) -> Self {
-        let mut child = tests::palisade_command()
+        Self::start_with(tests::palisade_command(), endpoints, id, options).await
+    }
+
+    async fn start_with(
+        mut palisade: Command,
+        endpoints: &[String],
+        id: &str,
+        options: &[&str],
+    ) -> Self {
+        let mut child = palisade
             .args("sidecar --election e --http 127.0.0.1:0".split(' '))
             .args(TTL_OPTIONS.iter().filter(|_| !options.contains(&"--ttl")))
             .args(["--id", id])
@@ -552,6 +562,33 @@ async fn sidecar_resigns_only_after_a_slow_on_lost() {
     one.send(Signal::SIGTERM);
     two.wait_to_lead().await;
     assert_eq!(folder.read("log"), "stop\n");
+}
+
+#[tokio::test]
+async fn sidecar_sees_hooks_end_if_sigchld_was_ignored() {
+    let cluster = Cluster::pooled().await;
+    let folder = HookFolder::new();
+    let elected = folder.hook("echo start >> log");
+    let lost = folder.hook("echo stop >> log");
+    let options = [
+        "--on-elected",
+        &elected,
+        "--on-lost",
+        &lost,
+        "--maximum-hold",
+        "1s",
+    ];
+    let mut palisade = Command::new("env");
+    palisade
+        .arg("--ignore-signal=CHLD")
+        .arg(tests::palisade())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    let _one = Sidecar::start_with(palisade, &cluster.endpoints(), "one", &options).await;
+    until("it leads again", async || {
+        folder.read("log").starts_with("start\nstop\nstart\n")
+    })
+    .await;
 }
 
 #[tokio::test]

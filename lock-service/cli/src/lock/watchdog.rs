@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use lock_client::BootTime;
 use nix::sys::prctl;
-use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::{ForkResult, Pid, fork, getpid, setpgid, setsid};
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::unistd::{ForkResult, Pid, fork, getpid, getppid, setpgid, setsid};
 use rustix::process::WaitStatus;
 use serde::{Deserialize, Serialize};
 
+use super::SIGNALS;
 use crate::watchdog::{Event, Link};
 use crate::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
 
@@ -68,6 +69,7 @@ impl Ended {
     reason = "the command must be forked before this process leaves the session, and run only afterwards"
 )]
 pub(crate) fn main(mut link: Link, plan: Plan) -> io::Result<()> {
+    let palisade = getppid();
     work::become_root()?;
     let (gate, mut opener) = io::pipe()?;
     // SAFETY: this process has only one thread.
@@ -88,13 +90,14 @@ pub(crate) fn main(mut link: Link, plan: Plan) -> io::Result<()> {
         match link.wait(BootTime::now() + IDLE)? {
             Event::Deadline(kill_at) => break kill_at,
             Event::Closed => break BootTime::now(),
-            Event::Signal(_) => {}
+            Event::Signal { .. } => {}
         }
     };
     if !kill_at.is_reached() {
         opener.write_all(&[0])?;
     }
-    watch(&mut link, &work, command, kill_at).inspect_err(|_| work.signal(Signal::SIGKILL))
+    watch(&mut link, &work, palisade, command, kill_at)
+        .inspect_err(|_| work.signal(Signal::SIGKILL))
 }
 
 /// Waits for a byte from the gate, and replaces this process with the command. Returns only if it does not run.
@@ -109,7 +112,13 @@ fn become_command(link: &Link, plan: &Plan, mut gate: PipeReader) -> io::Result<
     Ok(())
 }
 
-fn watch(link: &mut Link, work: &Work, command: Pid, mut kill_at: BootTime) -> io::Result<()> {
+fn watch(
+    link: &mut Link,
+    work: &Work,
+    palisade: Pid,
+    command: Pid,
+    mut kill_at: BootTime,
+) -> io::Result<()> {
     let (mut has_ended, mut was_stopped) = (false, false);
     // After palisade has died, processes that cannot be killed do not keep the watchdog alive for ever.
     let mut give_up_at = None;
@@ -146,7 +155,17 @@ fn watch(link: &mut Link, work: &Work, command: Pid, mut kill_at: BootTime) -> i
                 kill_at = BootTime::now();
                 give_up_at = Some(kill_at + KILL_TIMEOUT * 5);
             }
-            Event::Deadline(_) | Event::Signal(_) => {}
+            // `kill $PPID` in the command is meant for palisade. Other senders, such as systemd, signal palisade too.
+            Event::Signal { number, sender }
+                if number != libc::SIGCHLD
+                    && SIGNALS.contains(&number)
+                    && work.contains(sender)
+                    && getppid() == palisade =>
+            {
+                // This fails only if palisade has just ended.
+                let _ = kill(palisade, Signal::try_from(number)?);
+            }
+            Event::Deadline(_) | Event::Signal { .. } => {}
         }
     }
 }

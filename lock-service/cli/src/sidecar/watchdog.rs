@@ -138,8 +138,8 @@ impl Term {
         loop {
             match self.wait(deadline)? {
                 Event::Deadline(next) => deadline = next,
-                Event::Signal(_) if !deadline.is_reached() => {}
-                Event::Signal(_) | Event::Closed => return Ok(deadline),
+                Event::Signal { .. } if !deadline.is_reached() => {}
+                Event::Signal { .. } | Event::Closed => return Ok(deadline),
             }
         }
     }
@@ -192,7 +192,7 @@ impl Term {
     fn wait(&mut self, limit: BootTime) -> io::Result<Event> {
         let event = self.link.wait(limit)?;
         // `kill $PPID` in a hook is meant for the sidecar.
-        if let Event::Signal(number) = event
+        if let Event::Signal { number, .. } = event
             && signals::STOP.contains(&number)
             && getppid() == self.sidecar
         {

@@ -384,3 +384,36 @@ fn lock_cancels_its_wait_after_a_signal() {
         assert_eq!(cancels[before].body["lease"], last.body["lease"]);
     }
 }
+
+#[test]
+fn signal_to_the_parent_of_the_command_is_passed_on() {
+    let script = "trap 'exit 5' TERM; kill $PPID; sleep 20 & wait";
+    let output = lock(&healthy(), &[], &["sh", "-c", script]);
+    assert_ends(&output, 5, &[]);
+}
+
+#[test]
+fn lock_runs_nothing_with_the_proc_of_another_namespace() {
+    let options = ["--map-root-user", "--pid", "--fork"];
+    let tried = Command::new("unshare").args(options).arg("true").status();
+    if !tried.is_ok_and(|status| status.success()) {
+        return eprintln!("skipped: this user cannot make namespaces");
+    }
+    let server = healthy();
+    let output = Command::new("unshare")
+        .args(options)
+        .arg(env!("CARGO_BIN_EXE_palisade"))
+        .args([
+            "--endpoints",
+            &server.endpoint,
+            "lock",
+            "a",
+            "--",
+            "echo",
+            "ran",
+        ])
+        .output()
+        .unwrap();
+    assert_ends(&output, 126, &["another PID namespace"]);
+    assert_eq!(stdout(&output), "");
+}
