@@ -471,7 +471,7 @@ impl HookFolder {
     /// test has ended.
     fn hook(&self, script: &str) -> String {
         format!(
-            "cd {}; until_file() {{ while [ -d $PWD ] && [ ! -e $1 ]; do sleep 0.02; done; }}; {script}",
+            "cd {} || exit; until_file() {{ while [ -d $PWD ] && [ ! -e $1 ]; do sleep 0.02; done; }}; {script}",
             self.0.path().display()
         )
     }
