@@ -153,6 +153,10 @@ impl RaftNetworkV2<C> for Network {
         }
     }
 
+    #[expect(
+        clippy::async_yields_async,
+        reason = "requests are sent one by one, and their replies are awaited together"
+    )]
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
