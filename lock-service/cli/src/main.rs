@@ -18,6 +18,7 @@ mod manual;
 mod members;
 mod output;
 mod private_file;
+mod process_table;
 mod settings;
 mod shell_hook;
 mod sidecar;

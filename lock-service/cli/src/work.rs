@@ -8,9 +8,7 @@
 //! stays a child of the root, at least as a zombie, until the root reaps it. So only the root may call
 //! [`Work::is_gone`], and whoever kills must repeat it until then.
 
-use std::fs;
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use itertools::Itertools;
@@ -19,6 +17,8 @@ use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid, getpgrp, getpid, getsid};
 use rustix::process::{WaitOptions, WaitStatus, wait};
+
+use crate::process_table::{self, children, is_zombie};
 
 /// How long killed processes may take to disappear.
 pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -138,10 +138,7 @@ impl Work {
 
 /// Prepares this process to be the root of a [`Work`].
 pub(crate) fn become_root() -> io::Result<()> {
-    if fs::read_link("/proc/self")? != Path::new(&getpid().to_string()) {
-        let why = "/proc shows the processes of another PID namespace; mount it again";
-        return Err(io::Error::other(why));
-    }
+    process_table::check()?;
     Ok(prctl::set_child_subreaper(true)?)
 }
 
@@ -154,7 +151,7 @@ pub(crate) fn reap() -> Vec<(Pid, WaitStatus)> {
 
 /// Sends SIGKILL to the processes of a session. Returns whether there were any.
 pub(crate) fn kill_session(session: Pid) -> bool {
-    let members: Vec<Pid> = ids_in("/proc")
+    let members: Vec<Pid> = process_table::all()
         .filter(|id| getsid(Some(*id)) == Ok(session) && !is_zombie(*id))
         .collect();
     for group in members.iter().filter_map(|id| getpgid(Some(*id)).ok()) {
@@ -162,66 +159,4 @@ pub(crate) fn kill_session(session: Pid) -> bool {
         let _ = killpg(group, Signal::SIGKILL);
     }
     !members.is_empty()
-}
-
-pub(crate) fn children(parent: Pid) -> Vec<Pid> {
-    if !Path::new("/proc/thread-self/children").exists() {
-        return children_by_search(parent);
-    }
-    let threads = format!("/proc/{parent}/task");
-    ids_in(&threads)
-        .filter_map(|thread| fs::read_to_string(format!("{threads}/{thread}/children")).ok())
-        .join(" ")
-        .split_whitespace()
-        .filter_map(|id| id.parse().ok())
-        .map(Pid::from_raw)
-        .collect()
-}
-
-/// The slow way, for kernels without `CONFIG_PROC_CHILDREN`.
-fn children_by_search(parent: Pid) -> Vec<Pid> {
-    ids_in("/proc")
-        .filter(|id| state_and_parent(*id).is_some_and(|(_, found)| found == parent))
-        .collect()
-}
-
-fn is_zombie(id: Pid) -> bool {
-    state_and_parent(id).is_some_and(|(state, _)| state == 'Z')
-}
-
-/// Reads two fields of proc_pid_stat(5). They follow the name, which may contain any bytes.
-fn state_and_parent(id: Pid) -> Option<(char, Pid)> {
-    let bytes = fs::read(format!("/proc/{id}/stat")).ok()?;
-    let text = String::from_utf8_lossy(&bytes);
-    let (state, parent) = text.rsplit_once(") ")?.1.split(' ').next_tuple()?;
-    Some((state.parse().ok()?, Pid::from_raw(parent.parse().ok()?)))
-}
-
-/// The ids of the processes or threads that a folder of /proc lists. The folder is gone if its process has ended.
-fn ids_in(folder: &str) -> impl Iterator<Item = Pid> + use<> {
-    fs::read_dir(folder)
-        .into_iter()
-        .flatten()
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .map(Pid::from_raw)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::process::{Command, Stdio};
-
-    use super::*;
-
-    #[test]
-    fn children_are_found_in_both_ways() {
-        let folder = tempfile::tempdir().unwrap();
-        let program = folder.path().join("a) Z 1 (b");
-        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
-        let mut child = Command::new(program).stdin(Stdio::piped()).spawn().unwrap();
-        let id = Pid::from_raw(child.id().cast_signed());
-        assert!(children(getpid()).contains(&id));
-        assert!(children_by_search(getpid()).contains(&id));
-        assert_eq!(children_by_search(id), []);
-        child.wait().unwrap();
-    }
 }

@@ -20,6 +20,7 @@ use super::terminal::{self, Terminal};
 use super::watchdog::{Ended, Plan, ROLE, Report};
 use crate::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
+use crate::process_table;
 use crate::shell_hook::start_hook;
 use crate::signals::{self, END, Sender, Signals};
 use crate::watchdog::{self, Watchdog};
@@ -150,7 +151,7 @@ impl Supervisor {
         };
         let mut work = Work::new(watchdog.pid, command)?;
         let relay = Relay::start(command, terminal.is_some())?;
-        for child in work::children(getpid()) {
+        for child in process_table::children(getpid()) {
             work.exclude(child);
         }
         // A Ctrl-C before the fork has missed the command. A later one is still pending there, and merges with this.

@@ -393,27 +393,23 @@ fn signal_to_the_parent_of_the_command_is_passed_on() {
 }
 
 #[test]
-fn lock_runs_nothing_with_the_proc_of_another_namespace() {
+fn lock_stops_steps_with_the_proc_of_an_outer_namespace() {
     let options = ["--map-root-user", "--pid", "--fork"];
     let tried = Command::new("unshare").args(options).arg("true").status();
     if !tried.is_ok_and(|status| status.success()) {
         return eprintln!("skipped: this user cannot make namespaces");
     }
     let server = healthy();
+    // The end of the namespace would kill the step, too. So the shell looks for it before that.
+    let script = r#"
+        step=$("$@" sh -c 'timeout 600 sleep 600 >/dev/null 2>&1 & echo $!') || exit
+        kill -0 "$step" 2>/dev/null && echo "$step runs on" || echo stopped"#;
     let output = Command::new("unshare")
         .args(options)
-        .arg(env!("CARGO_BIN_EXE_palisade"))
-        .args([
-            "--endpoints",
-            &server.endpoint,
-            "lock",
-            "a",
-            "--",
-            "echo",
-            "ran",
-        ])
+        .args(["sh", "-c", script, "sh", env!("CARGO_BIN_EXE_palisade")])
+        .args(["--endpoints", &server.endpoint, "lock", "a", "--"])
         .output()
         .unwrap();
-    assert_ends(&output, 126, &["another PID namespace"]);
-    assert_eq!(stdout(&output), "");
+    assert_ends(&output, 0, &[]);
+    assert_eq!(stdout(&output), "stopped\n");
 }
