@@ -35,7 +35,7 @@ pub struct Ticker {
 }
 
 enum Action {
-    Propose(Command),
+    Propose(Box<Command>),
     Wait(Duration),
 }
 
@@ -45,7 +45,7 @@ impl Ticker {
         loop {
             let command = match self.next_action() {
                 _ if more_due => Command::Tick,
-                Action::Propose(command) => command,
+                Action::Propose(command) => *command,
                 Action::Wait(pause) => {
                     // After the pause, or when an earlier deadline appears, decide again.
                     let _ = tokio::time::timeout(pause, self.deadline_timer.fired()).await;
@@ -76,12 +76,12 @@ impl Ticker {
         });
         match (leads, version.is_some()) {
             (true, false) => {
-                return Action::Propose(Command::Bootstrap {
+                return Action::Propose(Box::new(Command::Bootstrap {
                     cluster_id: ClusterId(self.node.cluster_id().0.to_be_bytes()),
                     token_floor: token_floor(),
                     settings: Settings::default(),
                     model_version: ModelVersion::LATEST,
-                });
+                }));
             }
             (false, false) => return Action::Wait(BOOTSTRAP_INTERVAL),
             (false, true) => return Action::Wait(IDLE_INTERVAL),
@@ -90,7 +90,7 @@ impl Ticker {
         if version >= Some(ModelVersion::V6)
             && let Some(change) = self.auth.initial_admin_change()
         {
-            return Action::Propose(Command::ChangeTokens(change));
+            return Action::Propose(Box::new(Command::ChangeTokens(change)));
         }
         let Some(next_deadline) = next_deadline else {
             return Action::Wait(IDLE_INTERVAL);
@@ -101,7 +101,7 @@ impl Ticker {
             .max(QUIET_INTERVAL.saturating_sub(silent))
             .min(COMMIT_INTERVAL.saturating_sub(silent));
         if pause.is_zero() {
-            return Action::Propose(Command::Tick);
+            return Action::Propose(Box::new(Command::Tick));
         }
         self.deadline_timer.set(next_deadline);
         Action::Wait(pause)

@@ -99,9 +99,14 @@ impl Served {
         };
         let targets = request.targets().unwrap();
         let until = Instant::now();
-        let acquired = self
-            .service
-            .acquire(None, request, targets, PATIENCE, until);
+        let acquired = self.service.acquire(
+            None,
+            request,
+            targets,
+            PATIENCE,
+            until,
+            std::future::pending(),
+        );
         acquired.await.unwrap()
     }
 }
@@ -230,5 +235,26 @@ async fn require_refuses_new_commands_under_an_old_model() {
     served.post("/v1/cluster/model-version", &raise).await;
     let changed = served.post("/v1/cluster/quota", &quota).await;
     assert_eq!(changed["quota"]["locks_max"], 7, "{changed}");
+    served.service.node().stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn acquire_without_ids_is_cancelled_under_model_version_7() {
+    let folder = tempfile::tempdir().unwrap();
+    let served = serve_with(folder.path(), ModelVersion::V7).await;
+    served.share("job", None).await;
+    let wait_until_queued = async |count| {
+        let deadline = Instant::now() + PATIENCE;
+        while served.service.read(|table| table.counts().waits) != count {
+            assert!(Instant::now() < deadline, "never {count} in the queue");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let body = json!({"lock": "job", "wait_ms": 600_000});
+    tokio::select! {
+        answer = served.acquire(&body) => panic!("it does not wait: {answer}"),
+        () = wait_until_queued(1) => {}
+    }
+    wait_until_queued(0).await;
     served.service.node().stop().await.unwrap();
 }
