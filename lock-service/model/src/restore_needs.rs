@@ -1,24 +1,11 @@
 //! What a restore must know about the old cluster: how long its locks can stay blocked, and how far its fencing tokens
 //! are ahead of the wall clock. A backup lacks everything that happened later, so the state also remembers the past.
 
-use serde::{Deserialize, Serialize};
-
-use crate::state::LockTable;
+use crate::state::{LockTable, RestoreNeeds};
 use crate::{ModelVersion, NEVER_MS, Timestamp};
 
 /// A long hold is remembered until the end of the next period, so for 30 to 60 days of cluster time.
 const PERIOD_MS: u64 = 30 * 24 * 3_600_000;
-
-/// Empty before model version 8.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RestoreNeeds {
-    /// See [`Command::SetTokenLead`](crate::Command::SetTokenLead).
-    pub(crate) token_lead: u64,
-    /// The period of the last recorded hold.
-    period: u64,
-    /// The longest hold of that period, and of the period before it.
-    longest_ms: [u64; 2],
-}
 
 impl RestoreNeeds {
     /// The longest hold of the period that contains `now`, and of the period before it.

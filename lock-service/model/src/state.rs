@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::attempts::{Attempts, Connections};
 use crate::decided_requests::{Decided, RecentAnswers};
-use crate::restore_needs::RestoreNeeds;
 use crate::{
     AccessTokens, BodyHash, ClusterId, Event, Grant, LeaseEnd, LeaseId, LockHeldReason, LockName,
     LockRequest, Metadata, Mode, ModelVersion, Owner, Position, Principal, Quota, Refusal,
@@ -68,6 +67,17 @@ pub struct LockTable {
 pub(crate) struct Cluster {
     pub(crate) id: ClusterId,
     pub(crate) model_version: ModelVersion,
+}
+
+/// What a restore must know of the past. Empty before model version 8.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RestoreNeeds {
+    /// See [`Command::SetTokenLead`](crate::Command::SetTokenLead).
+    pub(crate) token_lead: u64,
+    /// The number of the period of 30 days in which a hold was last remembered.
+    pub(crate) period: u64,
+    /// The longest hold of that period, and of the period before it.
+    pub(crate) longest_ms: [u64; 2],
 }
 
 /// How a lease was created. Every lease ends at its deadline, but some origins also end a lease earlier.
