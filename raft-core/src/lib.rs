@@ -41,6 +41,8 @@ pub mod metrics;
 mod network;
 mod node;
 mod runtime;
+#[doc(hidden)]
+pub mod simulated_host;
 #[cfg(any(test, feature = "simulation"))]
 #[doc(hidden)]
 pub mod simulation;

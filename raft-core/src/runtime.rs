@@ -7,8 +7,10 @@ use std::fmt::Debug;
 use std::io;
 
 use openraft::{AsyncRuntime, Instant};
+use tokio::task::JoinError;
 
 use crate::error::StartError;
+use crate::simulated_host;
 
 /// A runtime. It has no data, and is only used as a type parameter.
 pub(crate) trait Runtime: Copy + Default + Debug + Ord + Send + Sync + 'static {
@@ -56,9 +58,7 @@ impl Runtime for Tokio {
     async fn blocking<T: Send + 'static>(
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        tokio::task::spawn_blocking(work)
-            .await
-            .map_err(io::Error::other)?
+        spawn_blocking(work).await.map_err(io::Error::other)?
     }
 }
 
@@ -66,7 +66,17 @@ impl Runtime for Tokio {
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
 ) -> Result<T, StartError> {
-    tokio::task::spawn_blocking(work)
+    spawn_blocking(work)
         .await
         .map_err(|error| StartError::Raft(error.to_string()))?
+}
+
+/// Runs the work in another thread. A simulated host has only one thread.
+async fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    if simulated_host::current().is_some() {
+        return Ok(work());
+    }
+    tokio::task::spawn_blocking(work).await
 }

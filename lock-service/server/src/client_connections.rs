@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::certificate::Certificate;
 use crate::plain_request::answer_without_tls;
-use crate::tcp_state::TcpState;
+use crate::tcp_state::{ConnectionState, TcpState};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that is silent for this long gets keepalive probes. So vanished clients lose their places in queues,
@@ -49,6 +49,23 @@ const CLOSED_ONE_IN: usize = 64;
 const LONG_REQUEST: Duration = Duration::from_millis(200);
 /// Failures to accept connections are logged this often at most.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A new connection of a client.
+pub struct Accepted {
+    pub stream: Box<dyn Stream>,
+    pub activity: Arc<Activity>,
+    pub state: Arc<dyn ConnectionState>,
+}
+
+/// Accepts the connections of clients: from a TCP port, or in the simulation.
+pub trait Listener {
+    /// Serves each connection until `stop` is cancelled, then waits for the connections to end.
+    fn run<F: Future<Output = io::Result<()>> + Send + 'static>(
+        self,
+        stop: CancellationToken,
+        serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
+    ) -> impl Future<Output = ()> + Send;
+}
 
 pub struct ClientListener {
     pub listener: TcpListener,
@@ -77,12 +94,11 @@ pub fn max_connections() -> usize {
     })
 }
 
-impl ClientListener {
-    /// Serves each connection until `stop` is cancelled, then waits for the connections to end.
-    pub async fn run<F: Future<Output = io::Result<()>> + Send + 'static>(
+impl Listener for ClientListener {
+    async fn run<F: Future<Output = io::Result<()>> + Send + 'static>(
         self,
         stop: CancellationToken,
-        serve: impl Fn(Box<dyn Stream>, Arc<Activity>, TcpState) -> F + Clone + Send + 'static,
+        serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
     ) {
         let mut connections = Connections::default();
         let shortest = self.idle_timeout.unwrap_or(FIRST_REQUEST_TIMEOUT);
@@ -126,9 +142,14 @@ impl ClientListener {
             let (serve, active) = (serve.clone(), activity.clone());
             let task = connections.tasks.spawn(async move {
                 let served = async move {
-                    let state = TcpState::of(&stream)?;
+                    let state = Arc::new(TcpState::of(&stream)?);
                     let stream = open(stream, certificate).await?;
-                    serve(stream, active, state).await
+                    let accepted = Accepted {
+                        stream,
+                        activity: active,
+                        state,
+                    };
+                    serve(accepted).await
                 };
                 if let Err(error) = served.await {
                     tracing::debug!(%error, "a client's connection failed");
@@ -259,7 +280,7 @@ enum State {
 }
 
 impl Activity {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             state: Mutex::new(State::New(Instant::now())),
             user: AtomicU64::new(0),

@@ -23,7 +23,7 @@ use tokio_util::io::InspectWriter;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::client_connections::{Activity, ClientListener, Stream};
+use crate::client_connections::{Accepted, Activity, Listener, Stream};
 use crate::problem::unavailable;
 
 /// The buffer size of a connection. It limits the request head, and the response data that waits for a slow reader. It
@@ -36,12 +36,18 @@ const LARGE_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_UNSENT_BYTES: usize = 128 << 20;
 
 /// Serves until `stop` is cancelled, then finishes the requests in progress.
-pub async fn run(listener: ClientListener, router: Router, stop: CancellationToken) {
+pub async fn run(listener: impl Listener, router: Router, stop: CancellationToken) {
     let unsent = Arc::new(Unsent::default());
     let stopping = stop.clone();
-    let serve = move |stream, activity, _| {
+    let serve = move |accepted: Accepted| {
         let (unsent, router) = (unsent.clone(), router.clone());
-        serve(stream, activity, unsent, router, stopping.clone())
+        serve(
+            accepted.stream,
+            accepted.activity,
+            unsent,
+            router,
+            stopping.clone(),
+        )
     };
     listener.run(stop, serve).await;
 }
@@ -153,6 +159,7 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::*;
+    use crate::client_connections::ClientListener;
 
     const MAX_CONNECTIONS: usize = 8;
 

@@ -59,6 +59,8 @@ mod setup;
 #[cfg(test)]
 #[path = "../../../tests/inputs/rows.rs"]
 mod shared_inputs;
+#[cfg(test)]
+mod simulation;
 mod survivor;
 mod tcp_state;
 mod toml_file;

@@ -1,7 +1,8 @@
 //! Defines the bugs that `palisade-jepsen self-test` must find, and activates one of them when the node starts.
 //!
-//! Only builds with the cargo feature `planted-bugs` contain the bugs, and their `--version` says so. In other builds,
-//! `is_planted` is always `false`, and the lock model is used unchanged.
+//! Only builds with the cargo feature `planted-bugs` contain the bugs, and their `--version` says so. The simulation,
+//! which is a test, can plant a [`ServiceBug`], too. In other builds, `is_planted` is always `false`, and the lock model
+//! is used unchanged.
 
 #[cfg(not(feature = "planted-bugs"))]
 use lock_model::{Command, Entry, EntryOutcome, Frozen, LockTable};
@@ -9,6 +10,7 @@ use raft_core::SyncPolicy;
 
 /// A bug outside of the lock model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(strum::EnumString), strum(serialize_all = "kebab-case"))]
 pub(crate) enum ServiceBug {
     /// A linearizable read returns this node's applied state, which can be outdated.
     ReadsWithoutReadIndex,
@@ -21,9 +23,31 @@ pub(crate) enum ServiceBug {
     VoteNotSynced,
     /// The log is never synced.
     LogNotSynced,
+    /// An old acknowledgement confirms a leader that has been replaced. This bug is in `raft-core`.
+    #[cfg(test)]
+    StaleRead,
+    /// If the access token of a waiting request is removed, its node cancels the request.
+    CancelAfterTokenRemoval,
+    /// A stopping node cancels a request without ids, and tells the client the ids for a repeat.
+    CancelAtStop,
+    /// If a node is lost, the leader also reports the attempts at the other followers as lost.
+    BrokenQueue,
+    /// A Redis command runs although its client has closed the connection.
+    LateRedisCommand,
 }
 
-#[cfg(not(feature = "planted-bugs"))]
+#[cfg(test)]
+thread_local! {
+    /// The bug of the simulation that runs in this thread.
+    pub(crate) static SIMULATED: std::cell::Cell<Option<ServiceBug>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(all(test, not(feature = "planted-bugs")))]
+pub(crate) fn is_planted(bug: ServiceBug) -> bool {
+    SIMULATED.get() == Some(bug)
+}
+
+#[cfg(not(any(test, feature = "planted-bugs")))]
 pub(crate) const fn is_planted(_: ServiceBug) -> bool {
     false
 }

@@ -9,7 +9,7 @@ use lock_api::END_EARLIER;
 use raft_core::{Node, Start, StartError};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -129,29 +129,16 @@ pub async fn run(
     };
     let mut failure = None;
     if let Some((node, context)) = started {
-        // Start the lock service and its tasks.
-        let events = EventBroadcaster::new(context.new_events, &node.cluster_id().to_string());
-        let (waiters, stop) = (context.waiters, stopping.clone());
-        let service = Arc::new(Service::new(node.clone(), waiters, events.clone(), stop));
-        background.spawn(events.run(node.clone()));
-        background.spawn(app.member_reports.clone().run(node.clone()));
-        background.spawn(app.last_hour.clone().record(node.clone(), exposition));
-        background.spawn(service.clone().renew_waiting_leases());
-        background.spawn(service.clone().report_ended_attempts());
-        background.spawn(service.clone().report_lost_nodes());
-        background.spawn(service.clone().report_leftover_attempts());
-        background.spawn(service.clone().watch_leader());
-        let ticker = Ticker {
-            node: node.clone(),
-            clock: context.clock,
-            deadline_timer: context.deadline_timer,
-            auth: context.auth,
-        };
-        let ticker = background.spawn(ticker.run());
-        // Catch up first, because access tokens may have ended while this node was down. Serve even if catching up
-        // fails: without a majority, nobody can change anything, and people want to see why.
-        let _ = node.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
-        app.serve(service.clone());
+        let serving = Serving::start(
+            node.clone(),
+            context,
+            &app,
+            exposition,
+            &mut background,
+            &stopping,
+        )
+        .await;
+        let service = serving.service.clone();
         if let Some(socket) = redis_socket {
             // No idle timeout, because Redis clients keep their connections open.
             let listener = accept(socket.listen(BACKLOG)?, None);
@@ -186,17 +173,7 @@ pub async fn run(
             () = &mut shutdown => tracing::info!("stopping"),
             why = node.failed() => failure = Some(why),
         }
-        // Hand the leadership over first, so that the other nodes can serve new requests immediately.
-        node.resign().await;
-        ticker.abort();
-        stopping.cancel();
-        if failure.is_none() {
-            drain_clients(clients).await?;
-        }
-        match (stop_node(&node).await, &failure) {
-            (Err(error), Some(_)) => tracing::debug!(%error, "a failed node does not stop cleanly"),
-            (stopped, _) => stopped?,
-        }
+        serving.stop(clients, failure.is_some()).await?;
     } else {
         stopping.cancel();
         drain_clients(clients).await?;
@@ -205,6 +182,73 @@ pub async fn run(
         exporter.finish().await;
     }
     failure.map_or(Ok(()), |why| Err(ServeError::Failed(why)))
+}
+
+/// The lock service on a node that has started. The simulation uses it, too.
+pub(crate) struct Serving {
+    pub service: Arc<Service>,
+    ticker: AbortHandle,
+    stopping: CancellationToken,
+}
+
+impl Serving {
+    /// Starts the lock service and its tasks, and lets the routes of `app` use it.
+    pub async fn start(
+        node: Arc<Node<LockMachine>>,
+        context: NodeContext,
+        app: &Shared,
+        exposition: Exposition,
+        background: &mut JoinSet<()>,
+        stopping: &CancellationToken,
+    ) -> Self {
+        let events = EventBroadcaster::new(context.new_events, &node.cluster_id().to_string());
+        let (waiters, stop) = (context.waiters, stopping.clone());
+        let service = Arc::new(Service::new(node.clone(), waiters, events.clone(), stop));
+        background.spawn(events.run(node.clone()));
+        background.spawn(app.member_reports.clone().run(node.clone()));
+        background.spawn(app.last_hour.clone().record(node.clone(), exposition));
+        background.spawn(service.clone().renew_waiting_leases());
+        background.spawn(service.clone().report_ended_attempts());
+        background.spawn(service.clone().report_lost_nodes());
+        background.spawn(service.clone().report_leftover_attempts());
+        background.spawn(service.clone().watch_leader());
+        let ticker = Ticker {
+            node: node.clone(),
+            clock: context.clock,
+            deadline_timer: context.deadline_timer,
+            auth: context.auth,
+        };
+        let ticker = background.spawn(ticker.run());
+        // Catch up first, because access tokens may have ended while this node was down. Serve even if catching up
+        // fails: without a majority, nobody can change anything, and people want to see why.
+        let _ = node.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
+        app.serve(service.clone());
+        Self {
+            service,
+            ticker,
+            stopping: stopping.clone(),
+        }
+    }
+
+    /// Stops the node. `clients` are the servers of its ports. They may finish their requests, unless the node has
+    /// failed.
+    pub async fn stop(self, clients: JoinSet<()>, has_failed: bool) -> Result<(), ServeError> {
+        let node = self.service.node();
+        // Hand the leadership over first, so that the other nodes can serve new requests immediately.
+        node.resign().await;
+        self.ticker.abort();
+        self.stopping.cancel();
+        if !has_failed {
+            drain_clients(clients).await?;
+        }
+        match stop_node(node).await {
+            Err(error) if has_failed => {
+                tracing::debug!(%error, "a failed node does not stop cleanly");
+                Ok(())
+            }
+            stopped => stopped,
+        }
+    }
 }
 
 /// Access tokens and certificate of the API. SIGHUP reloads both.

@@ -10,6 +10,15 @@ use tokio::net::TcpStream;
 /// The value of `tcpi_state` while neither side has begun to close the connection.
 const ESTABLISHED: u8 = 1;
 
+/// What a node knows about a client's connection, apart from its data.
+pub trait ConnectionState: Send + Sync {
+    /// The time since the client connected.
+    fn age(&self) -> Duration;
+
+    /// Whether the client has neither closed its sending side nor reset the connection. `false` if this is not known.
+    fn is_open(&self) -> bool;
+}
+
 /// The state of an accepted connection. It means nothing once the connection's stream is dropped.
 #[derive(Clone, Copy, Debug)]
 pub struct TcpState {
@@ -31,14 +40,14 @@ impl TcpState {
             waited,
         })
     }
+}
 
-    /// The time since the client connected.
-    pub fn age(&self) -> Duration {
+impl ConnectionState for TcpState {
+    fn age(&self) -> Duration {
         self.waited + self.accepted_at.elapsed()
     }
 
-    /// Whether the client has neither closed its sending side nor reset the connection. `false` if this is not known.
-    pub fn is_open(&self) -> bool {
+    fn is_open(&self) -> bool {
         tcp_info(self.socket).is_ok_and(|info| info.tcpi_state == ESTABLISHED)
     }
 }

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::membership_coordinator::ask_for_memberships;
 use crate::error::StartError;
 use crate::network::Dialer;
+use crate::simulated_host;
 use crate::types::{Member, NodeId, StoredMembership};
 
 /// How long to wait for an answer at this node's own address, from a machine of which this machine may be a copy.
@@ -64,6 +65,9 @@ pub(crate) async fn refuse_duplicate(
 
 /// Whether the address resolves, and none of its IP addresses belongs to this machine.
 async fn is_elsewhere(address: &str) -> bool {
+    if simulated_host::current().is_some() {
+        return false;
+    }
     let Ok(found) = lookup_host(address).await else {
         return false;
     };

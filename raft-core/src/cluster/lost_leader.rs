@@ -4,7 +4,8 @@
 //! noticed that it has lost its followers. In two cases, this delay is useless. If the leader's process has ended, its
 //! kernel refuses new connections. If its machine or network has failed, not even the kernel answers.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::membership_coordinator::MembershipCoordinator;
+use crate::simulated_host;
 use crate::types::NodeId;
 
 /// How many times to try to connect. The kernel closes the sockets of an ended process one after the other, so the
@@ -102,6 +104,14 @@ enum Probe {
     Listener,
 }
 
+/// Opens a connection, and closes it again.
+async fn try_to_connect(address: SocketAddr) -> io::Result<()> {
+    match simulated_host::current() {
+        Some(host) => host.connect(&address.to_string()).await.map(drop),
+        None => TcpStream::connect(address).await.map(drop),
+    }
+}
+
 /// Checks whether a process listens at `address`. `limit` applies to resolving the name, and to each attempt to
 /// connect.
 async fn probe(address: &str, limit: Duration) -> Probe {
@@ -111,10 +121,10 @@ async fn probe(address: &str, limit: Duration) -> Probe {
     let addresses: Vec<_> = addresses.collect();
     let mut found = Probe::Unknown;
     for _ in 0..ATTEMPTS {
-        let connects = addresses.iter().map(TcpStream::connect);
+        let connects = addresses.iter().copied().map(try_to_connect);
         let answers = join_all(connects.map(|connect| timeout(limit, connect))).await;
         let answers = answers.into_iter().map(|answer| match answer {
-            Ok(Ok(_)) => Probe::Listener,
+            Ok(Ok(())) => Probe::Listener,
             Err(_) => Probe::Silence,
             Ok(Err(error)) => match error.kind() {
                 ErrorKind::ConnectionRefused => Probe::NoListener,

@@ -17,6 +17,7 @@ use super::messages::Welcome;
 use super::tls::{Tls, server_name, with_explanation};
 use crate::config::PeerSecurity;
 use crate::error::StartError;
+use crate::simulated_host::{self, Socket};
 
 /// The first byte of a TLS client. A plaintext handshake begins with a zero.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -54,6 +55,10 @@ impl Stream {
         }
     }
 
+    pub fn simulated(socket: Box<dyn Socket>) -> Self {
+        Self::new(tokio::io::split(socket), None)
+    }
+
     /// Checks that the peer's certificate is valid for the host in `address`. TLS makes this check only on connections
     /// that this node has opened.
     pub fn check_host(&self, address: &str) -> io::Result<()> {
@@ -87,6 +92,9 @@ impl Channel {
 
     /// Connects to `host:port`. The host name is resolved for each connection.
     pub(super) async fn connect(&self, address: &str) -> io::Result<Stream> {
+        if let Some(host) = simulated_host::current() {
+            return Ok(Stream::simulated(host.connect(address).await?));
+        }
         let stream = TcpStream::connect(address).await?;
         set_options(&stream)?;
         match self {

@@ -34,7 +34,7 @@ pub(crate) use messages::{ForwardedProposal, Reply, Request};
 pub(crate) use peer_links::{AddressResolver, Forward, PeerLinks};
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use server::{
-    Acceptor, BootstrapHandler, Caller, Replies, serve_bootstrap, serve_peers,
+    Acceptor, BootstrapHandler, Caller, Listener, Replies, serve_bootstrap, serve_peers,
 };
 pub(crate) use snapshot_transfers::SnapshotTransfers;
 pub(crate) use spare_keeper::SpareKeeper;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use derive_more::From;
 use futures::future::BoxFuture;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::AsyncWriteExt;
@@ -23,6 +24,7 @@ use super::frame::{self, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES, MAX_NON_MEMBER_BY
 use super::log_throttle::LogThrottle;
 use super::messages::{Hello, MAGIC, Reply, Request, VERSION, Welcome};
 use super::spare_connections::SpareConnections;
+use crate::simulated_host::{SimulatedHost, Socket};
 use crate::types::{ClusterId, NodeId, NodeIdentity};
 
 /// Time limit of a handshake, including TLS.
@@ -45,8 +47,21 @@ pub(crate) trait BootstrapHandler: Send + Sync + 'static {
     fn answer(self: Arc<Self>, question: Request) -> BoxFuture<'static, Reply>;
 }
 
+/// Where the connections of peers arrive.
+#[derive(From)]
+pub(crate) enum Listener {
+    Tcp(TcpListener),
+    Simulated(Arc<dyn SimulatedHost>),
+}
+
+/// A connection that was just accepted.
+pub(super) enum Incoming {
+    Tcp(TcpStream),
+    Simulated(Box<dyn Socket>),
+}
+
 pub(crate) struct Acceptor {
-    listener: TcpListener,
+    listener: Listener,
     channel: Channel,
     /// The connection limit. It applies to the members together, and separately to all other callers together.
     pub(super) max_connections: usize,
@@ -54,9 +69,9 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    pub fn new(listener: TcpListener, channel: Channel) -> Self {
+    pub fn new(listener: impl Into<Listener>, channel: Channel) -> Self {
         Self {
-            listener,
+            listener: listener.into(),
             channel,
             max_connections: max_connections(getrlimit(Resource::Nofile).current),
             log_throttle: Arc::default(),
@@ -73,10 +88,14 @@ impl Acceptor {
         }
     }
 
-    pub(super) async fn accept(&self) -> TcpStream {
+    pub(super) async fn accept(&self) -> Incoming {
+        let listener = match &self.listener {
+            Listener::Tcp(listener) => listener,
+            Listener::Simulated(host) => return Incoming::Simulated(host.accept().await),
+        };
         loop {
-            match self.listener.accept().await {
-                Ok((stream, _)) => return stream,
+            match listener.accept().await {
+                Ok((stream, _)) => return Incoming::Tcp(stream),
                 Err(error) => {
                     // Usually no free file descriptors. An immediate retry would spin.
                     self.log_throttle
@@ -303,7 +322,13 @@ pub(super) struct Handshaker {
 impl Handshaker {
     /// Does the handshake within its time limit, and logs failures. A caller from another cluster is rejected. A caller
     /// without a cluster may only ask bootstrap questions.
-    pub(super) async fn handshake(&self, stream: TcpStream) -> io::Result<Caller> {
+    pub(super) async fn handshake(&self, incoming: Incoming) -> io::Result<Caller> {
+        let stream = match incoming {
+            Incoming::Tcp(stream) => stream,
+            Incoming::Simulated(socket) => {
+                return with_time_limit(self.answer_hello(Stream::simulated(socket))).await;
+            }
+        };
         let from = stream.peer_addr()?.ip();
         let greeted = with_time_limit(async {
             let stream = self.channel.accept(stream).await?;

@@ -39,8 +39,9 @@ use crate::membership::{
     MembershipVersion,
 };
 use crate::metrics::count_outcome;
-use crate::network::PeerLinks;
+use crate::network::{Listener, PeerLinks};
 use crate::runtime::{Runtime, Tokio};
+use crate::simulated_host::SimulatedHost;
 use crate::status::{NodeProgress, SILENCE, Status};
 use crate::storage::log::LogStore;
 use crate::trace::{Trace, TraceContext, Tracer};
@@ -93,6 +94,27 @@ impl<M: StateMachine> Node<M> {
     pub async fn start(
         config: Config,
         listener: TcpListener,
+        machine: M,
+        stamper: impl Stamper,
+    ) -> Result<Self, StartError> {
+        Self::start_on(config, listener.into(), machine, stamper).await
+    }
+
+    /// Like [`start`](Self::start), in a simulation. The node must be polled within
+    /// [`run_on`](crate::simulated_host::run_on) with the same host.
+    #[doc(hidden)]
+    pub async fn start_simulated(
+        config: Config,
+        host: Arc<dyn SimulatedHost>,
+        machine: M,
+        stamper: impl Stamper,
+    ) -> Result<Self, StartError> {
+        Self::start_on(config, host.into(), machine, stamper).await
+    }
+
+    async fn start_on(
+        config: Config,
+        listener: Listener,
         machine: M,
         stamper: impl Stamper,
     ) -> Result<Self, StartError> {

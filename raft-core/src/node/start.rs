@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::net::TcpListener;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -31,8 +30,8 @@ use crate::error::StartError;
 use crate::machine::{ErasedMachine, Stamper};
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
-    Acceptor, AddressResolver, Channel, Dialer, NetworkFactory, PeerLinks, SnapshotTransfers,
-    SpareKeeper, serve_peers,
+    Acceptor, AddressResolver, Channel, Dialer, Listener, NetworkFactory, PeerLinks,
+    SnapshotTransfers, SpareKeeper, serve_peers,
 };
 use crate::runtime::{Tokio, run_blocking};
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
@@ -49,7 +48,7 @@ const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 impl RaftNode {
     pub(super) fn start(
         config: Config,
-        listener: TcpListener,
+        listener: Listener,
         machine: Arc<dyn ErasedMachine>,
         stamper: Box<dyn Stamper>,
     ) -> LocalBoxFuture<'static, Result<Self, StartError>> {
@@ -100,7 +99,7 @@ impl RaftNode {
 
 async fn start_parts(
     config: Config,
-    listener: TcpListener,
+    listener: Listener,
     machine: Arc<dyn ErasedMachine>,
     stamper: Box<dyn Stamper>,
 ) -> Result<RaftNode, StartError> {

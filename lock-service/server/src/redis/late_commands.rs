@@ -6,12 +6,14 @@
 //! The proposal names this hold by its fencing token and deadline, and the lock table refuses it after any later change.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use lock_model::{LockChange, LockName, NEVER_MS, SeenHolder};
 
+use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::service::SeenLock;
-use crate::tcp_state::TcpState;
+use crate::tcp_state::ConnectionState;
 
 /// Programs such as `nc -N` connect, send, close their sending side, and then read the reply. A node cannot tell this
 /// from a client that has given up. It assumes that no client gives up this soon after it has connected.
@@ -25,14 +27,14 @@ pub const ERROR: &str = "the connection was closed before the command ran, so it
 /// Decides for one connection.
 #[derive(Clone)]
 pub struct LateCommands {
-    connection: TcpState,
+    connection: Arc<dyn ConnectionState>,
     /// The holds that this connection has acquired or extended, oldest first. While they are unchanged, the client may
     /// release them and close the connection without waiting for the reply.
     own_holds: VecDeque<(LockName, SeenHolder)>,
 }
 
 impl LateCommands {
-    pub fn new(connection: TcpState) -> Self {
+    pub fn new(connection: Arc<dyn ConnectionState>) -> Self {
         Self {
             connection,
             own_holds: VecDeque::new(),
@@ -76,6 +78,8 @@ impl LateCommands {
     }
 
     fn is_client_there(&self) -> bool {
-        self.connection.is_open() || self.connection.age() < HALF_CLOSE_TIME
+        self.connection.is_open()
+            || self.connection.age() < HALF_CLOSE_TIME
+            || is_planted(ServiceBug::LateRedisCommand)
     }
 }

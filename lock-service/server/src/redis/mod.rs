@@ -35,7 +35,7 @@ pub use self::session::TtlPolicy;
 use self::session::{Session, Shared};
 use self::unanswered::UnansweredLeases;
 use crate::auth::Auth;
-use crate::client_connections::{ClientListener, Stream};
+use crate::client_connections::{Accepted, Listener, Stream};
 use crate::service::Service;
 
 /// A command must arrive completely within this time. There is no such limit for the pause between commands.
@@ -53,7 +53,7 @@ const DISCONNECT_CHECK_DELAY: Duration = Duration::from_millis(500);
 
 /// Serves until `stop` is cancelled, then finishes the commands in progress.
 pub async fn run(
-    listener: ClientListener,
+    listener: impl Listener,
     service: Arc<Service>,
     auth: Arc<Auth>,
     ttl_policy: TtlPolicy,
@@ -68,7 +68,11 @@ pub async fn run(
         password_ignored: Once::new(),
     });
     let stopping = stop.clone();
-    let serve = move |stream, activity, state| {
+    let serve = move |Accepted {
+                          stream,
+                          activity,
+                          state,
+                      }| {
         let connection = Connection {
             stream: BufWriter::with_capacity(BUFFER_BYTES, stream),
             session: Session::new(shared.clone(), activity, LateCommands::new(state)),
@@ -190,6 +194,7 @@ mod tests {
 
     use super::*;
     use crate::auth::{Role, make_token};
+    use crate::client_connections::ClientListener;
     use crate::service::tests::cluster;
 
     /// Starts a cluster of one node in a temporary folder, and serves on a free port.

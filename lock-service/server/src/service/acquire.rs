@@ -19,6 +19,7 @@ use super::leader_loss::must_wait_elsewhere;
 use super::open_attempt::{Ending, OpenAttempt};
 use super::{Service, ttl_warning, unexpected};
 use crate::bodies;
+use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::problem::{Failure, refused, unavailable};
 use crate::waiters::WaitOutcome;
 
@@ -63,7 +64,7 @@ impl Service {
         let is_version_8 = self.read(LockTable::model_version) >= Some(ModelVersion::V8);
         let ending = match (&request.lease, request.request_id) {
             (Some(_), Some(_)) => Ending::AwaitRepeat,
-            _ if is_version_8 => Ending::Withdraw,
+            _ if is_version_8 && !is_planted(ServiceBug::CancelAtStop) => Ending::Withdraw,
             (None, _) => {
                 let cancel = cancel_command(principal.clone(), ids.lease_id, ids.request_id);
                 Ending::Cancel(Box::new(cancel))
@@ -78,6 +79,10 @@ impl Service {
             denial = denial, if can_wait => {
                 if is_version_8 && !denial.has_other_token {
                     attempt.ending = Ending::Withdraw;
+                    if is_planted(ServiceBug::CancelAfterTokenRemoval) {
+                        let cancel = cancel_command(None, ids.lease_id, ids.request_id);
+                        attempt.ending = Ending::Cancel(Box::new(cancel));
+                    }
                 }
                 return Err(denial.failure);
             }
@@ -235,7 +240,7 @@ async fn withdraw_at_stop(attempt: OpenAttempt, ids: &Ids) -> Failure {
     }
     let unknown = raft_core::ProposeError::Unknown.into();
     // A cancel that is still on its way would release what a repeat gets. So the client must not learn the ids.
-    if is_cancelled {
+    if is_cancelled && !is_planted(ServiceBug::CancelAtStop) {
         unknown
     } else {
         ids.add_to(unknown)

@@ -4,6 +4,7 @@
 //! waiting callbacks and all later calls get an error.
 
 use std::io;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -19,6 +20,7 @@ use super::wal_extension::WalExtension;
 use super::{Shared, keys};
 use crate::config::SyncPolicy;
 use crate::metrics::record_sync;
+use crate::simulated_host::{self, SimulatedHost};
 use crate::storage::codec;
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -51,6 +53,8 @@ pub(super) enum Job {
 
 /// Called when a job is done and durable, or has failed.
 type Callback = IOFlushed<TypeConfig>;
+/// How writing has ended, and the callback of `Job::Close` if that was the reason.
+type End = (io::Result<()>, Option<Callback>);
 
 impl Job {
     fn bytes(&self) -> usize {
@@ -109,11 +113,12 @@ pub(super) struct Writer {
     thread: Arc<JoinOnDrop>,
 }
 
+/// The writer thread. A simulated host has none.
 struct JoinOnDrop(Option<thread::JoinHandle<()>>);
 
 impl JoinOnDrop {
     fn has_ended(&self) -> bool {
-        self.0.as_ref().is_none_or(thread::JoinHandle::is_finished)
+        self.0.as_ref().is_some_and(thread::JoinHandle::is_finished)
     }
 }
 
@@ -155,13 +160,17 @@ impl Writer {
             written_committed: None,
             backlog: backlog.clone(),
         };
-        let thread = thread::Builder::new()
-            .name("log-writer".to_owned())
-            .spawn(move || thread.run(queue))?;
+        let thread = if let Some(host) = simulated_host::current() {
+            tokio::spawn(thread.run_simulated(queue, host));
+            None
+        } else {
+            let builder = thread::Builder::new().name("log-writer".to_owned());
+            Some(builder.spawn(move || thread.run(queue))?)
+        };
         Ok(Self {
             jobs,
             backlog,
-            thread: Arc::new(JoinOnDrop(Some(thread))),
+            thread: Arc::new(JoinOnDrop(thread)),
         })
     }
 
@@ -183,9 +192,12 @@ impl Writer {
 }
 
 /// Waits for a job, and returns it in one group with the jobs that are queued after it.
-fn next_group(jobs: &Receiver<(Job, Callback)>) -> Result<Group, RecvTimeoutError> {
+fn next_group(
+    jobs: &Receiver<(Job, Callback)>,
+    limit: Duration,
+) -> Result<Group, RecvTimeoutError> {
     let mut group = Group::default();
-    group.add_job(jobs.recv_timeout(MAX_MARK_LAG)?);
+    group.add_job(jobs.recv_timeout(limit)?);
     while group.changes.size_in_bytes() < MAX_BATCH_BYTES
         && group.closing.is_none()
         && let Ok(job) = jobs.try_recv()
@@ -278,25 +290,54 @@ struct WriterThread {
 impl WriterThread {
     /// Writes until the log is closed, nobody can send a job, or a write fails.
     fn run(mut self, queue: Receiver<(Job, Callback)>) {
-        let (result, closing) = loop {
-            match next_group(&queue) {
-                Err(RecvTimeoutError::Disconnected) => break (Ok(()), None),
-                Err(RecvTimeoutError::Timeout) => {}
-                Ok(mut group) => {
-                    let result = self.write(&mut group);
-                    self.backlog.remove_jobs(group.jobs, group.bytes);
-                    group.answer_callers(&result);
-                    if result.is_err() || group.closing.is_some() {
-                        break (result, group.closing);
-                    }
+        loop {
+            if let Break(end) = self.write_next(&queue, MAX_MARK_LAG) {
+                return self.finish(queue, end);
+            }
+        }
+    }
+
+    /// Like [`Self::run`], as a task. Jobs that are still queued when the task is dropped are lost, as in a power cut.
+    async fn run_simulated(
+        mut self,
+        queue: Receiver<(Job, Callback)>,
+        host: Arc<dyn SimulatedHost>,
+    ) {
+        loop {
+            host.wait_for_disk().await;
+            if let Break(end) = self.write_next(&queue, Duration::ZERO) {
+                return self.finish(queue, end);
+            }
+        }
+    }
+
+    /// Writes the next group, if a job arrives within `limit`.
+    fn write_next(
+        &mut self,
+        queue: &Receiver<(Job, Callback)>,
+        limit: Duration,
+    ) -> ControlFlow<End> {
+        match next_group(queue, limit) {
+            Err(RecvTimeoutError::Disconnected) => return Break((Ok(()), None)),
+            Err(RecvTimeoutError::Timeout) => {}
+            Ok(mut group) => {
+                let result = self.write(&mut group);
+                self.backlog.remove_jobs(group.jobs, group.bytes);
+                group.answer_callers(&result);
+                if result.is_err() || group.closing.is_some() {
+                    return Break((result, group.closing));
                 }
             }
-            if self.marked_at.elapsed() >= MAX_MARK_LAG
-                && let Err(error) = self.advance_mark()
-            {
-                break (Err(error), None);
-            }
-        };
+        }
+        if self.marked_at.elapsed() >= MAX_MARK_LAG
+            && let Err(error) = self.advance_mark()
+        {
+            return Break((Err(error), None));
+        }
+        Continue(())
+    }
+
+    fn finish(mut self, queue: Receiver<(Job, Callback)>, (result, closing): End) {
         let result = result.and_then(|()| self.advance_mark());
         if let Err(error) = &result {
             tracing::error!(%error, "a write to the log failed; the log stops");

@@ -1,0 +1,267 @@
+//! The faults of the simulation. Several run at the same time, each at a random node and for a random time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use lock_api::TokenHash;
+use serde_json::{Value, json};
+use strum::EnumIter;
+use tokio::time::{sleep, timeout};
+
+use super::http::{ANSWER_TIMEOUT, HttpClient};
+use super::network::{Disturbance, Host, Link};
+use super::random::{self, chance};
+use super::world::{ADMIN_TOKEN, NODES, RareState, Wanted, World, note};
+
+/// The name of the clients' access token.
+const USER: &str = "workers";
+
+#[derive(Clone, Copy, Debug, EnumIter, PartialEq, Eq)]
+pub enum Fault {
+    /// Holds back what a node exchanges with its peers. Each direction of each link begins and ends by itself.
+    HoldPeerLinks,
+    /// Holds back what a node exchanges with clients, so requests arrive after their clients have given up.
+    HoldClientLinks,
+    SlowLinks,
+    SmallMessagesOnly,
+    ResetConnections,
+    Pause,
+    Kill,
+    /// Like `Kill`, but nobody learns of it until the machine is back.
+    PowerCut,
+    PowerCutOfAll,
+    Stop,
+    StopBehindSlowLinks,
+    HangingDisk,
+    RemoveAccessToken,
+    ReplaceAccessToken,
+    ForceRelease,
+    TransferLeadership,
+}
+
+#[derive(Clone)]
+pub struct Nemesis {
+    world: Arc<World>,
+    administrator: HttpClient,
+    /// Locked while the access token is changed.
+    token_change: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The links from `node` to its peers.
+fn links_to_peers(node: usize) -> Vec<Link> {
+    NODES
+        .into_iter()
+        .filter(|peer| *peer != node)
+        .map(|peer| (Host::Node(node), Host::Node(peer)))
+        .collect()
+}
+
+fn reversed(links: &[Link]) -> Vec<Link> {
+    links.iter().map(|(from, to)| (*to, *from)).collect()
+}
+
+/// Returns these links, their opposite directions, or both.
+fn in_any_direction(links: Vec<Link>) -> Vec<Link> {
+    let back = reversed(&links);
+    let both = [links.clone(), back.clone()].concat();
+    random::one_of(&[links, back, both.clone(), both])
+}
+
+impl Nemesis {
+    pub fn new(world: Arc<World>) -> Self {
+        Self {
+            administrator: HttpClient::new(world.clone(), "admin".to_owned(), Some(ADMIN_TOKEN)),
+            world,
+            token_change: Arc::default(),
+        }
+    }
+
+    /// Injects a fault, and returns when it is over.
+    pub async fn inject(&mut self, fault: Fault) {
+        let leader = self.world.leader().filter(|_| chance(0.3));
+        let node = leader.unwrap_or_else(|| random::one_of(&NODES));
+        let duration = random::millis_of_any_scale(300..8_000);
+        let troubled = match fault {
+            Fault::RemoveAccessToken
+            | Fault::ReplaceAccessToken
+            | Fault::ForceRelease
+            | Fault::TransferLeadership => vec![],
+            Fault::PowerCutOfAll => NODES.to_vec(),
+            _ => vec![node],
+        };
+        note(format_args!(
+            "fault begins: {fault:?} {troubled:?} {duration:?}"
+        ));
+        troubled
+            .iter()
+            .for_each(|node| self.world.judge().begin_trouble(*node));
+        self.cause(fault, node, duration).await;
+        troubled
+            .iter()
+            .for_each(|node| self.world.judge().end_trouble(*node));
+        note(format_args!("fault ends: {fault:?} {troubled:?}"));
+    }
+
+    async fn cause(&mut self, fault: Fault, node: usize, duration: Duration) {
+        let to_clients = vec![(Host::Node(node), Host::Clients)];
+        let to_peers = links_to_peers(node);
+        match fault {
+            Fault::HoldPeerLinks => {
+                self.disturb(in_any_direction(to_peers), Disturbance::HoldsBack, duration)
+                    .await
+            }
+            Fault::HoldClientLinks => {
+                self.disturb(
+                    in_any_direction(to_clients),
+                    Disturbance::HoldsBack,
+                    duration,
+                )
+                .await
+            }
+            Fault::SlowLinks => {
+                let links = in_any_direction(random::one_of(&[to_clients, to_peers]));
+                let delay = Disturbance::Delays(random::millis_of_any_scale(10..800));
+                self.disturb(links, delay, duration).await;
+            }
+            Fault::SmallMessagesOnly => {
+                self.disturb(
+                    in_any_direction(to_peers),
+                    Disturbance::PassesSmallMessages,
+                    duration,
+                )
+                .await;
+            }
+            Fault::ResetConnections => self.world.network.reset(Host::Node(node)),
+            Fault::Pause => self.signal(node, Wanted::Paused, duration).await,
+            Fault::Kill => self.signal(node, Wanted::Killed, duration).await,
+            Fault::PowerCut => self.cut_power(node, duration).await,
+            Fault::PowerCutOfAll => {
+                drop(join_all(NODES.map(|node| self.cut_power(node, duration / 4))).await)
+            }
+            Fault::Stop => self.signal(node, Wanted::Stopped, duration).await,
+            Fault::StopBehindSlowLinks => {
+                let delay = Disturbance::Delays(random::millis(300..3_000));
+                let stop = async {
+                    sleep(random::millis(0..300)).await;
+                    self.signal(node, Wanted::Stopped, duration).await;
+                };
+                tokio::join!(self.disturb(to_peers, delay, duration), stop);
+            }
+            Fault::HangingDisk => {
+                self.world.node(node).does_disk_hang = true;
+                sleep(duration).await;
+                self.world.node(node).does_disk_hang = false;
+            }
+            Fault::RemoveAccessToken => self.remove_access_token(duration / 4).await,
+            Fault::ReplaceAccessToken => self.replace_access_token().await,
+            Fault::ForceRelease => self.force_release().await,
+            Fault::TransferLeadership => {
+                let body = json!({});
+                // Any outcome will do.
+                let _ = timeout(
+                    ANSWER_TIMEOUT,
+                    self.administrator.send("/v1/cluster/transfer", &body),
+                )
+                .await;
+            }
+        }
+    }
+
+    /// Disturbs each link for about `duration`. No two links fail or recover at exactly the same moment.
+    async fn disturb(&self, links: Vec<Link>, disturbance: Disturbance, duration: Duration) {
+        let spread_ms = random::one_of(&[10, 100, 1_000]);
+        let disturb = async |link| {
+            sleep(random::millis(0..spread_ms / 5)).await;
+            note(format_args!("{link:?} {disturbance:?}"));
+            let _disturbed = self.world.network.disturb(link, disturbance);
+            sleep(duration + random::millis(0..spread_ms)).await;
+            note(format_args!("{link:?} recovers"));
+        };
+        join_all(links.into_iter().map(disturb)).await;
+    }
+
+    /// Does nothing if another fault controls the process.
+    async fn signal(&self, node: usize, wanted: Wanted, duration: Duration) {
+        if self.world.node(node).wanted == Wanted::Running {
+            self.world.node(node).wanted = wanted;
+            sleep(duration).await;
+            self.world.node(node).wanted = Wanted::Running;
+        }
+    }
+
+    async fn cut_power(&self, node: usize, duration: Duration) {
+        let outwards = [
+            links_to_peers(node),
+            vec![(Host::Node(node), Host::Clients)],
+        ]
+        .concat();
+        let network = &self.world.network;
+        let _silent: Vec<_> = [reversed(&outwards), outwards]
+            .concat()
+            .into_iter()
+            .map(|link| network.disturb(link, Disturbance::HoldsBack))
+            .collect();
+        self.signal(node, Wanted::Killed, duration).await;
+        network.reset(Host::Node(node));
+    }
+
+    /// Gives the clients a new access token. A late copy of a removal may already have removed it again.
+    pub async fn add_access_token(&mut self) {
+        let token = random::hex();
+        let add = json!({"name": USER, "sha256": TokenHash::of(&token), "role": "lock"});
+        while self
+            .administrator
+            .send_until_answered("/v1/tokens", &add)
+            .await
+            .status
+            != 200
+        {
+            self.administer("/v1/tokens/remove", json!({"name": USER}))
+                .await;
+        }
+        *self.world.token_file.lock() = token;
+    }
+
+    async fn remove_access_token(&mut self, duration: Duration) {
+        let _changing = self.token_change.clone().lock_owned().await;
+        self.administer("/v1/tokens/remove", json!({"name": USER}))
+            .await;
+        sleep(duration).await;
+        self.add_access_token().await;
+    }
+
+    async fn replace_access_token(&mut self) {
+        let _changing = self.token_change.clone().lock_owned().await;
+        let token = random::hex();
+        let overlap_ms = random::one_of(&[0, 1_000]);
+        let rotate =
+            json!({"name": USER, "sha256": TokenHash::of(&token), "overlap_ms": overlap_ms});
+        self.administer("/v1/tokens/rotate", rotate).await;
+        *self.world.token_file.lock() = token;
+    }
+
+    async fn force_release(&mut self) {
+        let holds = self.world.judge().named_holds();
+        if holds.is_empty() {
+            return;
+        }
+        let ((client, hold), is_now) = (random::one_of(&holds), chance(0.3));
+        let (token, lease_id) = hold.grant.unwrap();
+        self.world.judge().force_release(client, is_now);
+        let body = json!({"lock": hold.lock, "token": token, "lease_id": lease_id, "now": is_now});
+        if self.administer("/v1/locks/force-release", body).await {
+            self.world.reach(RareState::AdministratorEndsHold);
+        }
+    }
+
+    /// Returns whether the request has succeeded.
+    async fn administer(&mut self, path: &str, body: Value) -> bool {
+        self.administrator.node = random::one_of(&NODES);
+        self.administrator
+            .send_until_answered(path, &body)
+            .await
+            .status
+            == 200
+    }
+}

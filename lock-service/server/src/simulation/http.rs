@@ -1,0 +1,168 @@
+//! Sends the HTTP requests of one simulated client. It shares no types with the server.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::{Method, Request};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::judge::Position;
+use super::network::{Host, Port};
+use super::random;
+use super::system_calls::now;
+use super::world::{NODES, World, note};
+
+/// How long a client waits for the answer to a request that does not wait for a lock.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub struct Response {
+    pub status: u16,
+    pub body: Value,
+    /// When the client began to send the request.
+    pub sent: Duration,
+}
+
+impl Response {
+    pub fn text(&self, field: &str) -> &str {
+        self.body[field].as_str().unwrap_or_default()
+    }
+
+    pub fn number(&self, field: &str) -> u64 {
+        self.body[field].as_u64().unwrap()
+    }
+
+    pub fn position(&self, field: &str) -> Option<Position> {
+        let (index, ordinal) = self.text(field).split_once('.')?;
+        Some((index.parse().unwrap(), ordinal.parse().unwrap()))
+    }
+
+    /// Whether repeating the request cannot give another answer.
+    pub fn is_final(&self) -> bool {
+        self.status != 401 && self.text("outcome") != "unknown" && self.body["retryable"] != true
+    }
+}
+
+/// Clones share their connections.
+#[derive(Clone)]
+pub struct HttpClient {
+    world: Arc<World>,
+    name: String,
+    /// `None` for a client that reads the clients' access token before each request.
+    token: Option<&'static str>,
+    /// The node that gets the next request.
+    pub node: usize,
+    /// The value of `palisade-timeout-ms`.
+    pub time_limit: Option<Duration>,
+    idle_connections: Arc<Mutex<BTreeMap<usize, SendRequest<Body>>>>,
+}
+
+impl HttpClient {
+    pub fn new(world: Arc<World>, name: String, token: Option<&'static str>) -> Self {
+        Self {
+            world,
+            name,
+            token,
+            node: random::one_of(&NODES),
+            time_limit: None,
+            idle_connections: Arc::default(),
+        }
+    }
+
+    pub fn choose_next_node(&mut self) {
+        self.node = (self.node + 1) % NODES.len();
+    }
+
+    /// Sends one request: a GET if `body` is null, otherwise a POST. Returns `None` if the connection fails. Dropping
+    /// the future closes the connection.
+    pub async fn send(&self, path: &str, body: &Value) -> Option<Response> {
+        let (name, node) = (&self.name, self.node);
+        note(format_args!("{name} -> n{node}: {path} {body}"));
+        match self.exchange(path, body).await {
+            Ok(response) => {
+                note(format_args!(
+                    "{name} <- n{node}: {} {}",
+                    response.status, response.body
+                ));
+                if let Some(position) = response.position("position") {
+                    self.world.judge().record_position(position);
+                }
+                if response.status == 400 || response.status == 500 {
+                    self.world
+                        .judge()
+                        .fail(format!("{path} {body} is answered with {response:?}"));
+                }
+                Some(response)
+            }
+            Err(error) => {
+                note(format_args!("{name} <- n{node}: {error}"));
+                None
+            }
+        }
+    }
+
+    /// Repeats a request on one node after the other, until it gets a final answer. Has no time limit of its own.
+    pub async fn send_until_answered(&mut self, path: &str, body: &Value) -> Response {
+        loop {
+            match timeout(ANSWER_TIMEOUT, self.send(path, body)).await {
+                Ok(Some(response)) if response.is_final() => return response,
+                _ => self.choose_next_node(),
+            }
+            sleep(random::millis(0..100)).await;
+        }
+    }
+
+    async fn exchange(
+        &self,
+        path: &str,
+        body: &Value,
+    ) -> Result<Response, Box<dyn Error + Send + Sync>> {
+        let sent = now();
+        let token = self
+            .token
+            .map_or_else(|| self.world.token_file.lock().clone(), str::to_owned);
+        let mut request = Request::builder()
+            .uri(path)
+            .header("authorization", format!("Bearer {token}"));
+        if let Some(limit) = self.time_limit {
+            request = request.header("palisade-timeout-ms", limit.as_millis().to_string());
+        }
+        let request = match body {
+            Value::Null => request.body(Body::empty()),
+            body => request
+                .method(Method::POST)
+                .header("content-type", "application/json")
+                .body(Body::from(body.to_string())),
+        };
+        let mut connection = self.connection().await?;
+        let response = connection.send_request(request?).await?;
+        let status = response.status().as_u16();
+        let body = to_bytes(Body::new(response.into_body()), usize::MAX).await?;
+        self.idle_connections.lock().insert(self.node, connection);
+        let body = serde_json::from_slice(&body).unwrap_or_default();
+        Ok(Response { status, body, sent })
+    }
+
+    async fn connection(&self) -> Result<SendRequest<Body>, Box<dyn Error + Send + Sync>> {
+        let idle = self.idle_connections.lock().remove(&self.node);
+        if let Some(mut connection) = idle
+            && connection.ready().await.is_ok()
+        {
+            return Ok(connection);
+        }
+        let network = &self.world.network;
+        let socket = network
+            .connect(Host::Clients, Host::Node(self.node), Port::Http)
+            .await?;
+        let (connection, driver) = handshake(TokioIo::new(socket)).await?;
+        tokio::spawn(driver);
+        Ok(connection)
+    }
+}

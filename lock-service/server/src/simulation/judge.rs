@@ -1,0 +1,226 @@
+//! Judges a run by what its clients were told. It knows neither the log nor the lock model, so a wrong command of a
+//! node cannot make a wrong result look right.
+//!
+//! - Until a holder's local deadline, nobody else gets its lock, and the holder is not told that the lock is lost. Only
+//!   its own release and an administrator change this.
+//! - Fencing tokens rise from holder to holder.
+//! - A waiter whose connection and node are healthy is not overtaken.
+//! - A linearizable read sees all that any client was told before the read began.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::system_calls::now;
+
+/// After a fault has ended, the cluster may need this long to notice that the node is back.
+const RECOVERY: Duration = Duration::from_secs(3);
+
+/// A place in the log: an index and an ordinal.
+pub type Position = (u64, u64);
+
+/// A lock that a client may use.
+#[derive(Clone, Debug)]
+pub struct Hold {
+    pub lock: &'static str,
+    pub is_shared: bool,
+    /// The fencing token and the lease id. Clients of Redis know neither.
+    pub grant: Option<(u64, String)>,
+    /// The local deadline.
+    pub until: Duration,
+}
+
+/// A grant that a client has received, even if it came too late to be used.
+#[derive(Clone, Debug)]
+pub struct Grant {
+    pub client: usize,
+    pub lock: &'static str,
+    pub is_shared: bool,
+    pub token: u64,
+    pub queued_at: Position,
+    /// If the client needed only one HTTP request: its node, and when it was sent.
+    pub only_attempt: Option<(usize, Duration)>,
+}
+
+/// All that clients had been told at some moment.
+#[derive(Clone, Debug, Default)]
+pub struct Knowledge {
+    position: Position,
+    /// The largest fencing token of each lock.
+    tokens: BTreeMap<&'static str, u64>,
+}
+
+impl Knowledge {
+    pub fn newest_token(&self, lock: &str) -> Option<u64> {
+        self.tokens.get(lock).copied()
+    }
+}
+
+#[derive(Default)]
+pub struct Judge {
+    /// The first broken promise.
+    pub violation: Option<String>,
+    /// The hold of each client that has one, and whether an administrator has tried to end it.
+    holds: BTreeMap<usize, (Hold, bool)>,
+    /// The fencing token of each lock's last holder, and whether it was shared.
+    last_holders: BTreeMap<&'static str, (u64, bool)>,
+    /// All grants, and whether the client was connected to a healthy node all the time.
+    grants: Vec<(Grant, bool)>,
+    knowledge: Knowledge,
+    /// For each node: how many faults affect it, and when the last one ended.
+    troubles: BTreeMap<usize, (usize, Duration)>,
+    /// When each client last began to use a lock.
+    pub last_holds: BTreeMap<usize, Duration>,
+    pub hold_count: u64,
+}
+
+impl Judge {
+    pub fn fail(&mut self, why: String) {
+        self.violation.get_or_insert(why);
+    }
+
+    /// Call this when a client may begin to use a lock.
+    pub fn begin_hold(&mut self, client: usize, hold: Hold) {
+        let excludes = |other: &Hold| {
+            other.lock == hold.lock && other.until > now() && !(other.is_shared && hold.is_shared)
+        };
+        if let Some((other, (held, _))) = self.holds.iter().find(|(_, (held, _))| excludes(held)) {
+            self.fail(format!(
+                "two holders: c{client} gets {hold:?} while c{other} has {held:?}"
+            ));
+        }
+        if let Some((token, _)) = hold.grant
+            && let Some((last, was_shared)) =
+                self.last_holders.insert(hold.lock, (token, hold.is_shared))
+            && (token < last || (token == last && !(was_shared && hold.is_shared)))
+        {
+            self.fail(format!(
+                "fencing token does not rise: c{client} gets {hold:?} after {last}"
+            ));
+        }
+        self.holds.insert(client, (hold, false));
+        self.last_holds.insert(client, now());
+        self.hold_count += 1;
+    }
+
+    /// Moves a local deadline. The old deadline must not have passed.
+    pub fn extend_hold(&mut self, client: usize, until: Duration) {
+        if let Some((hold, _)) = self.holds.get_mut(&client) {
+            hold.until = until;
+        }
+    }
+
+    /// Call this before the client sends a release, or after its deadline.
+    pub fn end_hold(&mut self, client: usize) {
+        self.holds.remove(&client);
+    }
+
+    /// Call this when a node says that the client no longer has its lock.
+    pub fn lose_hold(&mut self, client: usize) {
+        if let Some((hold, false)) = self.holds.get(&client)
+            && hold.until > now()
+        {
+            self.fail(format!(
+                "hold ends early: c{client} is told that it has lost {hold:?}"
+            ));
+        }
+    }
+
+    /// The exclusive holds that an administrator can name, each with its client.
+    pub fn named_holds(&self) -> Vec<(usize, Hold)> {
+        self.holds
+            .iter()
+            .filter(|(_, (hold, _))| !hold.is_shared && hold.grant.is_some())
+            .map(|(client, (hold, _))| (*client, hold.clone()))
+            .collect()
+    }
+
+    /// Call this before an administrator ends a hold. Unless `is_now`, the lock must stay blocked until the deadline.
+    pub fn force_release(&mut self, client: usize, is_now: bool) {
+        if is_now {
+            self.holds.remove(&client);
+        } else if let Some((_, is_forced)) = self.holds.get_mut(&client) {
+            *is_forced = true;
+        }
+    }
+
+    pub fn record_grant(&mut self, grant: Grant) {
+        let newest = self.knowledge.tokens.entry(grant.lock).or_default();
+        *newest = grant.token.max(*newest);
+        let was_connected = grant
+            .only_attempt
+            .is_some_and(|(node, sent)| self.is_healthy_since(node, sent));
+        let overtakes = |later: &Grant, earlier: &Grant| {
+            later.lock == earlier.lock
+                && !(later.is_shared && earlier.is_shared)
+                && later.queued_at > earlier.queued_at
+                && later.token < earlier.token
+        };
+        // The answers to two grants can arrive in either order.
+        let overtaken = self.grants.iter().find_map(|(other, was_other_connected)| {
+            if was_connected && overtakes(other, &grant) {
+                Some((other, &grant))
+            } else {
+                (*was_other_connected && overtakes(&grant, other)).then_some((&grant, other))
+            }
+        });
+        if let Some((later, earlier)) = overtaken {
+            let (one, other) = (later.client, earlier.client);
+            self.fail(format!(
+                "waiter is overtaken: c{one} gets {later:?} before c{other} gets {earlier:?}"
+            ));
+        }
+        self.grants.push((grant, was_connected));
+    }
+
+    /// Records the position in any answer of a node.
+    pub fn record_position(&mut self, position: Position) {
+        self.knowledge.position = self.knowledge.position.max(position);
+    }
+
+    pub fn knowledge(&self) -> Knowledge {
+        self.knowledge.clone()
+    }
+
+    /// Checks the answer to a linearizable read of a fencing token that a client had got. `before` is what was known
+    /// when the read began.
+    pub fn check_fence(
+        &mut self,
+        before: &Knowledge,
+        lock: &str,
+        token: u64,
+        verdict: &str,
+        position: Position,
+    ) {
+        let is_superseded = before.newest_token(lock) > Some(token);
+        let is_held = self.holds.values().any(|(hold, is_forced)| {
+            !is_forced
+                && hold.until > now()
+                && hold.grant.as_ref().is_some_and(|grant| grant.0 == token)
+        });
+        let is_right = match verdict {
+            "current" => !is_superseded,
+            "superseded" => is_superseded || !is_held,
+            _ => false,
+        };
+        if !is_right || position < before.position {
+            self.fail(format!(
+                "stale read: {token} of {lock} is {verdict} at {position:?}, after {before:?}"
+            ));
+        }
+    }
+
+    pub fn begin_trouble(&mut self, node: usize) {
+        self.troubles.entry(node).or_default().0 += 1;
+    }
+
+    pub fn end_trouble(&mut self, node: usize) {
+        let (count, ended) = self.troubles.entry(node).or_default();
+        (*count, *ended) = (*count - 1, now());
+    }
+
+    pub fn is_healthy_since(&self, node: usize, since: Duration) -> bool {
+        self.troubles
+            .get(&node)
+            .is_none_or(|(count, ended)| *count == 0 && *ended + RECOVERY <= since)
+    }
+}

@@ -1,0 +1,296 @@
+//! A client of the HTTP API that acquires, holds and releases locks, as `docs/reference/write-a-client.md` says. Where
+//! that page leaves a choice, the client chooses at random. It takes no safety margin from its local deadline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_api::LeaseSecret;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::http::{ANSWER_TIMEOUT, HttpClient, Response};
+use super::judge::{Grant, Hold};
+use super::random::{self, chance};
+use super::system_calls::now;
+use super::world::{NODES, RareState, Wanted, World, note};
+
+pub const LOCKS: [&str; 2] = ["a", "b"];
+/// A client stops repeating a request after this time, plus the time that the request may wait.
+const REPEAT_LIMIT: Duration = Duration::from_secs(15);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a proxy keeps a connection to a node after its client has left.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
+/// A silent node counts as lost after this time.
+const LOST_AFTER: Duration = Duration::from_secs(2);
+
+pub struct LockClient {
+    world: Arc<World>,
+    number: usize,
+    http: HttpClient,
+    longest_hold_ms: u64,
+}
+
+/// One acquire, through all its repeats.
+struct Acquire {
+    lock: &'static str,
+    is_shared: bool,
+    body: Value,
+    attempts: usize,
+}
+
+impl Acquire {
+    fn random() -> Self {
+        let (lock, is_shared) = (random::one_of(&LOCKS), chance(0.15));
+        let mut body = json!({
+            "lock": lock,
+            "mode": if is_shared { "shared" } else { "exclusive" },
+            "ttl_ms": rand::random_range(2_000..8_000),
+            "wait_ms": random::one_of(&[0, 1_000, 10_000, 10_000, 10_000]),
+        });
+        if chance(0.7) {
+            body["lease"] = random::hex().into();
+            if chance(0.9) {
+                body["request_id"] = random::hex().into();
+            }
+        }
+        Self {
+            lock,
+            is_shared,
+            body,
+            attempts: 0,
+        }
+    }
+
+    /// The lease and the request id, if the client knows both.
+    fn ids(&self) -> Option<Value> {
+        Some(json!({"lease": self.body.get("lease")?, "request_id": self.body.get("request_id")?}))
+    }
+
+    fn wait(&self) -> Duration {
+        Duration::from_millis(self.body["wait_ms"].as_u64().unwrap())
+    }
+}
+
+/// The local deadline that follows from a grant or a renewal.
+fn local_deadline(response: &Response) -> Duration {
+    let ttl_ms = response.number("ttl_ms");
+    let missing_ms = ttl_ms.saturating_sub(response.number("remaining_ms"));
+    response.sent + Duration::from_millis((ttl_ms * 99 / 100).saturating_sub(missing_ms))
+}
+
+impl LockClient {
+    pub fn new(world: Arc<World>, number: usize, longest_hold_ms: u64) -> Self {
+        Self {
+            http: HttpClient::new(world.clone(), format!("c{number}"), None),
+            world,
+            number,
+            longest_hold_ms,
+        }
+    }
+
+    pub async fn run(mut self) {
+        loop {
+            sleep(random::millis_of_any_scale(1..500)).await;
+            self.http.node = random::one_of(&NODES);
+            let mut acquire = Acquire::random();
+            let patience = if chance(0.15) {
+                random::millis_of_any_scale(2..2_000)
+            } else {
+                acquire.wait() + REPEAT_LIMIT
+            };
+            match timeout(patience, self.acquire(&mut acquire)).await {
+                Ok(Some(grant)) => self.use_lock(&acquire, &grant).await,
+                Ok(None) => {}
+                Err(_) => self.cancel(&acquire).await,
+            }
+        }
+    }
+
+    /// Returns the grant. Returns `None` if the request is refused, or cannot be repeated.
+    async fn acquire(&mut self, acquire: &mut Acquire) -> Option<Response> {
+        loop {
+            self.count_old_attempts(acquire);
+            acquire.attempts += 1;
+            let response = self.send_attempt(acquire).await;
+            match &response {
+                Some(grant) if grant.status == 200 => {
+                    self.record_grant(acquire, grant);
+                    return response;
+                }
+                Some(refusal) if refusal.is_final() => return None,
+                Some(problem) => self.read_problem(acquire, problem),
+                None => {}
+            }
+            acquire.ids()?;
+            if response.is_none_or(|problem| problem.text("code") != "still_waiting") {
+                self.http.choose_next_node();
+            }
+            if acquire.attempts.is_multiple_of(NODES.len()) {
+                sleep(random::millis(0..300)).await;
+            }
+        }
+    }
+
+    /// Sends the acquire to one node, and waits for as long as this node seems to be alive.
+    async fn send_attempt(&self, acquire: &Acquire) -> Option<Response> {
+        let (mut http, body) = (self.http.clone(), acquire.body.clone());
+        http.time_limit = chance(0.2).then(|| random::millis(200..2_000));
+        let mut attempt = Box::pin(async move { http.send("/v1/acquire", &body).await });
+        let node_hangs = async {
+            loop {
+                sleep(HEALTH_CHECK_INTERVAL).await;
+                let health = timeout(ANSWER_TIMEOUT, self.http.send("/healthz", &Value::Null));
+                if acquire.wait().is_zero() || !matches!(health.await, Ok(Some(_))) {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            response = &mut attempt => return response,
+            () = node_hangs => {}
+        }
+        if chance(0.5) {
+            // The client leaves, but the node does not notice.
+            tokio::spawn(timeout(PROXY_TIMEOUT, attempt));
+        }
+        None
+    }
+
+    /// Takes the ids for a repeat from an error, if it has them.
+    fn read_problem(&self, acquire: &mut Acquire, problem: &Response) {
+        let is_stopping = self.world.node(self.http.node).wanted == Wanted::Stopped;
+        if acquire.ids().is_none() && !problem.text("lease").is_empty() {
+            acquire.body["lease"] = problem.body["lease"].clone();
+            acquire.body["request_id"] = problem.body["request_id"].clone();
+            self.world.reach(RareState::RepeatUsesIdsOfUnknownOutcome);
+            if is_stopping && problem.text("code") == "deadline_exceeded" {
+                self.world.reach(RareState::StoppingNodeCannotWithdraw);
+            }
+        }
+        if problem.status == 401 && now() > problem.sent + ANSWER_TIMEOUT {
+            self.world.reach(RareState::WaiterLosesAccessToken);
+        }
+    }
+
+    fn count_old_attempts(&self, acquire: &Acquire) {
+        let Ok(secret) = serde_json::from_value::<LeaseSecret>(acquire.body["lease"].clone())
+        else {
+            return;
+        };
+        let service = self.world.service(self.http.node);
+        if service
+            .is_some_and(|it| it.read(|table| table.open_attempts(secret.id()).next().is_some()))
+        {
+            self.world.reach(RareState::RepeatMeetsOldAttempt);
+        }
+    }
+
+    fn record_grant(&self, acquire: &Acquire, grant: &Response) {
+        let is_own = |field: &&str| {
+            acquire
+                .body
+                .get(field)
+                .is_none_or(|sent| *sent == grant.body[field])
+        };
+        if !["lock", "lease", "request_id"].iter().all(is_own) {
+            self.world
+                .judge()
+                .fail(format!("{} is answered with {grant:?}", acquire.body));
+        }
+        let only_attempt = (acquire.attempts == 1).then_some((self.http.node, grant.sent));
+        let mut judge = self.world.judge();
+        judge.record_grant(Grant {
+            client: self.number,
+            lock: acquire.lock,
+            is_shared: acquire.is_shared,
+            token: grant.number("token"),
+            queued_at: grant.position("queued_position").unwrap(),
+            only_attempt,
+        });
+        let was_connected =
+            only_attempt.is_some_and(|(node, sent)| judge.is_healthy_since(node, sent));
+        let is_down = |node: &usize| self.world.service(*node).is_none();
+        if was_connected && now() > grant.sent + LOST_AFTER && NODES.iter().any(is_down) {
+            self.world.reach(RareState::WaiterOutlastsLostNode);
+        }
+    }
+
+    async fn cancel(&mut self, acquire: &Acquire) {
+        if let Some(ids) = acquire.ids()
+            && let Ok(response) = timeout(
+                REPEAT_LIMIT,
+                self.http.send_until_answered("/v1/cancel", &ids),
+            )
+            .await
+            && response.text("result") == "released"
+        {
+            self.world.reach(RareState::CancelArrivesAfterGrant);
+        }
+    }
+
+    async fn use_lock(&mut self, acquire: &Acquire, grant: &Response) {
+        let ttl = Duration::from_millis(grant.number("ttl_ms"));
+        let mut deadline = local_deadline(grant);
+        // After a long wait, a renewal is due before the lock may be used.
+        if deadline < now() + ttl * 2 / 3 {
+            let renewed = timeout(ttl, self.renew(grant)).await;
+            deadline = renewed.ok().flatten().unwrap_or_default();
+        }
+        if deadline > now() {
+            let hold = Hold {
+                lock: acquire.lock,
+                is_shared: acquire.is_shared,
+                grant: Some((grant.number("token"), grant.text("lease_id").to_owned())),
+                until: deadline,
+            };
+            note(format_args!("c{} holds {hold:?}", self.number));
+            self.world.judge().begin_hold(self.number, hold);
+            self.keep_lock(grant, ttl, deadline).await;
+            self.world.judge().end_hold(self.number);
+        }
+        let release = json!({"lease": grant.body["lease"], "token": grant.body["token"]});
+        // If this times out, the lease has ended anyway.
+        let _ = timeout(ttl, self.http.send_until_answered("/v1/release", &release)).await;
+    }
+
+    /// Returns when the client's work is done, or its local deadline has passed.
+    async fn keep_lock(&mut self, grant: &Response, ttl: Duration, mut deadline: Duration) {
+        let done_at = now() + random::millis(1..self.longest_hold_ms);
+        // Now and then, a client hangs.
+        let mut renews = chance(0.99);
+        while renews && now() < done_at {
+            let due = deadline.saturating_sub(ttl * 2 / 3).min(done_at);
+            sleep(due.saturating_sub(now())).await;
+            // A last renewal at the end of the work shows whether the lock was held all the time.
+            match timeout(deadline.saturating_sub(now()), self.renew(grant)).await {
+                Ok(Some(later)) if now() < deadline => {
+                    deadline = deadline.max(later);
+                    self.world.judge().extend_hold(self.number, deadline);
+                }
+                Ok(None) => {
+                    self.world.judge().lose_hold(self.number);
+                    renews = false;
+                }
+                _ => renews = false,
+            }
+        }
+        if !renews {
+            sleep(deadline.saturating_sub(now())).await;
+            self.world.reach(RareState::HolderPassesItsDeadline);
+        }
+    }
+
+    /// Returns the new local deadline, or `None` if the lease no longer has the lock.
+    async fn renew(&mut self, grant: &Response) -> Option<Duration> {
+        let body = json!({"lease": grant.body["lease"]});
+        let renewal = self.http.send_until_answered("/v1/renew", &body).await;
+        let is_the_lock = |hold: &Value| {
+            hold["lock"] == grant.body["lock"] && hold["token"] == grant.body["token"]
+        };
+        let holds = renewal.body["holds"].as_array()?;
+        holds
+            .iter()
+            .any(is_the_lock)
+            .then(|| local_deadline(&renewal))
+    }
+}

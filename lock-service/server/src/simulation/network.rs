@@ -1,0 +1,394 @@
+//! A network that behaves like TCP. The bytes of a connection arrive in order, or the connection is reset. A disturbed
+//! link only delays them, and each connection continues at a moment of its own, as after TCP's retransmissions.
+//!
+//! The network also plays the kernels: it accepts connections for a paused process, and delivers what a process has
+//! written before it ended. Buffers have no limit, and there are no keepalive probes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::sleep;
+
+use super::random;
+use super::system_calls::now;
+use crate::tcp_state::ConnectionState;
+
+/// How often a host tries to connect over a link that holds everything back.
+const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
+/// The largest write that passes [`Disturbance::PassesSmallMessages`]. Heartbeats are smaller.
+const SMALL_MESSAGE_BYTES: usize = 150;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Host {
+    Node(usize),
+    /// The machine of all clients.
+    Clients,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Port {
+    Peer,
+    Http,
+    Redis,
+}
+
+/// One direction between two hosts: from the first to the second.
+pub type Link = (Host, Host);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disturbance {
+    HoldsBack,
+    Delays(Duration),
+    /// A larger write blocks its connection, as with a wrong MTU.
+    PassesSmallMessages,
+}
+
+/// Identifies one direction of a connection. The opposite direction differs in the last bit.
+type PipeId = u64;
+
+struct Pipe {
+    link: Link,
+    /// Writes on their way, each with the moment of its arrival. `None` is the end of the data.
+    in_flight: VecDeque<(Duration, Option<Vec<u8>>)>,
+    /// Nothing arrives before this moment.
+    continues_at: Duration,
+    arrived: VecDeque<u8>,
+    has_end_been_sent: bool,
+    has_end_arrived: bool,
+    is_reset: bool,
+    is_writer_dropped: bool,
+    reader: Option<Waker>,
+}
+
+impl Pipe {
+    fn new(link: Link) -> Self {
+        Self {
+            link,
+            in_flight: VecDeque::new(),
+            continues_at: Duration::ZERO,
+            arrived: VecDeque::new(),
+            has_end_been_sent: false,
+            has_end_arrived: false,
+            is_reset: false,
+            is_writer_dropped: false,
+            reader: None,
+        }
+    }
+
+    fn wake_reader(&mut self) {
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+    }
+}
+
+#[derive(Default)]
+struct Backlog {
+    connections: VecDeque<Socket>,
+    acceptor: Option<Waker>,
+}
+
+#[derive(Default)]
+struct Disturbances(BTreeMap<u64, (Link, Disturbance)>);
+
+impl Disturbances {
+    fn of(&self, link: Link) -> impl Iterator<Item = Disturbance> {
+        self.0
+            .values()
+            .filter(move |(disturbed, _)| *disturbed == link)
+            .map(|(_, disturbance)| *disturbance)
+    }
+
+    fn is_blocked(&self, link: Link, bytes: usize) -> bool {
+        self.of(link).any(|disturbance| match disturbance {
+            Disturbance::HoldsBack => true,
+            Disturbance::PassesSmallMessages => bytes > SMALL_MESSAGE_BYTES,
+            Disturbance::Delays(_) => false,
+        })
+    }
+
+    fn latency(&self, link: Link) -> Duration {
+        self.of(link)
+            .filter_map(|disturbance| match disturbance {
+                Disturbance::Delays(delay) => Some(delay),
+                _ => None,
+            })
+            .fold(random::millis(1..4), Duration::max)
+    }
+}
+
+#[derive(Default)]
+struct State {
+    next_id: u64,
+    pipes: BTreeMap<PipeId, Pipe>,
+    listeners: BTreeMap<(Host, Port), Backlog>,
+    disturbances: Disturbances,
+    late_requests: u64,
+}
+
+impl State {
+    /// Returns a new even number.
+    fn new_id(&mut self) -> u64 {
+        self.next_id += 2;
+        self.next_id
+    }
+
+    fn send(&mut self, id: PipeId, data: Option<Vec<u8>>) -> io::Result<()> {
+        let pipe = self.pipes.get_mut(&id).unwrap();
+        if pipe.is_reset || pipe.has_end_been_sent {
+            return Err(ErrorKind::BrokenPipe.into());
+        }
+        pipe.has_end_been_sent = data.is_none();
+        let arrival = now() + self.disturbances.latency(pipe.link);
+        pipe.in_flight.push_back((arrival, data));
+        Ok(())
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Network(Arc<Mutex<State>>);
+
+impl Network {
+    /// Delivers what is due.
+    pub fn deliver(&self) {
+        let state = &mut *self.0.lock();
+        for pipe in state.pipes.values_mut() {
+            while let Some((arrival, data)) = pipe.in_flight.front()
+                && now() >= pipe.continues_at.max(*arrival)
+                && !state
+                    .disturbances
+                    .is_blocked(pipe.link, data.as_ref().map_or(0, Vec::len))
+            {
+                match data {
+                    Some(data) => pipe.arrived.extend(data),
+                    None => pipe.has_end_arrived = true,
+                }
+                pipe.in_flight.pop_front();
+                pipe.wake_reader();
+            }
+        }
+    }
+
+    /// Disturbs a link until the result is dropped.
+    pub fn disturb(&self, link: Link, disturbance: Disturbance) -> DisturbedLink {
+        let mut state = self.0.lock();
+        let id = state.new_id();
+        state.disturbances.0.insert(id, (link, disturbance));
+        DisturbedLink {
+            network: self.clone(),
+            id,
+        }
+    }
+
+    /// Resets all connections of a host. Data on its way is lost.
+    pub fn reset(&self, host: Host) {
+        for pipe in self.0.lock().pipes.values_mut() {
+            if pipe.link.0 == host || pipe.link.1 == host {
+                pipe.is_reset = true;
+                pipe.in_flight.clear();
+                pipe.wake_reader();
+            }
+        }
+    }
+
+    /// How often a node has read data from a client that had already closed its connection.
+    pub fn late_requests(&self) -> u64 {
+        self.0.lock().late_requests
+    }
+
+    /// Accepts connections until the result is dropped.
+    pub fn listen(&self, host: Host, port: Port) -> SocketListener {
+        let address = (host, port);
+        self.0.lock().listeners.insert(address, Backlog::default());
+        SocketListener {
+            network: self.clone(),
+            address,
+        }
+    }
+
+    pub async fn connect(&self, from: Host, to: Host, port: Port) -> io::Result<Socket> {
+        for link in [(from, to), (to, from)] {
+            while self.0.lock().disturbances.is_blocked(link, 0) {
+                sleep(CONNECT_INTERVAL).await;
+            }
+            let latency = self.0.lock().disturbances.latency(link);
+            sleep(latency).await;
+        }
+        let state = &mut *self.0.lock();
+        let id = state.new_id();
+        let backlog = state.listeners.get_mut(&(to, port));
+        let backlog = backlog.ok_or(ErrorKind::ConnectionRefused)?;
+        state.pipes.insert(id, Pipe::new((from, to)));
+        state.pipes.insert(id ^ 1, Pipe::new((to, from)));
+        let socket = |writes| {
+            Socket(SocketState {
+                network: self.clone(),
+                writes,
+                opened_at: now(),
+            })
+        };
+        backlog.connections.push_back(socket(id ^ 1));
+        if let Some(acceptor) = backlog.acceptor.take() {
+            acceptor.wake();
+        }
+        Ok(socket(id))
+    }
+}
+
+pub struct DisturbedLink {
+    network: Network,
+    id: u64,
+}
+
+impl Drop for DisturbedLink {
+    fn drop(&mut self) {
+        let mut state = self.network.0.lock();
+        let (link, _) = state.disturbances.0.remove(&self.id).unwrap();
+        for pipe in state.pipes.values_mut() {
+            if pipe.link == link && !pipe.in_flight.is_empty() {
+                pipe.continues_at = now() + random::millis_of_any_scale(1..500);
+            }
+        }
+    }
+}
+
+pub struct SocketListener {
+    network: Network,
+    address: (Host, Port),
+}
+
+impl SocketListener {
+    /// Cancellation safe.
+    pub async fn accept(&self) -> Socket {
+        poll_fn(|context| {
+            let mut state = self.network.0.lock();
+            let backlog = state.listeners.get_mut(&self.address).unwrap();
+            backlog.acceptor = Some(context.waker().clone());
+            backlog
+                .connections
+                .pop_front()
+                .map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+impl Drop for SocketListener {
+    fn drop(&mut self) {
+        // The waiting sockets lock the network when they are dropped, so unlock it first.
+        let backlog = self.network.0.lock().listeners.remove(&self.address);
+        drop(backlog);
+    }
+}
+
+/// One end of a connection.
+pub struct Socket(SocketState);
+
+/// What can be known about a socket, even after it was dropped.
+#[derive(Clone)]
+pub struct SocketState {
+    network: Network,
+    writes: PipeId,
+    opened_at: Duration,
+}
+
+impl SocketState {
+    /// Whether the other end is still there, and does not know that this end is closed.
+    pub fn looks_open_to_peer(&self) -> bool {
+        self.is_open(self.writes)
+    }
+
+    fn is_open(&self, id: PipeId) -> bool {
+        let state = self.network.0.lock();
+        state
+            .pipes
+            .get(&id)
+            .is_some_and(|pipe| !pipe.has_end_arrived && !pipe.is_reset)
+    }
+}
+
+impl ConnectionState for SocketState {
+    fn age(&self) -> Duration {
+        now() - self.opened_at
+    }
+
+    fn is_open(&self) -> bool {
+        self.is_open(self.writes ^ 1)
+    }
+}
+
+impl Socket {
+    pub fn state(&self) -> SocketState {
+        self.0.clone()
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let state = &mut *self.0.network.0.lock();
+        let pipe = state.pipes.get_mut(&(self.0.writes ^ 1)).unwrap();
+        if pipe.is_reset {
+            return Poll::Ready(Err(ErrorKind::ConnectionReset.into()));
+        }
+        if pipe.arrived.is_empty() && !pipe.has_end_arrived {
+            pipe.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        let length = pipe.arrived.len().min(buffer.remaining());
+        let data: Vec<u8> = pipe.arrived.drain(..length).collect();
+        buffer.put_slice(&data);
+        if length > 0 && pipe.link.0 == Host::Clients && pipe.has_end_been_sent {
+            state.late_requests += 1;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let sent = self
+            .0
+            .network
+            .0
+            .lock()
+            .send(self.0.writes, Some(data.to_vec()));
+        Poll::Ready(sent.map(|()| data.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.0.network.0.lock().send(self.0.writes, None))
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        let (mut state, id) = (self.0.network.0.lock(), self.0.writes);
+        // This fails only if the other end knows of the end anyway.
+        let _ = state.send(id, None);
+        if state.pipes[&(id ^ 1)].is_writer_dropped {
+            state.pipes.remove(&id);
+            state.pipes.remove(&(id ^ 1));
+        } else {
+            state.pipes.get_mut(&id).unwrap().is_writer_dropped = true;
+        }
+    }
+}

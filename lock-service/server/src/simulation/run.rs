@@ -1,0 +1,125 @@
+//! One run: starts the nodes and the clients, injects faults for a while, and checks that all clients are served again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use rand::seq::IteratorRandom;
+use serde::{Deserialize, Serialize};
+use strum::IntoEnumIterator;
+use tokio::time::{sleep, timeout};
+
+use super::faults::{Fault, Nemesis};
+use super::lock_client::LockClient;
+use super::node::Supervisor;
+use super::process::{Process, TICK};
+use super::random;
+use super::reader::read_fences;
+use super::redis_client::RedisClient;
+use super::system_calls::{advance_clock, now, take_over_thread};
+use super::world::{NODES, RareState, World, note};
+use crate::planted_bugs::{SIMULATED, ServiceBug};
+
+const LOCK_CLIENTS: usize = 8;
+const REDIS_CLIENTS: usize = 2;
+const TIME_OF_FAULTS: Duration = Duration::from_secs(60);
+/// After the last fault, each client must get a lock within this time. Leases of lost clients can block it for a while.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(120);
+/// No correct run needs this much virtual time.
+const TIME_LIMIT: Duration = Duration::from_secs(300);
+/// How long late requests can take to arrive after the last fault.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Outcome {
+    /// The first broken promise.
+    pub violation: Option<String>,
+    pub holds: u64,
+    /// How often each [`RareState`] was reached, by its name.
+    pub reached: BTreeMap<String, u64>,
+}
+
+/// Runs the simulation in this thread, which must be new, and in the current folder, which must be empty.
+pub fn run(seed: u64, bug: Option<ServiceBug>) -> Outcome {
+    take_over_thread(seed);
+    SIMULATED.set(bug);
+    let world = Arc::new(World::default());
+    let mut nodes = NODES.map(|node| Supervisor::new(world.clone(), node));
+    let mut clients = Process::start(drive_within_limit(world.clone()));
+    while world.judge().violation.is_none() && clients.run_tick().is_none() {
+        nodes.iter_mut().for_each(Supervisor::run_tick);
+        advance_clock(TICK);
+        world.network.deliver();
+    }
+    let mut reached = world.reached.lock().clone();
+    reached.insert(
+        RareState::RequestArrivesAfterClientGaveUp,
+        world.network.late_requests(),
+    );
+    let judge = world.judge();
+    Outcome {
+        violation: judge.violation.clone(),
+        holds: judge.hold_count,
+        reached: reached
+            .into_iter()
+            .map(|(state, count)| (<&str>::from(state).to_owned(), count))
+            .collect(),
+    }
+}
+
+async fn drive_within_limit(world: Arc<World>) {
+    if timeout(TIME_LIMIT, drive(&world)).await.is_err() {
+        world.judge().fail(format!(
+            "no recovery: an administrator's request has no answer after {TIME_LIMIT:?}"
+        ));
+    }
+}
+
+async fn drive(world: &Arc<World>) {
+    // Each run has only some of the faults, so that these meet each other often ("swarm testing").
+    let faults = Fault::iter().sample(&mut rand::rng(), rand::random_range(2..6));
+    let longest_hold_ms = random::one_of(&[100, 700, 3_000]);
+    note(format_args!(
+        "{faults:?}, holds of up to {longest_hold_ms} ms"
+    ));
+    let mut nemesis = Nemesis::new(world.clone());
+    nemesis.add_access_token().await;
+
+    for number in 0..LOCK_CLIENTS {
+        tokio::spawn(LockClient::new(world.clone(), number, longest_hold_ms).run());
+    }
+    for number in LOCK_CLIENTS..LOCK_CLIENTS + REDIS_CLIENTS {
+        tokio::spawn(RedisClient::new(world.clone(), number, longest_hold_ms).run());
+    }
+    for node in NODES {
+        tokio::spawn(read_fences(world.clone(), node));
+    }
+
+    let end = now() + TIME_OF_FAULTS;
+    let inject_in_turn = async |mut nemesis: Nemesis| {
+        while now() < end {
+            sleep(random::millis(0..5_000)).await;
+            nemesis.inject(random::one_of(&faults)).await;
+        }
+    };
+    let at_a_time = rand::random_range(1..4);
+    join_all((0..at_a_time).map(|_| inject_in_turn(nemesis.clone()))).await;
+
+    sleep(SETTLE_TIME).await;
+    nemesis.add_access_token().await;
+    check_recovery(world).await;
+}
+
+async fn check_recovery(world: &World) {
+    let healed = now();
+    let is_starving = |client: &usize| world.judge().last_holds.get(client) < Some(&healed);
+    while let Some(client) = (0..LOCK_CLIENTS + REDIS_CLIENTS).find(is_starving) {
+        if now() > healed + RECOVERY_LIMIT {
+            return world.judge().fail(format!(
+                "no recovery: c{client} gets no lock for {RECOVERY_LIMIT:?}"
+            ));
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+}

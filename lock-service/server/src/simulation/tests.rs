@@ -1,0 +1,98 @@
+use std::time::Instant;
+
+use super::campaign::{Coverage, Run, run_child, seeds};
+
+/// The seeds of `make test`. A campaign of at least this many must reach every rare state.
+const CAMPAIGN: u64 = 30;
+/// The search for a planted bug ends after this many seeds.
+const SEARCH: u64 = 500;
+
+#[test]
+#[ignore = "the other tests start it, once for each seed"]
+fn one_run() {
+    assert_eq!(run_child().violation, None);
+}
+
+#[tokio::test]
+async fn service_keeps_its_promises_under_faults() {
+    let mut coverage = Coverage::default();
+    for seed in seeds(CAMPAIGN) {
+        let run = Run::of(seed, None).await;
+        if let Some(violation) = run.violation() {
+            panic!("{}\n{violation}", run.end_of_trace());
+        }
+        println!("seed {seed}: {} holds", run.outcome.holds);
+        coverage.add(&run.outcome);
+    }
+    for (state, count) in coverage.counts() {
+        println!("{count:8} {state}");
+    }
+    if seeds(CAMPAIGN).count() as u64 >= CAMPAIGN {
+        let missed: Vec<_> = coverage.counts().filter(|(_, count)| *count == 0).collect();
+        assert!(missed.is_empty(), "never reached: {missed:?}");
+    }
+}
+
+#[tokio::test]
+async fn seed_determines_the_trace() {
+    let mut previous = String::new();
+    for seed in seeds(3) {
+        let (first, second) = (Run::of(seed, None).await, Run::of(seed, None).await);
+        for (one, other) in first.trace.lines().zip(second.trace.lines()) {
+            assert_eq!(one, other, "seed {seed}");
+        }
+        assert!(
+            first.trace.len() == second.trace.len() && first.trace != previous,
+            "seed {seed}"
+        );
+        previous = first.trace;
+    }
+}
+
+/// Runs seeds until one of them breaks a promise, which must be one of `promises`.
+async fn find(bug: &str, promises: &[&str]) {
+    let began = Instant::now();
+    for (seed, runs) in seeds(SEARCH).zip(1..) {
+        if let Some(violation) = Run::of(seed, Some(bug)).await.violation() {
+            println!(
+                "{bug}: found in run {runs}, after {:.0?}: {violation}",
+                began.elapsed()
+            );
+            assert!(
+                promises
+                    .iter()
+                    .any(|promise| violation.starts_with(promise)),
+                "{violation}"
+            );
+            return;
+        }
+    }
+    panic!("{bug} is not found with the seeds {:?}", seeds(SEARCH));
+}
+
+const ONLY_ONE_HOLDER: &[&str] = &["two holders", "hold ends early", "stale read"];
+
+#[tokio::test]
+async fn search_finds_the_stale_read() {
+    find("stale-read", &["stale read"]).await;
+}
+
+#[tokio::test]
+async fn search_finds_the_cancel_after_token_removal() {
+    find("cancel-after-token-removal", ONLY_ONE_HOLDER).await;
+}
+
+#[tokio::test]
+async fn search_finds_the_cancel_at_stop() {
+    find("cancel-at-stop", ONLY_ONE_HOLDER).await;
+}
+
+#[tokio::test]
+async fn search_finds_the_broken_queue() {
+    find("broken-queue", &["waiter is overtaken"]).await;
+}
+
+#[tokio::test]
+async fn search_finds_the_late_redis_command() {
+    find("late-redis-command", ONLY_ONE_HOLDER).await;
+}

@@ -1,0 +1,48 @@
+//! Lets a simulation run whole nodes in one thread. It replaces what a node needs from its machine: sockets, the thread
+//! that writes the log, and the threads for blocking work.
+//!
+//! This module exists for the simulation in `lock-service/server`, and is not a public API.
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// One end of a simulated connection.
+pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// The simulated machine of one node.
+pub trait SimulatedHost: Send + Sync {
+    /// Opens a connection to `host:port`.
+    fn connect(&self, address: &str) -> BoxFuture<'_, io::Result<Box<dyn Socket>>>;
+
+    /// Waits for the next connection of a peer. Must be cancellation safe.
+    fn accept(&self) -> BoxFuture<'_, Box<dyn Socket>>;
+
+    /// Waits until the disk can write and sync one batch of the log.
+    fn wait_for_disk(&self) -> BoxFuture<'_, ()>;
+
+    /// Whether to plant a bug: an old acknowledgement also counts for later appends, so reads can be stale.
+    fn trusts_late_acknowledgements(&self) -> bool;
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<dyn SimulatedHost>>> = const { RefCell::new(None) };
+}
+
+/// Calls `work`. All code of this crate that runs in this thread meanwhile uses `host`.
+pub fn run_on<T>(host: Arc<dyn SimulatedHost>, work: impl FnOnce() -> T) -> T {
+    let outer = CURRENT.replace(Some(host));
+    let result = work();
+    CURRENT.set(outer);
+    result
+}
+
+/// The host on which this code runs. `None` outside of a simulation.
+pub(crate) fn current() -> Option<Arc<dyn SimulatedHost>> {
+    CURRENT.with_borrow(Clone::clone)
+}
