@@ -6,11 +6,15 @@ use std::ops::Range;
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures::{Stream, StreamExt, stream};
 use itertools::Itertools;
 use strum::IntoEnumIterator;
 use tokio::process::Command;
 use tokio::time::timeout;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::prelude::*;
 
 use super::run::{Outcome, run};
 use super::system_calls::now;
@@ -19,13 +23,14 @@ use crate::metrics::Exposition;
 
 const FIRST_SEED: &str = "PALISADE_SIMULATION_SEED";
 const SEEDS: &str = "PALISADE_SIMULATION_SEEDS";
+const FAULTS: &str = "PALISADE_SIMULATION_FAULTS";
 const BUG: &str = "PALISADE_PLANTED_BUG";
 /// The test that calls [`run_child`].
 const CHILD: &str = "simulation::tests::one_run";
 /// Begins the line of a child's output that has the [`Outcome`].
 const OUTCOME: &str = "outcome: ";
-/// A run takes about a second, unless a task spins.
-const REAL_TIME_LIMIT: Duration = Duration::from_secs(120);
+/// A run takes a few seconds, unless a task spins.
+const REAL_TIME_LIMIT: Duration = Duration::from_secs(300);
 /// How many lines of the trace a failure shows.
 const TAIL_LINES: usize = 100;
 
@@ -43,39 +48,74 @@ pub fn seeds(count: u64) -> Range<u64> {
     first..first + number_from(SEEDS).unwrap_or(count)
 }
 
-/// Runs the seed and the bug that the environment names. Prints the trace, the nodes' logs and the outcome.
+/// Runs the seed, the faults and the bug that the environment names. Prints the trace, the nodes' logs and the outcome.
 pub fn run_child() -> Outcome {
     let bug = env::var(BUG).ok().map(|name| {
         name.parse()
             .unwrap_or_else(|_| panic!("{BUG}={name} is not a bug of `ServiceBug`"))
     });
+    let faults = env::var(FAULTS).ok().map(|names| {
+        let parse = |name: &str| {
+            name.parse()
+                .unwrap_or_else(|_| panic!("{FAULTS}: {name} is not a `Fault`"))
+        };
+        names.split(',').map(parse).collect()
+    });
     let seed = seeds(1).start;
     let folder = tempfile::tempdir().unwrap();
     env::set_current_dir(&folder).unwrap();
     let virtual_time: fn(&mut Writer<'_>) -> _ = |out| write!(out, "{:.3}", now().as_secs_f64());
+    let levels = Targets::new()
+        .with_default(Level::INFO)
+        .with_target("openraft", Level::ERROR);
     tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::INFO)
         .with_timer(virtual_time)
         .with_ansi(false)
+        .finish()
+        .with(levels)
         .init();
     // The first recorder of metrics calibrates a clock, which would never end on virtual time.
     drop(Exposition::unused());
-    let outcome = std::thread::spawn(move || run(seed, bug)).join().unwrap();
+    let outcome = std::thread::spawn(move || run(seed, faults, bug))
+        .join()
+        .unwrap();
     println!("{OUTCOME}{}", serde_json::to_string(&outcome).unwrap());
     outcome
 }
 
+/// What the runs of a campaign have in common.
+#[derive(Clone, Copy, Default)]
+pub struct Options {
+    /// Names of faults, separated by commas. Without this and [`FAULTS`], each seed chooses its own faults.
+    pub faults: Option<&'static str>,
+    pub bug: Option<&'static str>,
+}
+
+/// Runs the seeds on all cores. Returns the runs in the order of their seeds.
+pub fn run_seeds(seeds: Range<u64>, options: Options) -> impl Stream<Item = Run> + Unpin {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    stream::iter(seeds)
+        .map(move |seed| Run::of(seed, options))
+        .buffered(cores)
+}
+
 pub struct Run {
+    pub seed: u64,
     pub outcome: Outcome,
     pub trace: String,
     replay: String,
 }
 
 impl Run {
-    pub async fn of(seed: u64, bug: Option<&str>) -> Self {
+    pub async fn of(seed: u64, options: Options) -> Self {
         let variables = [
             Some((FIRST_SEED, seed.to_string())),
-            bug.map(|bug| (BUG, bug.to_owned())),
+            options
+                .faults
+                .map(str::to_owned)
+                .or(env::var(FAULTS).ok())
+                .map(|faults| (FAULTS, faults)),
+            options.bug.map(|bug| (BUG, bug.to_owned())),
         ];
         let variables: Vec<_> = variables.into_iter().flatten().collect();
         let replay = format!(
@@ -107,6 +147,7 @@ impl Run {
             outcome.violation = Some(format!("a task has panicked: {errors}"));
         }
         Self {
+            seed,
             outcome,
             trace: trace.to_owned(),
             replay,

@@ -6,21 +6,28 @@ use std::time::Duration;
 use futures::future::join_all;
 use lock_api::TokenHash;
 use serde_json::{Value, json};
-use strum::EnumIter;
+use strum::{EnumIter, EnumString};
 use tokio::time::{sleep, timeout};
 
 use super::http::{ANSWER_TIMEOUT, HttpClient};
-use super::network::{Disturbance, Host, Link};
+use super::network::{Disturbance, DisturbedLink, Host, Link};
 use super::random::{self, chance};
+use super::system_calls::now;
 use super::world::{ADMIN_TOKEN, NODES, RareState, Wanted, World, note};
 
-/// The name of the clients' access token.
-const USER: &str = "workers";
+/// The longest wait for the election of a new leader.
+const ELECTION_LIMIT: Duration = Duration::from_secs(3);
 
-#[derive(Clone, Copy, Debug, EnumIter, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, EnumIter, EnumString, PartialEq, Eq)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Fault {
     /// Holds back what a node exchanges with its peers. Each direction of each link begins and ends by itself.
     HoldPeerLinks,
+    /// Holds back all that a node exchanges with its peers.
+    Isolate,
+    /// Holds back what the leader receives, and then what it sends, until another node leads. Then the old replies
+    /// arrive, connection by connection.
+    HoldRepliesToLeader,
     /// Holds back what a node exchanges with clients, so requests arrive after their clients have given up.
     HoldClientLinks,
     SlowLinks,
@@ -40,12 +47,24 @@ pub enum Fault {
     TransferLeadership,
 }
 
-#[derive(Clone)]
+impl Fault {
+    /// Whether this is an administrator's request, which leaves all nodes healthy.
+    pub fn is_administrative(self) -> bool {
+        matches!(
+            self,
+            Self::RemoveAccessToken
+                | Self::ReplaceAccessToken
+                | Self::ForceRelease
+                | Self::TransferLeadership
+        )
+    }
+}
+
 pub struct Nemesis {
     world: Arc<World>,
     administrator: HttpClient,
-    /// Locked while the access token is changed.
-    token_change: Arc<tokio::sync::Mutex<()>>,
+    /// The name of the clients' access token.
+    user: String,
 }
 
 /// The links from `node` to its peers.
@@ -73,21 +92,30 @@ impl Nemesis {
         Self {
             administrator: HttpClient::new(world.clone(), "admin".to_owned(), Some(ADMIN_TOKEN)),
             world,
-            token_change: Arc::default(),
+            user: String::new(),
         }
     }
 
     /// Injects a fault, and returns when it is over.
     pub async fn inject(&mut self, fault: Fault) {
-        let leader = self.world.leader().filter(|_| chance(0.3));
+        let leader = self
+            .world
+            .leader()
+            .filter(|_| fault == Fault::HoldRepliesToLeader || chance(0.3));
         let node = leader.unwrap_or_else(|| random::one_of(&NODES));
-        let duration = random::millis_of_any_scale(300..8_000);
+        let duration = if chance(0.5) {
+            random::millis(300..2_000)
+        } else {
+            random::millis(2_000..7_000)
+        };
         let troubled = match fault {
-            Fault::RemoveAccessToken
-            | Fault::ReplaceAccessToken
-            | Fault::ForceRelease
-            | Fault::TransferLeadership => vec![],
-            Fault::PowerCutOfAll => NODES.to_vec(),
+            _ if fault.is_administrative() => vec![],
+            // The leader may lose any node that is at the other end of a disturbed link.
+            Fault::HoldPeerLinks
+            | Fault::SlowLinks
+            | Fault::SmallMessagesOnly
+            | Fault::StopBehindSlowLinks
+            | Fault::PowerCutOfAll => NODES.to_vec(),
             _ => vec![node],
         };
         note(format_args!(
@@ -111,6 +139,8 @@ impl Nemesis {
                 self.disturb(in_any_direction(to_peers), Disturbance::HoldsBack, duration)
                     .await
             }
+            Fault::Isolate => self.isolate(node, duration).await,
+            Fault::HoldRepliesToLeader => self.hold_replies(node).await,
             Fault::HoldClientLinks => {
                 self.disturb(
                     in_any_direction(to_clients),
@@ -153,7 +183,7 @@ impl Nemesis {
                 sleep(duration).await;
                 self.world.node(node).does_disk_hang = false;
             }
-            Fault::RemoveAccessToken => self.remove_access_token(duration / 4).await,
+            Fault::RemoveAccessToken => self.remove_access_token(duration / 10).await,
             Fault::ReplaceAccessToken => self.replace_access_token().await,
             Fault::ForceRelease => self.force_release().await,
             Fault::TransferLeadership => {
@@ -181,6 +211,50 @@ impl Nemesis {
         join_all(links.into_iter().map(disturb)).await;
     }
 
+    fn hold_back(&self, links: &[Link], disturbance: Disturbance) -> Vec<DisturbedLink> {
+        note(format_args!("{links:?} {disturbance:?}"));
+        let disturb = |link: &Link| self.world.network.disturb(*link, disturbance);
+        links.iter().map(disturb).collect()
+    }
+
+    async fn isolate(&self, node: usize, duration: Duration) {
+        let outwards = links_to_peers(node);
+        let _held = self.hold_back(
+            &[reversed(&outwards), outwards].concat(),
+            Disturbance::HoldsBack,
+        );
+        sleep(duration).await;
+        self.excuse_peers_of_leader(node);
+    }
+
+    async fn hold_replies(&self, node: usize) {
+        let outwards = links_to_peers(node);
+        let inwards = reversed(&outwards);
+        let replies = self.hold_back(&inwards, Disturbance::HoldsBack);
+        let _requests =
+            chance(0.7).then(|| self.hold_back(&inwards, Disturbance::HoldsBackRequests));
+        sleep(random::millis(0..400)).await;
+        let _outwards = self.hold_back(&outwards, Disturbance::HoldsBack);
+        let end = now() + ELECTION_LIMIT;
+        while self.world.leader() == Some(node) && now() < end {
+            sleep(Duration::from_millis(10)).await;
+        }
+        sleep(random::millis(0..500)).await;
+        drop(replies);
+        sleep(random::millis(0..1_000)).await;
+        self.excuse_peers_of_leader(node);
+    }
+
+    /// Call this when the links of `node` recover. If it still leads, it may lose a peer that reconnects late.
+    fn excuse_peers_of_leader(&self, node: usize) {
+        if self.world.leader() == Some(node) {
+            for peer in NODES {
+                self.world.judge().begin_trouble(peer);
+                self.world.judge().end_trouble(peer);
+            }
+        }
+    }
+
     /// Does nothing if another fault controls the process.
     async fn signal(&self, node: usize, wanted: Wanted, duration: Duration) {
         if self.world.node(node).wanted == Wanted::Running {
@@ -196,47 +270,39 @@ impl Nemesis {
             vec![(Host::Node(node), Host::Clients)],
         ]
         .concat();
-        let network = &self.world.network;
-        let _silent: Vec<_> = [reversed(&outwards), outwards]
-            .concat()
-            .into_iter()
-            .map(|link| network.disturb(link, Disturbance::HoldsBack))
-            .collect();
+        let _silent = self.hold_back(
+            &[reversed(&outwards), outwards].concat(),
+            Disturbance::HoldsBack,
+        );
         self.signal(node, Wanted::Killed, duration).await;
-        network.reset(Host::Node(node));
+        self.world.network.reset(Host::Node(node));
     }
 
-    /// Gives the clients a new access token. A late copy of a removal may already have removed it again.
+    /// Gives the clients an access token with a new name.
     pub async fn add_access_token(&mut self) {
         let token = random::hex();
-        let add = json!({"name": USER, "sha256": TokenHash::of(&token), "role": "lock"});
-        while self
-            .administrator
-            .send_until_answered("/v1/tokens", &add)
-            .await
-            .status
-            != 200
-        {
-            self.administer("/v1/tokens/remove", json!({"name": USER}))
-                .await;
+        self.user = random::hex();
+        let add = json!({"name": self.user, "sha256": TokenHash::of(&token), "role": "lock"});
+        if !self.administer("/v1/tokens", add).await {
+            self.world
+                .judge()
+                .fail("a new access token is refused".to_owned());
         }
         *self.world.token_file.lock() = token;
     }
 
     async fn remove_access_token(&mut self, duration: Duration) {
-        let _changing = self.token_change.clone().lock_owned().await;
-        self.administer("/v1/tokens/remove", json!({"name": USER}))
+        self.administer("/v1/tokens/remove", json!({"name": self.user}))
             .await;
         sleep(duration).await;
         self.add_access_token().await;
     }
 
     async fn replace_access_token(&mut self) {
-        let _changing = self.token_change.clone().lock_owned().await;
         let token = random::hex();
         let overlap_ms = random::one_of(&[0, 1_000]);
         let rotate =
-            json!({"name": USER, "sha256": TokenHash::of(&token), "overlap_ms": overlap_ms});
+            json!({"name": self.user, "sha256": TokenHash::of(&token), "overlap_ms": overlap_ms});
         self.administer("/v1/tokens/rotate", rotate).await;
         *self.world.token_file.lock() = token;
     }

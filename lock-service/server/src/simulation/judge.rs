@@ -224,3 +224,113 @@ impl Judge {
             .is_none_or(|(count, ended)| *count == 0 && *ended + RECOVERY <= since)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation::system_calls::{advance_clock, take_over_thread};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn hold(token: u64, is_shared: bool) -> Hold {
+        Hold {
+            lock: "a",
+            is_shared,
+            grant: Some((token, String::new())),
+            until: now() + SECOND,
+        }
+    }
+
+    fn grant(token: u64, queued_at: u64) -> Grant {
+        Grant {
+            client: 0,
+            lock: "a",
+            is_shared: false,
+            token,
+            queued_at: (queued_at, 0),
+            only_attempt: Some((0, now())),
+        }
+    }
+
+    /// Returns the promise that is broken if `steps` follow an exclusive hold of client 0, with fencing token 5.
+    fn broken_promise(steps: impl FnOnce(&mut Judge) + Send + 'static) -> Option<String> {
+        let run = move || {
+            take_over_thread(1);
+            let mut judge = Judge::default();
+            judge.record_grant(grant(5, 5));
+            judge.begin_hold(0, hold(5, false));
+            steps(&mut judge);
+            Some(judge.violation?.split(':').next()?.to_owned())
+        };
+        std::thread::spawn(run).join().unwrap()
+    }
+
+    #[test]
+    fn begin_hold_waits_for_deadline_release_or_force() {
+        let after = |step: fn(&mut Judge)| {
+            broken_promise(move |judge| {
+                step(judge);
+                judge.begin_hold(1, hold(6, true));
+            })
+        };
+        assert_eq!(after(|_| {}).unwrap(), "two holders");
+        assert_eq!(
+            after(|judge| judge.force_release(0, false)).unwrap(),
+            "two holders"
+        );
+        assert_eq!(after(|judge| judge.force_release(0, true)), None);
+        assert_eq!(after(|judge| judge.end_hold(0)), None);
+        assert_eq!(after(|_| advance_clock(SECOND)), None);
+    }
+
+    #[test]
+    fn begin_hold_needs_a_larger_fencing_token() {
+        let same_token = broken_promise(|judge| {
+            judge.end_hold(0);
+            judge.begin_hold(1, hold(5, true));
+        });
+        assert_eq!(same_token.unwrap(), "fencing token does not rise");
+    }
+
+    #[test]
+    fn lose_hold_is_wrong_only_before_the_deadline() {
+        assert_eq!(
+            broken_promise(|judge| judge.lose_hold(0)).unwrap(),
+            "hold ends early"
+        );
+        let late = broken_promise(|judge| {
+            advance_clock(SECOND);
+            judge.lose_hold(0);
+        });
+        assert_eq!(late, None);
+    }
+
+    #[test]
+    fn record_grant_protects_only_waiters_at_healthy_nodes() {
+        for wrong_order in [grant(6, 4), grant(4, 6)] {
+            let overtaken = broken_promise(|judge| judge.record_grant(wrong_order));
+            assert_eq!(overtaken.unwrap(), "waiter is overtaken");
+        }
+        let troubled = broken_promise(|judge| {
+            judge.begin_trouble(0);
+            judge.record_grant(grant(6, 4));
+        });
+        assert_eq!(troubled, None);
+    }
+
+    #[test]
+    fn check_fence_compares_with_what_clients_knew() {
+        let is_wrong = |token, verdict, index| {
+            broken_promise(move |judge| {
+                judge.record_position((7, 0));
+                judge.check_fence(&judge.knowledge(), "a", token, verdict, (index, 0));
+            })
+            .is_some()
+        };
+        assert!(!is_wrong(5, "current", 7) && !is_wrong(4, "superseded", 7));
+        assert!(is_wrong(5, "current", 6), "an old position");
+        assert!(
+            is_wrong(4, "current", 7) && is_wrong(5, "superseded", 7) && is_wrong(5, "unknown", 7)
+        );
+    }
+}

@@ -45,12 +45,14 @@ pub type Link = (Host, Host);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disturbance {
     HoldsBack,
+    /// Holds back what is sent by the host that has opened a connection. Replies pass.
+    HoldsBackRequests,
     Delays(Duration),
     /// A larger write blocks its connection, as with a wrong MTU.
     PassesSmallMessages,
 }
 
-/// Identifies one direction of a connection. The opposite direction differs in the last bit.
+/// Identifies one direction of a connection: even from the host that has opened it, and one more for the way back.
 type PipeId = u64;
 
 struct Pipe {
@@ -106,9 +108,10 @@ impl Disturbances {
             .map(|(_, disturbance)| *disturbance)
     }
 
-    fn is_blocked(&self, link: Link, bytes: usize) -> bool {
+    fn is_blocked(&self, link: Link, is_request: bool, bytes: usize) -> bool {
         self.of(link).any(|disturbance| match disturbance {
             Disturbance::HoldsBack => true,
+            Disturbance::HoldsBackRequests => is_request,
             Disturbance::PassesSmallMessages => bytes > SMALL_MESSAGE_BYTES,
             Disturbance::Delays(_) => false,
         })
@@ -159,12 +162,14 @@ impl Network {
     /// Delivers what is due.
     pub fn deliver(&self) {
         let state = &mut *self.0.lock();
-        for pipe in state.pipes.values_mut() {
+        for (id, pipe) in &mut state.pipes {
             while let Some((arrival, data)) = pipe.in_flight.front()
                 && now() >= pipe.continues_at.max(*arrival)
-                && !state
-                    .disturbances
-                    .is_blocked(pipe.link, data.as_ref().map_or(0, Vec::len))
+                && !state.disturbances.is_blocked(
+                    pipe.link,
+                    id % 2 == 0,
+                    data.as_ref().map_or(0, Vec::len),
+                )
             {
                 match data {
                     Some(data) => pipe.arrived.extend(data),
@@ -215,7 +220,12 @@ impl Network {
 
     pub async fn connect(&self, from: Host, to: Host, port: Port) -> io::Result<Socket> {
         for link in [(from, to), (to, from)] {
-            while self.0.lock().disturbances.is_blocked(link, 0) {
+            while self
+                .0
+                .lock()
+                .disturbances
+                .is_blocked(link, link.0 == from, 0)
+            {
                 sleep(CONNECT_INTERVAL).await;
             }
             let latency = self.0.lock().disturbances.latency(link);

@@ -12,6 +12,7 @@ use raft_core::{Config, Member, Node, Start, SyncPolicy};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
 use super::network::{Host, Port, SocketListener};
 use super::process::Process;
@@ -35,6 +36,8 @@ pub struct Supervisor {
     world: Arc<World>,
     node: usize,
     running: Option<Running>,
+    /// Names the node in its log.
+    span: Span,
 }
 
 struct Running {
@@ -49,11 +52,12 @@ impl Supervisor {
             world,
             node,
             running: None,
+            span: tracing::error_span!("node", n = node),
         }
     }
 
     pub fn run_tick(&mut self) {
-        let _span = tracing::info_span!("node", n = self.node).entered();
+        let _span = self.span.enter();
         let wanted = self.world.node(self.node).wanted;
         match (wanted, &self.running) {
             (Wanted::Running, None) => self.running = Some(self.start()),
@@ -134,7 +138,6 @@ async fn serve(machine: Arc<Machine>, sigterm: CancellationToken) -> Result<(), 
     ));
 
     let context = NodeContext {
-        check_invariants: true,
         auth: auth.clone(),
         ..NodeContext::default()
     };

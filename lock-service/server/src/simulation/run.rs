@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use rand::seq::IteratorRandom;
 use serde::{Deserialize, Serialize};
 use strum::IntoEnumIterator;
@@ -23,7 +22,9 @@ use crate::planted_bugs::{SIMULATED, ServiceBug};
 
 const LOCK_CLIENTS: usize = 8;
 const REDIS_CLIENTS: usize = 2;
+/// Faults are injected for this time, or until clients have had this many locks.
 const TIME_OF_FAULTS: Duration = Duration::from_secs(60);
+const MAX_HOLDS: u64 = 1_000;
 /// After the last fault, each client must get a lock within this time. Leases of lost clients can block it for a while.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(120);
 /// No correct run needs this much virtual time.
@@ -41,12 +42,13 @@ pub struct Outcome {
 }
 
 /// Runs the simulation in this thread, which must be new, and in the current folder, which must be empty.
-pub fn run(seed: u64, bug: Option<ServiceBug>) -> Outcome {
+pub fn run(seed: u64, faults: Option<Vec<Fault>>, bug: Option<ServiceBug>) -> Outcome {
     take_over_thread(seed);
     SIMULATED.set(bug);
+    let faults = faults.unwrap_or_else(choose_faults);
     let world = Arc::new(World::default());
     let mut nodes = NODES.map(|node| Supervisor::new(world.clone(), node));
-    let mut clients = Process::start(drive_within_limit(world.clone()));
+    let mut clients = Process::start(drive_within_limit(world.clone(), faults));
     while world.judge().violation.is_none() && clients.run_tick().is_none() {
         nodes.iter_mut().for_each(Supervisor::run_tick);
         advance_clock(TICK);
@@ -68,23 +70,30 @@ pub fn run(seed: u64, bug: Option<ServiceBug>) -> Outcome {
     }
 }
 
-async fn drive_within_limit(world: Arc<World>) {
-    if timeout(TIME_LIMIT, drive(&world)).await.is_err() {
+/// Each run has only a few kinds of faults, so that these meet each other often ("swarm testing").
+fn choose_faults() -> Vec<Fault> {
+    let mut faults = Fault::iter()
+        .filter(|fault| !fault.is_administrative())
+        .sample(&mut rand::rng(), rand::random_range(1..5));
+    faults.extend(Fault::iter().filter(|fault| fault.is_administrative() && random::chance(0.4)));
+    faults
+}
+
+async fn drive_within_limit(world: Arc<World>, faults: Vec<Fault>) {
+    if timeout(TIME_LIMIT, drive(&world, faults)).await.is_err() {
         world.judge().fail(format!(
             "no recovery: an administrator's request has no answer after {TIME_LIMIT:?}"
         ));
     }
 }
 
-async fn drive(world: &Arc<World>) {
-    // Each run has only some of the faults, so that these meet each other often ("swarm testing").
-    let faults = Fault::iter().sample(&mut rand::rng(), rand::random_range(2..6));
-    let longest_hold_ms = random::one_of(&[100, 700, 3_000]);
+async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
+    let longest_hold_ms = random::one_of(&[20, 200, 1_000, 3_000]);
     note(format_args!(
         "{faults:?}, holds of up to {longest_hold_ms} ms"
     ));
-    let mut nemesis = Nemesis::new(world.clone());
-    nemesis.add_access_token().await;
+    let mut administrator = Nemesis::new(world.clone());
+    administrator.add_access_token().await;
 
     for number in 0..LOCK_CLIENTS {
         tokio::spawn(LockClient::new(world.clone(), number, longest_hold_ms).run());
@@ -97,17 +106,32 @@ async fn drive(world: &Arc<World>) {
     }
 
     let end = now() + TIME_OF_FAULTS;
-    let inject_in_turn = async |mut nemesis: Nemesis| {
-        while now() < end {
-            sleep(random::millis(0..5_000)).await;
-            nemesis.inject(random::one_of(&faults)).await;
+    let longest_rest_ms = random::one_of(&[1_000, 5_000]);
+    let inject_in_turn = async |nemesis: &mut Nemesis, faults: &[Fault]| {
+        while now() < end && world.judge().hold_count < MAX_HOLDS && !faults.is_empty() {
+            sleep(random::millis(0..longest_rest_ms)).await;
+            nemesis.inject(random::one_of(faults)).await;
         }
     };
-    let at_a_time = rand::random_range(1..4);
-    join_all((0..at_a_time).map(|_| inject_in_turn(nemesis.clone()))).await;
+    // The administrator works beside one or two other faults.
+    let (administrative, others): (Vec<_>, Vec<_>) = faults
+        .into_iter()
+        .partition(|fault| fault.is_administrative());
+    let second = if random::chance(0.4) {
+        &others[..]
+    } else {
+        &[]
+    };
+    let [mut one, mut other] = [(); 2].map(|()| Nemesis::new(world.clone()));
+    tokio::join!(
+        inject_in_turn(&mut administrator, &administrative),
+        inject_in_turn(&mut one, &others),
+        inject_in_turn(&mut other, second)
+    );
 
     sleep(SETTLE_TIME).await;
-    nemesis.add_access_token().await;
+    // A late copy of an earlier change may have replaced the clients' access token.
+    administrator.add_access_token().await;
     check_recovery(world).await;
 }
 

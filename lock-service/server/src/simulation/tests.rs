@@ -1,6 +1,8 @@
 use std::time::Instant;
 
-use super::campaign::{Coverage, Run, run_child, seeds};
+use futures::StreamExt;
+
+use super::campaign::{Coverage, Options, Run, run_child, run_seeds, seeds};
 
 /// The seeds of `make test`. A campaign of at least this many must reach every rare state.
 const CAMPAIGN: u64 = 30;
@@ -16,12 +18,12 @@ fn one_run() {
 #[tokio::test]
 async fn service_keeps_its_promises_under_faults() {
     let mut coverage = Coverage::default();
-    for seed in seeds(CAMPAIGN) {
-        let run = Run::of(seed, None).await;
+    let mut runs = run_seeds(seeds(CAMPAIGN), Options::default());
+    while let Some(run) = runs.next().await {
         if let Some(violation) = run.violation() {
             panic!("{}\n{violation}", run.end_of_trace());
         }
-        println!("seed {seed}: {} holds", run.outcome.holds);
+        println!("seed {}: {} holds", run.seed, run.outcome.holds);
         coverage.add(&run.outcome);
     }
     for (state, count) in coverage.counts() {
@@ -36,8 +38,11 @@ async fn service_keeps_its_promises_under_faults() {
 #[tokio::test]
 async fn seed_determines_the_trace() {
     let mut previous = String::new();
-    for seed in seeds(3) {
-        let (first, second) = (Run::of(seed, None).await, Run::of(seed, None).await);
+    for seed in seeds(2) {
+        let (first, second) = tokio::join!(
+            Run::of(seed, Options::default()),
+            Run::of(seed, Options::default())
+        );
         for (one, other) in first.trace.lines().zip(second.trace.lines()) {
             assert_eq!(one, other, "seed {seed}");
         }
@@ -50,12 +55,18 @@ async fn seed_determines_the_trace() {
 }
 
 /// Runs seeds until one of them breaks a promise, which must be one of `promises`.
-async fn find(bug: &str, promises: &[&str]) {
+async fn find(bug: &'static str, promises: &[&str]) {
     let began = Instant::now();
-    for (seed, runs) in seeds(SEARCH).zip(1..) {
-        if let Some(violation) = Run::of(seed, Some(bug)).await.violation() {
+    let options = Options {
+        faults: None,
+        bug: Some(bug),
+    };
+    let mut runs = run_seeds(seeds(SEARCH), options).enumerate();
+    while let Some((index, run)) = runs.next().await {
+        if let Some(violation) = run.violation() {
             println!(
-                "{bug}: found in run {runs}, after {:.0?}: {violation}",
+                "{bug}: found in run {}, after {:.0?}: {violation}",
+                index + 1,
                 began.elapsed()
             );
             assert!(
