@@ -36,11 +36,14 @@ impl Service {
         let (mut lost_before, mut searched_at) = (BTreeSet::new(), Instant::now());
         loop {
             sleep(CHECK_INTERVAL).await;
-            // Only the leader knows which members are silent.
-            let members = self.node.status().members;
-            silent_since = members
+            // Only the leader knows which members are silent. If it hears no majority, it may be cut off itself. Its
+            // report would reach the next leader later, and would make the waiters at healthy nodes lose their turns.
+            let status = self.node.status();
+            let has_majority = status.progress.leader == Some(status.node) || is_planted(ServiceBug::ReportOfCutOffLeader);
+            silent_since = status
+                .members
                 .iter()
-                .filter(|member| member.heard == Some(false))
+                .filter(|member| has_majority && member.heard == Some(false))
                 .map(|member| {
                     let since = silent_since.get(&member.node).copied();
                     (member.node, since.unwrap_or_else(Instant::now))

@@ -8,6 +8,7 @@ use lock_api::LeaseSecret;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use super::habits::Habits;
 use super::http::{ANSWER_TIMEOUT, HttpClient, Response};
 use super::judge::{Grant, Hold};
 use super::random::{self, chance};
@@ -27,7 +28,7 @@ pub struct LockClient {
     world: Arc<World>,
     number: usize,
     http: HttpClient,
-    longest_hold_ms: u64,
+    habits: Habits,
 }
 
 /// One acquire, through all its repeats.
@@ -36,6 +37,8 @@ struct Acquire {
     is_shared: bool,
     body: Value,
     attempts: usize,
+    /// Whether an attempt has ended with an error other than `still_waiting`, or without an answer.
+    was_interrupted: bool,
 }
 
 impl Acquire {
@@ -58,6 +61,7 @@ impl Acquire {
             is_shared,
             body,
             attempts: 0,
+            was_interrupted: false,
         }
     }
 
@@ -79,12 +83,12 @@ fn local_deadline(response: &Response) -> Duration {
 }
 
 impl LockClient {
-    pub fn new(world: Arc<World>, number: usize, longest_hold_ms: u64) -> Self {
+    pub fn new(world: Arc<World>, number: usize, habits: Habits) -> Self {
         Self {
             http: HttpClient::new(world.clone(), format!("c{number}"), None),
             world,
             number,
-            longest_hold_ms,
+            habits,
         }
     }
 
@@ -123,6 +127,7 @@ impl LockClient {
             }
             acquire.ids()?;
             if response.is_none_or(|problem| problem.text("code") != "still_waiting") {
+                acquire.was_interrupted = true;
                 self.http.choose_next_node();
             }
             if acquire.attempts.is_multiple_of(NODES.len()) {
@@ -149,7 +154,7 @@ impl LockClient {
             response = &mut attempt => return response,
             () = node_hangs => {}
         }
-        if chance(0.5) {
+        if chance(0.7) {
             // The client leaves, but the node does not notice.
             tokio::spawn(timeout(PROXY_TIMEOUT, attempt));
         }
@@ -245,7 +250,8 @@ impl LockClient {
             };
             note(format_args!("c{} holds {hold:?}", self.number));
             self.world.judge().begin_hold(self.number, hold);
-            self.keep_lock(grant, ttl, deadline).await;
+            let hold_time = self.habits.hold_time(acquire.was_interrupted);
+            self.keep_lock(grant, hold_time, deadline).await;
             self.world.judge().end_hold(self.number);
         }
         let release = json!({"lease": grant.body["lease"], "token": grant.body["token"]});
@@ -254,8 +260,9 @@ impl LockClient {
     }
 
     /// Returns when the client's work is done, or its local deadline has passed.
-    async fn keep_lock(&mut self, grant: &Response, ttl: Duration, mut deadline: Duration) {
-        let done_at = now() + random::millis(1..self.longest_hold_ms);
+    async fn keep_lock(&mut self, grant: &Response, hold_time: Duration, mut deadline: Duration) {
+        let ttl = Duration::from_millis(grant.number("ttl_ms"));
+        let done_at = now() + hold_time;
         // Now and then, a client hangs.
         let mut renews = chance(0.99);
         while renews && now() < done_at {

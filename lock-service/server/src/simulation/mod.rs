@@ -9,7 +9,8 @@
 //! tests, campaign                      many seeds; rare states; the search for planted bugs
 //! run                                  one seed
 //! faults                               what goes wrong
-//! lock_client, redis_client, reader    the clients, which tell the judge what they were told; `http` sends for them
+//! lock_client, redis_client, reader    the clients, which tell the judge what they were told
+//! http, habits                         what the clients share
 //! node                                 `palisaded` on a simulated machine
 //! world, judge                         what all share; the promises
 //! network, process                     connections; a runtime that can be paused and killed
@@ -18,6 +19,7 @@
 
 mod campaign;
 mod faults;
+mod habits;
 mod http;
 mod judge;
 mod lock_client;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::{sleep, timeout};
 
+use super::habits::Habits;
 use super::http::ANSWER_TIMEOUT;
 use super::judge::Hold;
 use super::network::{Host, Port, Socket, SocketState};
@@ -27,7 +28,7 @@ const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redi
 pub struct RedisClient {
     world: Arc<World>,
     number: usize,
-    longest_hold_ms: u64,
+    habits: Habits,
     node: usize,
     connection: Option<BufReader<Socket>>,
     value: String,
@@ -36,11 +37,11 @@ pub struct RedisClient {
 }
 
 impl RedisClient {
-    pub fn new(world: Arc<World>, number: usize, longest_hold_ms: u64) -> Self {
+    pub fn new(world: Arc<World>, number: usize, habits: Habits) -> Self {
         Self {
             world,
             number,
-            longest_hold_ms,
+            habits,
             node: random::one_of(&NODES),
             connection: None,
             value: random::hex(),
@@ -63,11 +64,12 @@ impl RedisClient {
             let (value, sent) = (self.value.clone(), now());
             let reply = self.send(&["SET", LOCK, &value, "NX", "PX", &ttl_ms]).await;
             if reply.as_deref() == Some("+OK") {
-                if !std::mem::take(&mut self.unanswered).is_empty() {
+                let is_exposed = !std::mem::take(&mut self.unanswered).is_empty();
+if is_exposed {
                     self.world
                         .reach(RareState::RedisValueIsUsedAgainAfterTimeout);
                 }
-                self.keep_lock(sent + TTL * 99 / 100).await;
+                self.keep_lock(self.habits.hold_time(is_exposed), sent + TTL * 99 / 100).await;
                 let release = ["EVAL", RELEASE, "1", LOCK, &value];
                 // If this times out, the lock has expired anyway.
                 let _ = timeout(TTL, self.send_until_answered(&release)).await;
@@ -75,7 +77,7 @@ impl RedisClient {
         }
     }
 
-    async fn keep_lock(&mut self, mut deadline: Duration) {
+    async fn keep_lock(&mut self, hold_time: Duration, mut deadline: Duration) {
         let hold = Hold {
             lock: LOCK,
             is_shared: false,
@@ -84,7 +86,7 @@ impl RedisClient {
         };
         note(format_args!("c{} holds {hold:?}", self.number));
         self.world.judge().begin_hold(self.number, hold);
-        let done_at = now() + random::millis(1..self.longest_hold_ms);
+        let done_at = now() + hold_time;
         let (value, ttl_ms) = (self.value.clone(), TTL.as_millis().to_string());
         let extend = ["EVAL", EXTEND, "1", LOCK, &value, &ttl_ms];
         while now() < done_at {

@@ -10,6 +10,7 @@ use strum::IntoEnumIterator;
 use tokio::time::{sleep, timeout};
 
 use super::faults::{Fault, Nemesis};
+use super::habits::Habits;
 use super::lock_client::LockClient;
 use super::node::Supervisor;
 use super::process::{Process, TICK};
@@ -75,7 +76,7 @@ fn choose_faults() -> Vec<Fault> {
     let mut faults = Fault::iter()
         .filter(|fault| !fault.is_administrative())
         .sample(&mut rand::rng(), rand::random_range(1..5));
-    faults.extend(Fault::iter().filter(|fault| fault.is_administrative() && random::chance(0.4)));
+    faults.extend(Fault::iter().filter(|fault| fault.is_administrative() && random::chance(0.5)));
     faults
 }
 
@@ -88,18 +89,16 @@ async fn drive_within_limit(world: Arc<World>, faults: Vec<Fault>) {
 }
 
 async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
-    let longest_hold_ms = random::one_of(&[20, 200, 1_000, 3_000]);
-    note(format_args!(
-        "{faults:?}, holds of up to {longest_hold_ms} ms"
-    ));
+    let habits = Habits::random();
+    note(format_args!("{faults:?}, {habits:?}"));
     let mut administrator = Nemesis::new(world.clone());
     administrator.add_access_token().await;
 
     for number in 0..LOCK_CLIENTS {
-        tokio::spawn(LockClient::new(world.clone(), number, longest_hold_ms).run());
+        tokio::spawn(LockClient::new(world.clone(), number, habits).run());
     }
     for number in LOCK_CLIENTS..LOCK_CLIENTS + REDIS_CLIENTS {
-        tokio::spawn(RedisClient::new(world.clone(), number, longest_hold_ms).run());
+        tokio::spawn(RedisClient::new(world.clone(), number, habits).run());
     }
     for node in NODES {
         tokio::spawn(read_fences(world.clone(), node));

@@ -107,3 +107,8 @@ async fn search_finds_the_broken_queue() {
 async fn search_finds_the_late_redis_command() {
     find("late-redis-command", ONLY_ONE_HOLDER).await;
 }
+
+#[tokio::test]
+async fn search_finds_the_report_of_a_cut_off_leader() {
+    find("report-of-cut-off-leader", &["waiter is overtaken"]).await;
+}

@@ -1,0 +1,30 @@
+//! How long the clients of one run keep their locks.
+
+use std::time::Duration;
+
+use super::random;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Habits {
+    longest_hold_ms: u64,
+    /// Whether a client that has left a request unanswered keeps its next lock for long. Then the late effects of that
+    /// request can meet the hold.
+    waits_for_late_effects: bool,
+}
+
+impl Habits {
+    pub fn random() -> Self {
+        Self {
+            longest_hold_ms: random::one_of(&[20, 200, 1_000, 3_000]),
+            waits_for_late_effects: random::chance(0.5),
+        }
+    }
+
+    pub fn hold_time(self, has_unanswered_request: bool) -> Duration {
+        if self.waits_for_late_effects && has_unanswered_request {
+            random::millis(2_000..6_000)
+        } else {
+            random::millis(1..self.longest_hold_ms)
+        }
+    }
+}
