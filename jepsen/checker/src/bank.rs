@@ -9,8 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use itertools::Itertools;
+
 use crate::check_report::{CheckReport, name};
-use crate::{EventIndex, History, Malformed, Operation, OperationOutcome, Value};
+use crate::explain::origin_words;
+use crate::{EventIndex, History, Malformed, Operation, OperationOutcome, Origin, Value};
 
 pub const INITIAL_BALANCE: i64 = 10;
 
@@ -24,13 +27,7 @@ pub fn bank(history: &History) -> Result<CheckReport, Malformed> {
         let ("read", Some(answer)) = (&*operation.function, operation.answer()) else {
             continue;
         };
-        let balances: Option<Vec<i64>> = match answer {
-            Value::Map(accounts) => accounts.iter().map(|(_, of)| of.as_integer()).collect(),
-            _ => None,
-        };
-        let wanted = "a read of a bank answers a map from accounts to whole numbers";
-        let problem = || history.bad_answer(operation, format!("{wanted}, not {answer}"));
-        let balances = balances.ok_or_else(problem)?;
+        let balances = read_balances(history, operation, answer)?;
         report.examined += 1;
         let changes = balances.iter().map(|balance| balance - INITIAL_BALANCE);
         let (read, change) = (name(history, operation.id), changes.sum::<i64>());
@@ -46,6 +43,77 @@ pub fn bank(history: &History) -> Result<CheckReport, Malformed> {
         report.find([operation.id], wrong);
     }
     Ok(report.conclude("no read of a bank succeeded"))
+}
+
+/// Checks a bank that another program recorded, such as Jepsen's: each read names all accounts, and must show `total`.
+/// Without a `total`, a bank's first sum that occurs twice counts, or else its first sum.
+/// `allows_debts` lets balances be below zero.
+pub fn constant_total(
+    history: &History,
+    total: Option<i64>,
+    allows_debts: bool,
+) -> Result<CheckReport, Malformed> {
+    let mut report = CheckReport::new("bank", "every read shows the same total of money");
+    let mut banks: BTreeMap<&Option<Value>, Vec<(&Operation, Vec<i64>)>> = BTreeMap::new();
+    for operation in history.operations() {
+        match (&*operation.function, operation.answer()) {
+            ("read", Some(answer)) => {
+                let read = (operation, read_balances(history, operation, answer)?);
+                banks.entry(&operation.key).or_default().push(read);
+            }
+            ("read" | "transfer", _) => {}
+            (other, _) => {
+                let problem = format!("a bank has `read` and `transfer`, not `{other}`");
+                return Err(history.bad_request(operation, problem));
+            }
+        }
+    }
+    let sum = |balances: &[i64]| balances.iter().copied().map(i128::from).sum::<i128>();
+    for reads in banks.values() {
+        let counts = reads.iter().map(|(_, balances)| sum(balances)).counts();
+        let Some((_, usual)) = reads.iter().min_by_key(|(_, it)| counts[&sum(it)] < 2) else {
+            continue;
+        };
+        let expected = total.map_or(sum(usual), i128::from);
+        for (operation, balances) in reads {
+            report.examined += 1;
+            let (found, count) = (sum(balances), balances.len());
+            let wrong = if found == expected {
+                let has_debts = balances.iter().any(|balance| *balance < 0);
+                (has_debts && !allows_debts).then(|| "an account below zero".to_owned())
+            } else if total.is_none() && count != usual.len() {
+                let problem = format!(
+                    "the read has {count} accounts, and another read {}. If each read should have all accounts, name \
+                     their total: --model bank:TOTAL",
+                    usual.len()
+                );
+                return Err(history.bad_answer(operation, problem));
+            } else {
+                Some(format!("a total of {found} instead of {expected}"))
+            };
+            if let (Some(wrong), Some(answer)) = (wrong, operation.answer()) {
+                let read = origin_words(history, Origin::Operation(operation.id));
+                report.find(
+                    [operation.id],
+                    format!("a read saw {wrong}: {answer}  ({read})"),
+                );
+            }
+        }
+    }
+    Ok(report.conclude("no read of a bank succeeded"))
+}
+
+fn read_balances(
+    history: &History,
+    read: &Operation,
+    answer: &Value,
+) -> Result<Vec<i64>, Malformed> {
+    let balances: Option<Vec<i64>> = match answer {
+        Value::Map(accounts) => accounts.iter().map(|(_, of)| of.as_integer()).collect(),
+        _ => None,
+    };
+    let wanted = "a read of a bank answers a map from accounts to whole numbers";
+    balances.ok_or_else(|| history.bad_answer(read, format!("{wanted}, not {answer}")))
 }
 
 /// Checks that reads include all earlier acknowledged transfers: [`bank`] would pass if all transfers were lost. If

@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use jepsen_checker::FailMeaning;
 use jepsen_checker::format::{Format, TimeUnit};
 use jepsen_checker::models::AnyModel;
-use jepsen_checker::transactions::Isolation;
+use jepsen_checker::transactions::{ASK_ELLE, Isolation};
 
 /// The version of this build, and its commit if it is a release.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -229,9 +229,13 @@ pub(crate) struct CheckArguments {
     /// The model: register, cas-register, kv, set, list, counter, queue, mutex, owner-mutex, fenced-mutex, rw-lock,
     /// semaphore:N, multi-lock or lease-lock. register:V and cas-register:V start with the value V, which may be nil.
     /// transactions:LEVEL looks for anomalies that an isolation level forbids. Without LEVEL, the level is
-    /// strict-serializable [default: guessed, if the operations allow only one]
+    /// strict-serializable. bank and bank:TOTAL check that all reads show the same total [default: guessed, if the operations allow only one]
     #[arg(long, value_name = "MODEL")]
     pub(crate) model: Option<Model>,
+
+    /// For the model bank: accounts may be below zero
+    #[arg(long)]
+    pub(crate) allow_negative_balances: bool,
 
     /// The format: edn, jsonl, csv or etcd [default: guessed from the first line]
     #[arg(long, value_name = "FORMAT")]
@@ -283,12 +287,14 @@ pub(crate) enum Model {
     /// A model of single objects, such as a register or a lock.
     Objects(AnyModel),
     Transactions(Isolation),
+    /// Accounts whose total never changes, with this total if the user named it.
+    Bank(Option<i64>),
 }
 
 impl Model {
     pub(crate) fn names() -> Vec<&'static str> {
         let objects = AnyModel::all().map(|model| model.name());
-        objects.chain(["transactions"]).collect()
+        objects.chain(["transactions", "bank"]).collect()
     }
 }
 
@@ -296,10 +302,26 @@ impl FromStr for Model {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.strip_prefix("transactions") {
-            Some("") => Ok(Model::Transactions(Isolation::StrictSerializable)),
-            Some(level) => Ok(Model::Transactions(level.trim_start_matches(':').parse()?)),
-            None => Ok(Model::Objects(text.parse()?)),
+        let (name, argument) = text.split_once(':').unzip();
+        match (name.unwrap_or(text), argument) {
+            ("transactions" | "list-append", None) => {
+                Ok(Model::Transactions(Isolation::StrictSerializable))
+            }
+            ("transactions" | "list-append", Some(level)) => {
+                Ok(Model::Transactions(level.parse()?))
+            }
+            ("bank", total) => total
+                .map(str::parse)
+                .transpose()
+                .map(Model::Bank)
+                .map_err(|_| "the total of a bank is a whole number, as in bank:100".to_owned()),
+            ("rw-register" | "long-fork" | "set-full" | "comments" | "sequential", _) => Err(
+                format!("palisade-jepsen lacks the model {text}. {ASK_ELLE}"),
+            ),
+            _ => text
+                .parse()
+                .map(Model::Objects)
+                .map_err(|why| format!("{why}. There are also transactions:LEVEL and bank")),
         }
     }
 }

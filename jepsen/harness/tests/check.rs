@@ -2,8 +2,11 @@
 #![cfg(test)]
 
 use std::fmt::Display;
+use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use itertools::Itertools;
 
 /// A read that sees what was never written, on line 5, while a write is open.
@@ -134,6 +137,11 @@ const SAID: &str = "
     skew                                      | 1 | T2 came before T1: it read list 9 without 1
     skew --model transactions:snapshot-isolation | 0 | valid
     skew --model transactions:perfect         | 3 | snapshot-isolation
+    skew --model list-append:serializable     | 1 | write skew (G2)
+    skew --model transactions:read-committed  | 0 | Not seen: whether the last appends to 2 of the lists were kept
+    skew --model rw-register                  | 3 | Elle can check this
+    skew --model bank                         | 3 | line 1: a bank has `read` and `transfer`, not `txn`
+    invalid                                   | 1 | the model register is only guessed
     claims --log log                          | 0 | valid: proven by the log
     refuted --log log                         | 1 | at position 4.0 the state is
     claims --log valid                        | 3 | the log valid: line 1:
@@ -150,7 +158,12 @@ fn check_exits_by_the_verdict() {
                {\"index\":3,\"request_id\":\"a\",\"command\":{\"write\":1}}\n";
     let malformed = INVALID.replacen(":type :ok", ":type :fine", 1);
     let folder = folder(&[
-        ("locks", "{:process 0 :type :invoke :f :acquire :value nil}"),
+        (
+            "locks",
+            &["invoke", "ok"]
+                .map(|kind| edn(0, kind, "acquire", "nil"))
+                .concat(),
+        ),
         ("malformed", &malformed),
         ("claims", claims),
         ("refuted", &claims.replace("1,\"position", "2,\"position")),
@@ -415,6 +428,121 @@ fn check_refuses_what_may_mean_something_else() {
         }
         let output = check_text(&text, &format!("--model {}", cells[0]));
         assert_said(&output, cells[2].parse().unwrap(), &[cells[3]]);
+    }
+}
+
+/// Columns: the options, a whole file with ` / ` between its lines, the exit status, and a part of the output.
+const FILES: &str = r#"
+    --model mutex        | process,type,f,key                                   | 3 | the history is empty
+    --model mutex        | []                                                   | 3 | the history is empty
+    --model transactions | ; only a comment                                     | 3 | the history is empty
+    --model mutex        | process,type,f / 0,invoke,acquire / 0,info,acquire   | 3 | nothing to check
+    --model register     | process,type,f / 0,invoke,read / 0,fail,read         | 0 | No operation succeeded
+    --format edn         | {:process 0 :type :invoke :value [[:r :x]]} / {:process 0 :type :ok :value [[:r :x nil]]} | 0 | valid
+    --format edn         | {:process 0 :type :invoke :value [[:r :x]]} / {:process 0 :type :ok :value [[:r :x]]}     | 3 | what list :x held
+    --format edn         | {:process 0 :type :invoke :value [[:append 1 1]]} / {:process 0 :type :fail} | 2 | no transaction succeeded
+    --format edn         | {:process 0 :type :invoke :f :read} / {:process 0 :type :fail}               | 3 | line 2: the event has no `f`
+    --format edn         | {:process 0 :type :invoke :value [[:w 1 1]]} / {:process 0 :type :fail}      | 3 | Elle can check this
+    --format edn         | {:type :invoke :f :read :value [[:r 0 nil]]}                                 | 3 | Elle can check this
+    --format csv         | process,type,f,value / 0,invoke,write,1.10 / 0,ok,write, / 0,invoke,read, / 0,ok,read,1.1 | 3 | line 5: `value` has 1.1
+    --format csv         | process,type,f,value / 0,invoke,write,1 / 0,ok,write, / 0,invoke,read,\N / 0,ok,read,1.0  | 0 | valid
+    --format csv         | process,type,f,value / 0,invoke,read, / 0,ok,read,[1]                        | 3 | do not tell the model
+"#;
+
+#[test]
+fn check_reads_or_refuses_whole_files() {
+    for cells in rows(FILES) {
+        let output = check_text(&cells[1].replace(" / ", "\n"), cells[0]);
+        assert_said(&output, cells[2].parse().unwrap(), &[cells[3]]);
+    }
+}
+
+/// Columns: the model, a column of a table, its cells in two acquires, the exit status, and a part of the output. With
+/// `fenced-mutex`, the first holder releases the lock.
+const CELLS: &str = r"
+    mutex        | key      | 1.10 1.1                              | 0 | valid
+    mutex        | lock     | 007 7                                 | 0 | valid
+    mutex        | key      | 1e3 1000                              | 0 | valid
+    mutex        | key      | TRUE true                             | 0 | valid
+    mutex        | key      | 1.10 1.10                             | 1 | invalid
+    mutex        | key      | 1 1.0                                 | 3 | `key` has 1.0
+    mutex        | key      | 1.23457E+11 1.23457E+11               | 3 | rounded
+    mutex        | key      | #REF! #REF!                           | 3 | an error of a spreadsheet
+    mutex        | shard    | 1.10 1.1                              | 3 | `shard` may name the lock
+    mutex        | acquired | WAHR FALSCH                           | 0 | valid
+    mutex        | acquired | VRAI VRAI                             | 1 | invalid
+    mutex        | acquired | ja nein                               | 3 | its `acquired` may say that it failed
+    mutex        | error    | \N \N                                 | 1 | invalid
+    mutex        | token    | 7 \N                                  | 3 | may say that it failed
+    fenced-mutex | token    | 1.88244E+15 1.88244E+15               | 3 | line 3: `token` has 1.88244E+15
+    fenced-mutex | token    | 1882440123456780 1882440123456780     | 3 | look rounded
+    fenced-mutex | token    | 18014398509481984 18014398509481984   | 3 | look rounded
+    fenced-mutex | token    | 1882440123456781 1882440123456781     | 1 | invalid
+    fenced-mutex | token    | 1882440123456790 1882440123456780     | 1 | invalid
+";
+
+#[test]
+fn check_reads_cells_as_their_writer_meant() {
+    for cells in rows(CELLS) {
+        let (one, other) = cells[2].split_once(' ').unwrap();
+        let is_name = ["key", "lock", "shard"].contains(&cells[1]);
+        let acquire = |process, cell| {
+            let asked = if is_name { cell } else { "" };
+            format!("{process},invoke,acquire,{asked}\n{process},ok,acquire,{cell}\n")
+        };
+        let release = match cells[0] {
+            "fenced-mutex" => "0,invoke,release,\n0,ok,release,\n",
+            _ => "",
+        };
+        let (first, second) = (acquire(0, one), acquire(1, other));
+        let text = format!("process,type,f,{}\n{first}{release}{second}", cells[1]);
+        let output = check_text(&text, &format!("--model {}", cells[0]));
+        assert_said(&output, cells[3].parse().unwrap(), &[cells[4]]);
+    }
+}
+
+/// Columns: the options, the answers of reads, the exit status, and a part of the output.
+const BANKS: &str = "
+    --format edn              | {0 30, 1 0} / {0 12, 1 18}               | 0 | model bank (guessed)
+    --model bank              | {0 31, 1 0} / {0 12, 1 18} / {0 0, 1 30} | 1 | a total of 31 instead of 30
+    --model bank:40           | {0 30, 1 0}                              | 1 | a total of 30 instead of 40
+    --model bank              | {0 30, 1 0} / {0 31, 1 -1}               | 1 | below zero
+    --allow-negative-balances | {0 30, 1 0} / {0 31, 1 -1}               | 0 | valid
+    --model bank              | {0 10} / {0 10, 1 10}                    | 3 | --model bank:TOTAL
+";
+
+#[test]
+fn check_judges_the_total_of_a_bank() {
+    for cells in rows(BANKS) {
+        let read = |answer| edn(0, "invoke", "read", "nil") + &edn(0, "ok", "read", answer);
+        let text: String = cells[1].split(" / ").map(read).collect();
+        assert_said(
+            &check_text(&text, cells[0]),
+            cells[2].parse().unwrap(),
+            &[cells[3]],
+        );
+    }
+}
+
+#[test]
+fn check_refuses_input_beyond_the_memory_limit() {
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+    gzip.write_all(&vec![b' '; 1 << 20]).unwrap();
+    let dense = edn(
+        0,
+        "invoke",
+        "write",
+        format!("[{}]", "0 ".repeat(4_000_000)),
+    );
+    let folder = folder(&[("dense", &dense)]);
+    std::fs::write(
+        folder.path().join("bomb"),
+        gzip.finish().unwrap().repeat(700),
+    )
+    .unwrap();
+    for input in ["bomb", "- < bomb", "valid --log bomb", "dense"] {
+        let output = check(&folder, &format!("--memory-mib 100 {input}"));
+        assert_said(&output, 3, &["raise --memory-mib"]);
     }
 }
 

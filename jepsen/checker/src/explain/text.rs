@@ -3,9 +3,11 @@
 use itertools::Itertools;
 
 use super::{objects_words, operation_words, origin_words, place_words, why_words};
+use crate::transactions::steps::{Action, Step};
 use crate::transactions::{Anomaly, Isolation, TransactionReport};
 use crate::{
-    History, LinearizedCall, Origin, PartialLinearization, Report, Value, Verdict, Violation,
+    Conclusion, History, LinearizedCall, Origin, PartialLinearization, Report, Value, Verdict,
+    Violation,
 };
 
 /// The maximum number of calls that are shown before the stuck call. The HTML page shows more.
@@ -108,11 +110,17 @@ pub fn anomaly_text(history: &History, anomaly: &Anomaly) -> String {
 /// Formats a step of a transaction. If the step read a long list, only the last elements are shown.
 fn step_words(step: &Value) -> String {
     const SHOWN: usize = 5;
-    let Some([function, list, value]) = step.as_list() else {
+    let Some(Step {
+        action,
+        list,
+        value,
+    }) = Step::read(step)
+    else {
         return step.to_string();
     };
-    match (function.as_str(), value.as_list()) {
-        (Some("append"), _) => format!("append {value} to {list}"),
+    let value = value.unwrap_or(&Value::Nil);
+    match (action, value.as_list()) {
+        (Action::Append, _) => format!("append {value} to {list}"),
         (_, Some(content)) if content.len() > SHOWN => {
             let hidden = content.len() - SHOWN;
             let end = content[hidden..].iter().join(" ");
@@ -131,12 +139,18 @@ pub fn transactions_text(
     let is_forbidden = |anomaly: &&Anomaly| anomaly.kind.forbidden_by() <= isolation;
     let (forbidden, allowed): (Vec<&Anomaly>, Vec<&Anomaly>) =
         report.anomalies.iter().partition(is_forbidden);
-    let verdict = match (report.transactions, forbidden.is_empty()) {
-        (0, _) => "unknown: no transaction succeeded".to_owned(),
-        (count, true) => format!("valid: {count} transactions, as {isolation} allows"),
-        (count, false) => format!("invalid: {count} transactions, not {isolation}"),
+    let (count, conclusion) = (report.transactions, report.conclusion(isolation));
+    let verdict = match &conclusion {
+        Conclusion::Unknown(why) => format!("unknown: {why}"),
+        Conclusion::Pass => format!("valid: {count} transactions, as {isolation} allows"),
+        Conclusion::Fail => format!("invalid: {count} transactions, not {isolation}"),
     };
     let mut lines = vec![format!("{verdict}: {}", report.summary())];
+    if let (Conclusion::Pass, lists @ 1..) = (conclusion, report.lists_with_unread_appends) {
+        lines.push(format!(
+            "Not seen: whether the last appends to {lists} of the lists were kept, because nobody read them."
+        ));
+    }
     let texts = forbidden.iter().chain(&allowed);
     lines.extend(texts.map(|anomaly| anomaly_text(history, anomaly)));
     lines.join("\n")

@@ -10,6 +10,8 @@ use itertools::Itertools;
 use super::fields::Recorded;
 use super::names::strip_colon;
 use crate::lock_operation::{LOCK_NAMES, LockFunction, find_field};
+use crate::transactions::FUNCTION;
+use crate::transactions::steps::{Action, Step};
 use crate::{Event, EventKind, History, Malformed, Process, Value};
 
 /// Sorts the events by `index` if all events have an index, or else by `time` if all have a time. Returns them with a
@@ -137,6 +139,21 @@ pub(super) fn number_clients(recorded: &mut [Recorded]) -> bool {
     !numbers.is_empty()
 }
 
+/// Elle needs no `f`, so a transaction may end without steps and without a name. In other histories, this is an error.
+pub(super) fn name_transactions(recorded: &mut [Recorded]) -> Result<(), Malformed> {
+    let has_transactions = recorded.iter().any(|it| &*it.event.function == FUNCTION);
+    for Recorded { event, .. } in recorded
+        .iter_mut()
+        .filter(|it| it.event.function.is_empty())
+    {
+        if !has_transactions {
+            return Err(Malformed::new(event.line, "the event has no `f`"));
+        }
+        event.function = FUNCTION.into();
+    }
+    Ok(())
+}
+
 pub(super) fn check(events: &[Event]) -> Result<(), Malformed> {
     check_keys(events)?;
     check_spelling_of_keys(events)?;
@@ -188,7 +205,15 @@ fn check_spelling_of_keys(events: &[Event]) -> Result<(), Malformed> {
     let mut by_words: HashMap<String, &Value> = HashMap::new();
     for (key, event) in known.into_iter().sorted_by_key(|(_, event)| event.line) {
         let other = *by_words.entry(normalised_text(key)).or_insert(key);
-        if other != key {
+        // Two texts, such as "1.10" and "1.1", are two names.
+        let plain = |key: &Value| {
+            strip_colon(&key.to_plain_text())
+                .trim_matches('"')
+                .to_owned()
+        };
+        let are_names =
+            key.as_str().is_some() && other.as_str().is_some() && plain(key) != plain(other);
+        if other != key && !are_names {
             let problem = format!(
                 "the `{}` uses {key}, and other operations {other}: write it in the same way wherever it stands",
                 event.function
@@ -261,11 +286,11 @@ fn written_values(event: &Event) -> Vec<&Value> {
         "cas" => event.value.as_list().unwrap_or_default().iter().collect(),
         "txn" => {
             let steps = event.value.as_list().unwrap_or_default().iter();
-            let elements = steps.filter_map(|step| match step.as_list()? {
-                [function, _, element] if function.as_str() == Some("append") => Some(element),
-                _ => None,
-            });
-            elements.collect()
+            steps
+                .filter_map(Step::read)
+                .filter(|step| step.action == Action::Append)
+                .filter_map(|step| step.value)
+                .collect()
         }
         _ => Vec::new(),
     }
@@ -278,12 +303,11 @@ fn read_values(event: &Event, has_elements: bool) -> Vec<&Value> {
         "read" if has_elements => std::slice::from_ref(&event.value),
         _ => return vec![&event.value],
     };
-    let contents = steps.iter().map(|step| match step.as_list() {
-        Some([function, _, content]) if &*event.function == "txn" => {
-            let is_read = function.as_str() == Some("r");
-            if is_read { content } else { &Value::Nil }
+    let contents = steps.iter().filter_map(|step| match Step::read(step) {
+        Some(step) if &*event.function == "txn" => {
+            step.value.filter(|_| step.action == Action::Read)
         }
-        _ => step,
+        _ => Some(step),
     });
     contents.flat_map(split_value).collect()
 }

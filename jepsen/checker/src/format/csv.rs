@@ -1,7 +1,7 @@
 //! Reads CSV as spreadsheets write it: a header with the names of the fields, then one row for each event.
 
+use super::cells::Column;
 use super::fields::{self, Recorded};
-use super::json;
 use crate::{Malformed, Value};
 
 const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
@@ -27,7 +27,8 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
         Malformed::new(line, format!("this is no table: {error}"))
     };
     let names = table.headers().map_err(malformed)?.clone();
-    let mut events = Vec::new();
+    let mut columns: Vec<Column<'_>> = names.iter().map(Column::new).collect();
+    let mut rows = Vec::new();
     for row in table.records() {
         let row = row.map_err(malformed)?;
         let line = row.position().map_or(0, csv::Position::line);
@@ -39,22 +40,22 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
             let problem = format!("the row has {cells} cells, and the header {columns}");
             return Err(Malformed::new(line, problem));
         }
-        let cells = names.iter().zip(&row).filter(|(_, cell)| !cell.is_empty());
-        let fields = cells.map(|(name, cell)| (Value::text(name), cell_value(cell)));
+        for (column, cell) in columns.iter_mut().zip(&row) {
+            column
+                .examine(cell)
+                .map_err(|problem| Malformed::new(line, problem))?;
+        }
+        rows.push((line, row));
+    }
+    let event = |(line, row): (u64, csv::StringRecord)| {
+        let fields = columns
+            .iter()
+            .zip(&row)
+            .filter(|(_, cell)| !cell.is_empty())
+            .map(|(column, cell)| (Value::text(column.name), column.value(cell)));
         let fields = Value::unique_map(fields.collect())
             .map_err(|name| Malformed::new(line, format!("two columns are called {name}")))?;
-        events.push(fields::event(&fields, line)?);
-    }
-    Ok(events)
-}
-
-/// Reads a cell as a JSON value, such as `3` or `[1, 2]`, or else as text.
-fn cell_value(cell: &str) -> Value {
-    let value = json::read_value(cell);
-    value.unwrap_or_else(|_| match cell {
-        "TRUE" | "True" => Value::Bool(true),
-        "FALSE" | "False" => Value::Bool(false),
-        "nil" | "NULL" | "None" => Value::Nil,
-        text => Value::text(text),
-    })
+        fields::event(&fields, line)
+    };
+    rows.into_iter().map(event).collect()
 }

@@ -6,6 +6,8 @@ use super::lock_events;
 use super::names::{self, strip_colon};
 use super::unread::find_unread;
 use crate::lock_operation::LockFunction;
+use crate::transactions::steps::is_transaction;
+use crate::transactions::{ASK_ELLE, FUNCTION};
 use crate::value::is_same_name;
 use crate::{Event, EventKind, Malformed, Process, Value};
 
@@ -45,6 +47,13 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         field.filter(|value| !value.is_nil())
     };
 
+    let has_steps = optional("value").is_some_and(is_transaction);
+    if has_steps && let Some(name @ ("read" | "write")) = optional("f").and_then(Value::as_str) {
+        return Err(malformed(format!(
+            "the `{name}` has steps on registers, as in Jepsen's long-fork test, and only a `txn` on lists is checked here. \
+             {ASK_ELLE}"
+        )));
+    }
     let process = required("process")?;
     let process = match (process.as_count(), process) {
         (Some(number), _) => Process::Client(number),
@@ -66,9 +75,18 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         );
         return Err(malformed(problem));
     }
-    let function = required("f")?;
-    let wanted = || malformed(format!("`f` is the name of a function, not {function}"));
-    let function = strip_colon(function.as_str().ok_or_else(wanted)?);
+    let is_bare = optional("value").is_none_or(|value| value.as_list() == Some(&[]))
+        && names::find_other_name(fields, "f").is_none();
+    let function = match required("f") {
+        Ok(function) => {
+            let wanted = || malformed(format!("`f` is the name of a function, not {function}"));
+            strip_colon(function.as_str().ok_or_else(wanted)?)
+        }
+        Err(_) if has_steps => FUNCTION,
+        // `conventions::name_transactions` decides about this event.
+        Err(_) if is_bare => "",
+        Err(missing) => return Err(missing),
+    };
     let mut known = FUNCTIONS.into_iter();
     let known = known.find(|known| function.eq_ignore_ascii_case(known));
     let function: Arc<str> = known.unwrap_or(function).into();

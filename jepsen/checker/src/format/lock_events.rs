@@ -145,7 +145,7 @@ pub(super) struct LockEvent {
     pub(super) lock: Option<Value>,
     pub(super) value: Value,
     pub(super) kind: EventKind,
-    /// The field in which an `ok` release says no. Either the release failed, or the lock was not held.
+    /// The field in which an `ok` answer may say no. A release that says no either failed, or the lock was not held.
     pub(super) refusal: Option<Arc<str>>,
 }
 
@@ -162,13 +162,18 @@ pub(super) fn read(fields: &Value, function: &str, kind: EventKind) -> Option<Lo
     let refusal = refusal.map(Arc::from);
     Some(LockEvent {
         lock,
-        value,
+        value: value.clone(),
         kind: if refusal.is_some() {
             EventKind::Fail
         } else {
             kind
         },
-        refusal: refusal.filter(|_| function == "release"),
+        refusal: match refusal {
+            Some(refusal) => (function == "release").then_some(refusal),
+            None => find_unknown_word(function, &value)
+                .filter(|_| is_ok)
+                .map(Arc::from),
+        },
     })
 }
 
@@ -210,6 +215,18 @@ fn with_fields_beside(value: Value, fields: &Value) -> Value {
 fn name_value(value: &Value) -> impl Iterator<Item = (Value, Value)> + use<> {
     let token = value.as_count().map(|_| ("token".into(), value.clone()));
     std::iter::once(("value".into(), value.clone())).chain(token)
+}
+
+/// The name of a field that should say yes or no, but has another word, such as `nein`.
+fn find_unknown_word(function: &str, answer: &Value) -> Option<&'static str> {
+    SUCCESS.iter().find_map(|(name, of)| {
+        let word = find_field(answer, name)?.as_str()?;
+        let is_yes = SUCCESS.iter().any(|(yes, _)| is_same_name(yes, word));
+        let is_unknown = of.is_none_or(|of| of == function)
+            && read_flag(answer, name).is_err()
+            && word.chars().all(char::is_alphabetic);
+        (is_unknown && !is_yes).then_some(*name)
+    })
 }
 
 /// The name of the field in which an answer says no: a field that is `false`, or that holds an error.

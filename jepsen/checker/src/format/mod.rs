@@ -9,8 +9,9 @@
 //!
 //! # Fields of EDN and JSON events
 //!
-//! `process`, `type` (`invoke`, `ok`, `fail`, `info`) and `f` are required. A `process` is a number or a name. Events
-//! of `nemesis` are shown but not checked. `value`, `key`, `error`, `time`, `node`, `index`, `request` (a string) and
+//! `process`, `type` (`invoke`, `ok`, `fail`, `info`) and `f` are required, but transactions need no `f`. A `process`
+//! is a number or a name. Events of `nemesis` are shown but not checked.
+//! `value`, `key`, `error`, `time`, `node`, `index`, `request` (a string) and
 //! `position` (`"index.ordinal"`) are optional. `time` is in nanoseconds, unless it clearly has another [`TimeUnit`].
 //! Other fields are ignored, unless they look like a misspelling of a field above. Lock operations may have `lock` or
 //! `name` in place of `key`.
@@ -18,6 +19,7 @@
 //! Events that are out of order are sorted by `index`, or else by `time`, if all events have that field. If all values
 //! are `[key value]` tuples, as Jepsen's `independent` makes them, the keys are moved to `key`.
 
+mod cells;
 mod conventions;
 mod csv;
 mod edn;
@@ -76,6 +78,28 @@ impl Format {
         }
     }
 
+    /// Estimates how many bytes of memory it takes to read this input, without reading it.
+    pub fn memory_bytes_for(self, input: &[u8]) -> u64 {
+        const FOR_EVENT: usize = 600;
+        const FOR_VALUE: usize = 40;
+        let events = match self {
+            Format::Edn | Format::JsonLines => input
+                .windows(7)
+                .filter(|word| word.eq_ignore_ascii_case(b"process"))
+                .count(),
+            Format::Csv | Format::Etcd => input.split(|byte| *byte == b'\n').count(),
+        };
+        let is_gap = |byte: u8| byte.is_ascii_whitespace() || b",;]})".contains(&byte);
+        // A value begins after a gap, or with a bracket. The quotation mark counts for strings without gaps.
+        let values = input
+            .windows(2)
+            .filter(|pair| {
+                is_gap(pair[0]) && !is_gap(pair[1]) || b"[(".contains(&pair[0]) || *pair == b"\"\""
+            })
+            .count();
+        (2 * input.len() + FOR_EVENT * events + FOR_VALUE * values) as u64
+    }
+
     /// Reads a history that this crate wrote: with times in nanoseconds, and the answers as the system gave them.
     pub fn read(self, input: &[u8], fail_meaning: FailMeaning) -> Result<History, Malformed> {
         let unit = Some(TimeUnit::Nanoseconds);
@@ -112,6 +136,7 @@ impl Format {
             Format::Csv => csv::read(text),
             Format::Etcd => etcd::read(text),
         }?;
+        conventions::name_transactions(&mut recorded)?;
         let mut notes = Vec::new();
         if conventions::number_clients(&mut recorded) {
             notes.push("clients numbered".to_owned());

@@ -16,8 +16,8 @@ use crate::{Event, EventKind, Process, Value};
 /// Common log fields that never say what an operation does.
 const IRRELEVANT: &str = "app attempt attempts caller client client_id client_ip commit correlation_id duration duration_ms \
                           elapsed elapsed_ms endpoint env environment goroutine host host_name hostname ip latency \
-                          latency_ms latency_us level logger message module msg node_id op_id pid pod port region req_id \
-                          request_id retries retry run_id seed server service source span_id test thread thread_id thread_name \
+                          latency_ms latency_us level logger message module msg node_id op_id op_index pid pod port region \
+                          req_id request_id retries retry run_id seed server service source span_id test thread thread_id thread_name \
                           timeout timeout_ms took trace_id url version wait wait_ms worker worker_id zone";
 
 /// Names that programs use for `was_held`. They are not read as `was_held`, because they can also mean that the lock is

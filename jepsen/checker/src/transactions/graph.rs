@@ -5,17 +5,21 @@ use std::collections::VecDeque;
 use itertools::Itertools;
 use rustc_hash::FxHashMap;
 
-use super::lists::{Lists, anomaly};
+use super::lists::{List, Lists, Read, anomaly};
+use super::snapshots::{Answer, Conflict, OutOfSteps, Schedules};
 use super::{Anomaly, AnomalyKind, MOST_ANOMALIES};
 use crate::History;
+
+/// How many `Missed` edges may lead to the unread appends of one list. Their number grows with the square of the history.
+const MOST_EDGES_TO_UNREAD: usize = 2_000_000;
+/// The limit of all searches for schedules together. It takes a few seconds to reach.
+const MOST_SCHEDULE_STEPS: u64 = 500_000_000;
 
 /// Why transaction A must come before transaction B. Stronger isolation levels forbid cycles of more of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 enum Why {
     /// A's append comes before B's append: `ww`.
     Overwritten,
-    /// Like `Overwritten`, but the outcome of B is unknown. A read proves that B committed only if no read is dirty.
-    PerhapsOverwritten,
     /// B read A's append: `wr`.
     Seen,
     /// A read a list without B's append: `rw`.
@@ -36,99 +40,220 @@ struct Edge {
 /// A kind of cycle: the last [`Why`] that its edges may have, and whether two `Missed` edges may be adjacent.
 type Search = (Why, bool);
 
-/// The searches, from cycles that every isolation level forbids to cycles that only the strongest level forbids.
-const SEARCHES: [Search; 5] = [
-    (Why::Overwritten, true),
-    (Why::Seen, true),
-    (Why::Missed, false),
-    (Why::Missed, true),
-    (Why::EndedBefore, true),
-];
-
-/// Finds cycles. No transaction is reported in two cycles, so the number of cycles is meaningful.
-pub(super) fn cycles(history: &History, lists: &Lists<'_>) -> Vec<Anomaly> {
-    let mut graph = Graph::new(history, lists);
-    let mut anomalies = Vec::new();
-    for search in SEARCHES {
-        let mut found = 0;
-        while found < MOST_ANOMALIES {
-            let groups = graph.find_cyclic_groups(search);
-            if groups.is_empty() {
-                break;
-            }
-            for group in groups {
-                let cycle = graph.short_cycle(search, &group);
-                if cycle.is_empty() {
-                    // A cycle in another group took a transaction of this group. The next round searches the rest.
-                    continue;
-                }
-                anomalies.push(graph.explain(&cycle));
-                for ((from, _), _) in cycle {
-                    graph.edges[from].clear();
-                }
-                found += 1;
-            }
-        }
+/// Finds the cycles of appends alone.
+pub(super) fn dirty_writes(lists: &Lists<'_>) -> Vec<Anomaly> {
+    let mut anomalies = Graph::of_appends(lists).take_cycles((Why::Overwritten, true));
+    for found in &mut anomalies {
+        found.kind = AnomalyKind::DirtyWrite;
     }
     anomalies
+}
+
+/// Finds cycles, from those that weak isolation levels forbid to those that only the strongest level forbids. No
+/// transaction is reported in two cycles, so the number of cycles is meaningful. Also says if a limit was reached.
+pub(super) fn cycles(history: &History, lists: &Lists<'_>) -> (Vec<Anomaly>, Option<String>) {
+    let mut graph = Graph::of_appends(lists);
+    graph.add_reads();
+    graph.add_real_time(history);
+    let anomalies = [
+        graph.take_cycles((Why::Overwritten, true)),
+        graph.take_cycles((Why::Seen, true)),
+        graph.take_cycles((Why::Missed, false)),
+        graph.take_lost_updates(),
+        graph.take_cycles((Why::Missed, true)),
+        graph.take_cycles((Why::EndedBefore, true)),
+    ];
+    (anomalies.concat(), graph.reached_limit)
 }
 
 struct Graph<'l, 'h> {
     lists: &'l Lists<'h>,
     edges: Vec<Vec<Edge>>,
+    reached_limit: Option<String>,
 }
 
 /// A transaction, and whether a `Missed` edge led to it. The flag is set only if `Missed` edges must not be adjacent.
 type Place = (usize, bool);
 
 impl<'l, 'h> Graph<'l, 'h> {
-    fn new(history: &History, lists: &'l Lists<'h>) -> Self {
+    /// Creates the graph with only the `Overwritten` edges.
+    fn of_appends(lists: &'l Lists<'h>) -> Self {
         let mut graph = Graph {
             lists,
             edges: vec![Vec::new(); lists.transactions.len()],
+            reached_limit: None,
         };
         for (number, list) in lists.lists.iter().enumerate() {
-            let (read, unread) = list.order.split_at(list.read_until);
-            let took_effect =
-                |(_, (_, writer)): &(usize, &(_, usize))| lists.transactions[*writer].took_effect;
-            // The next append that was read, or else all unread appends, because any of them may be next.
-            let following = |from: usize| {
-                let next = read.iter().enumerate().skip(from).find(took_effect);
-                let others = (read.len()..).zip(unread).filter(move |_| next.is_none());
-                let following = next.into_iter().chain(others);
-                following.map(|(at, (_, writer))| (at, *writer))
-            };
-            for (at, (_, writer)) in read.iter().enumerate().filter(took_effect) {
-                for (next, to) in following(at + 1) {
-                    let is_known =
-                        next < read.len() || lists.transactions[to].acknowledged.is_some();
-                    let why = if is_known {
-                        Why::Overwritten
-                    } else {
-                        Why::PerhapsOverwritten
-                    };
-                    graph.add(*writer, to, why, number, next);
-                }
-            }
-            for read_of_list in &list.reads {
-                let Some(seen) = read_of_list.seen else {
-                    continue;
-                };
-                let reader = read_of_list.transaction;
-                let last = read[..seen].iter().enumerate().rfind(took_effect);
-                if let Some((at, (_, writer))) = last {
-                    graph.add(*writer, reader, Why::Seen, number, at);
-                }
-                for (next, to) in following(seen) {
-                    // Having seen an earlier append of `to` is an intermediate read, which is reported elsewhere.
-                    if last.is_none_or(|(_, (_, writer))| *writer != to) {
-                        graph.add(reader, to, Why::Missed, number, next);
+            for (at, (_, writer)) in list.order[..list.read_until].iter().enumerate() {
+                if lists.transactions[*writer].took_effect {
+                    for (next, to) in following(lists, list, at + 1) {
+                        graph.add(*writer, to, Why::Overwritten, number, next);
                     }
                 }
             }
         }
-        graph.add_real_time(history);
         graph
+    }
+
+    fn add_reads(&mut self) {
+        let lists = self.lists;
+        for (number, list) in lists.lists.iter().enumerate() {
+            let is_longest = |read: &&Read<'_>| read.seen == Some(list.read_until);
+            let most = MOST_EDGES_TO_UNREAD / list.reads.iter().filter(is_longest).count().max(1);
+            let unread = list.order.len() - list.read_until;
+            if unread > most {
+                self.reached_limit = Some(format!(
+                    "{unread} transactions appended to list {} and were never read, which are too many to compare with \
+                     all its reads",
+                    list.key
+                ));
+            }
+            for read in &list.reads {
+                let Some(seen) = read.seen else {
+                    continue;
+                };
+                let last = list.order[..seen]
+                    .iter()
+                    .enumerate()
+                    .rfind(|(_, (_, writer))| lists.transactions[*writer].took_effect);
+                if let Some((at, (_, writer))) = last {
+                    self.add(*writer, read.transaction, Why::Seen, number, at);
+                }
+                for (next, to) in following(lists, list, seen).take(most.max(1)) {
+                    // Having seen an earlier append of `to` is an intermediate read, which is reported elsewhere.
+                    if last.is_none_or(|(_, (_, writer))| *writer != to) {
+                        self.add(read.transaction, to, Why::Missed, number, next);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Finds the cycles of one kind, and removes their transactions from the graph.
+    fn take_cycles(&mut self, search: Search) -> Vec<Anomaly> {
+        let mut anomalies = Vec::new();
+        while anomalies.len() < MOST_ANOMALIES {
+            let groups = self.find_cyclic_groups(search);
+            if groups.is_empty() {
+                break;
+            }
+            for group in groups {
+                let cycle = self.short_cycle(search, &group);
+                if cycle.is_empty() {
+                    // A cycle in another group took a transaction of this group. The next round searches the rest.
+                    continue;
+                }
+                anomalies.push(self.explain(&cycle));
+                for ((from, _), _) in cycle {
+                    self.edges[from].clear();
+                }
+            }
+        }
+        anomalies
+    }
+
+    /// Finds writers of unread appends that must have overlapped, and removes them from the graph. Only transactions of
+    /// the same cyclic group can be forced to overlap, because the groups can run one after the other.
+    fn take_lost_updates(&mut self) -> Vec<Anomaly> {
+        let mut unread = vec![Vec::new(); self.edges.len()];
+        for (number, list) in self.lists.lists.iter().enumerate() {
+            for (_, writer) in &list.order[list.read_until..] {
+                unread[*writer].push(number);
+            }
+        }
+        let (mut anomalies, mut steps) = (Vec::new(), MOST_SCHEDULE_STEPS);
+        while anomalies.len() < MOST_ANOMALIES {
+            let found_before = anomalies.len();
+            for group in self.find_cyclic_groups((Why::Missed, true)) {
+                let members = group
+                    .iter()
+                    .map(|(member, _)| *member)
+                    .sorted()
+                    .collect_vec();
+                let mut schedules = self.schedules(&members, &unread);
+                let (involved, words) = match schedules.search(&mut steps) {
+                    Ok(Answer::Possible) => continue,
+                    Ok(Answer::Overlap(conflict)) => {
+                        self.explain_overlap(&members, &schedules, conflict)
+                    }
+                    Ok(Answer::Impossible) => {
+                        let words = "in every order that explains their reads, two of them overlap that append to the same list";
+                        (members, words.to_owned())
+                    }
+                    Err(OutOfSteps) => {
+                        let count = members.len();
+                        self.reached_limit = Some(format!(
+                            "{count} transactions depend on each other, and their unread appends have too many possible orders"
+                        ));
+                        return anomalies;
+                    }
+                };
+                let operations = involved.iter().map(|it| self.lists.transactions[*it].id);
+                anomalies.push(anomaly(AnomalyKind::LostUpdate, operations, words));
+                for transaction in involved {
+                    self.edges[transaction].clear();
+                }
+            }
+            if anomalies.len() == found_before {
+                break;
+            }
+        }
+        anomalies
+    }
+
+    /// The dependencies among `members`, which are sorted. Each member is known by its index in `members`.
+    fn schedules(&self, members: &[usize], unread: &[Vec<usize>]) -> Schedules {
+        let mut schedules = Schedules::new(members.iter().map(|it| unread[*it].clone()).collect());
+        for (from, member) in members.iter().enumerate() {
+            for edge in &self.edges[*member] {
+                match (edge.why, members.binary_search(&edge.to)) {
+                    (Why::Overwritten | Why::Seen, Ok(to)) => schedules.add_visible(from, to),
+                    (Why::Missed, Ok(to)) => schedules.add_missed(from, to),
+                    (Why::EndedBefore, _) | (_, Err(_)) => {}
+                }
+            }
+        }
+        schedules
+    }
+
+    /// Returns the transactions that show an overlap, and the explanation.
+    fn explain_overlap(
+        &self,
+        members: &[usize],
+        schedules: &Schedules,
+        conflict: Conflict,
+    ) -> (Vec<usize>, String) {
+        let [one, other] = conflict.writers;
+        let path: Vec<(usize, usize, bool)> = [(one, other), (other, one)]
+            .into_iter()
+            .filter_map(|(from, to)| schedules.find_path(from, to))
+            .flatten()
+            .unique()
+            .map(|(from, to, is_missed)| (members[from], members[to], is_missed))
+            .collect();
+        let involved = [members[one], members[other]]
+            .into_iter()
+            .chain(path.iter().map(|(from, ..)| *from))
+            .unique()
+            .collect_vec();
+        let name = |transaction| 1 + involved.iter().take_while(|it| **it != transaction).count();
+        let reasons = path.iter().filter_map(|(from, to, is_missed)| {
+            let edge = self.edges[*from].iter().find(|edge| {
+                edge.to == *to && edge.why <= Why::Missed && (edge.why == Why::Missed) == *is_missed
+            })?;
+            let because = self.reason(*from, edge);
+            Some(format!(
+                "T{} came before T{}: {because}",
+                name(*from),
+                name(*to)
+            ))
+        });
+        let words = format!(
+            "T1 and T2 both appended to list {}, and neither can have seen the other\n{}",
+            self.lists.lists[conflict.list].key,
+            reasons.format("\n")
+        );
+        (involved, words)
     }
 
     fn add(&mut self, from: usize, to: usize, why: Why, list: usize, at: usize) {
@@ -278,10 +403,8 @@ impl<'l, 'h> Graph<'l, 'h> {
             pairs.any(|(one, other): (&Why, &Why)| [*one, *other] == [Why::Missed; 2]);
         let kind = match missed {
             _ if whys.contains(&Why::EndedBefore) => AnomalyKind::RealTime,
-            0 if whys.contains(&Why::Seen) || whys.contains(&Why::PerhapsOverwritten) => {
-                AnomalyKind::CircularInformationFlow
-            }
-            0 => AnomalyKind::DirtyWrite,
+            // Even without a `Seen` edge: only a read proves that a transaction of unknown outcome committed.
+            0 => AnomalyKind::CircularInformationFlow,
             1 => AnomalyKind::ReadSkew,
             _ if is_adjacent => AnomalyKind::WriteSkew,
             _ => AnomalyKind::LongFork,
@@ -315,4 +438,16 @@ impl<'l, 'h> Graph<'l, 'h> {
             }
         }
     }
+}
+
+/// The appends that may be the first from index `from` on, each with its index and its transaction: the next append that
+/// was read, or else all unread appends.
+fn following(
+    lists: &Lists<'_>,
+    list: &List<'_>,
+    from: usize,
+) -> impl Iterator<Item = (usize, usize)> {
+    let next = (from..list.read_until).find(|at| lists.transactions[list.order[*at].1].took_effect);
+    next.map_or(list.read_until..list.order.len(), |next| next..next + 1)
+        .map(|at| (at, list.order[at].1))
 }

@@ -3,19 +3,18 @@
 use itertools::Itertools;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::{Anomaly, AnomalyKind, FUNCTION};
-use crate::{EventIndex, History, Malformed, Operation, OperationId, OperationOutcome, Value};
-
-/// How many appends that nobody read are added to the order of one list, at most.
-const MAX_UNREAD_APPENDS: usize = 1_000;
+use super::steps::{Action, steps};
+use super::{Anomaly, AnomalyKind};
+use crate::{EventIndex, History, Malformed, OperationId, OperationOutcome, Value};
 
 pub(super) struct Lists<'h> {
     /// The transactions, in the order of their operations.
     pub(super) transactions: Vec<Transaction>,
     pub(super) lists: Vec<List<'h>>,
-    anomalies: Vec<Anomaly>,
+    pub(super) anomalies: Vec<Anomaly>,
 }
 
+#[derive(Clone)]
 pub(super) struct Transaction {
     pub(super) id: OperationId,
     /// Whether the transaction succeeded, or has an unknown outcome but somebody read what it appended.
@@ -30,16 +29,20 @@ pub(super) struct List<'h> {
     pub(super) key: &'h Value,
     appends: FxHashMap<&'h Value, Append<'h>>,
     /// The appended elements and their transactions, in order. The elements from index `read_until` on were never read.
-    /// They come after all elements that were read, but their order among themselves is unknown.
+    /// They come after all elements that were read, but their order among themselves is unknown. Each transaction has
+    /// only one of them here.
     pub(super) order: Vec<(&'h Value, usize)>,
     pub(super) read_until: usize,
     pub(super) reads: Vec<Read<'h>>,
 }
 
+#[derive(Clone)]
 struct Append<'h> {
     transaction: usize,
     /// The previous element that the same transaction appended to this list.
     after: Option<&'h Value>,
+    /// How many elements the same transaction appended to this list before.
+    earlier: usize,
     /// Whether this is the transaction's last append to this list.
     is_last: bool,
 }
@@ -47,68 +50,11 @@ struct Append<'h> {
 pub(super) struct Read<'h> {
     pub(super) transaction: usize,
     /// The list that was read, without the reader's own appends at its end.
-    content: &'h [Value],
+    content: Vec<&'h Value>,
+    /// How many elements the reader had appended to the list before.
+    own: usize,
     /// The length of `content` if it is a prefix of the list's order; `None` if it contradicts the order.
     pub(super) seen: Option<usize>,
-}
-
-/// `[:append 7 3]` or `[:r 7 [1 2]]`.
-struct Step<'h> {
-    is_append: bool,
-    list: &'h Value,
-    value: &'h Value,
-}
-
-fn steps<'h>(history: &History, operation: &'h Operation) -> Result<Vec<Step<'h>>, Malformed> {
-    let malformed = |event: EventIndex, problem: String| {
-        let problem = format!(
-            "{problem}; a transaction is a list of [append LIST ELEMENT] and [r LIST CONTENT]"
-        );
-        Malformed::new(history.event(event).line, problem)
-    };
-    let read = |event, value: &'h Value| {
-        let wrong = || malformed(event, format!("{value} is no list"));
-        let steps = value.as_list().ok_or_else(wrong)?;
-        let step = |step: &'h Value| match step.as_list() {
-            Some([function, _, content])
-                if function.as_str() == Some("r")
-                    && !content.is_nil()
-                    && content.as_list().is_none() =>
-            {
-                Err(malformed(event, format!("{content} is no list")))
-            }
-            Some([function, list, value]) if matches!(function.as_str(), Some("append" | "r")) => {
-                Ok(Step {
-                    is_append: function.as_str() == Some("append"),
-                    list,
-                    value,
-                })
-            }
-            _ => Err(malformed(event, format!("{step} is no step"))),
-        };
-        steps.iter().map(step).collect::<Result<Vec<_>, _>>()
-    };
-    if &*operation.function != FUNCTION {
-        let problem = format!("`{}` is no `{FUNCTION}`", operation.function);
-        return Err(malformed(operation.invocation, problem));
-    }
-    let asked = read(operation.invocation, &operation.input)?;
-    let (OperationOutcome::Ok(answer), Some(event)) = (&operation.outcome, operation.completion)
-    else {
-        return Ok(asked.into_iter().filter(|step| step.is_append).collect());
-    };
-    let answered = read(event, answer)?;
-    let same = |(asked, answered): (&Step<'_>, &Step<'_>)| {
-        asked.is_append == answered.is_append
-            && asked.list == answered.list
-            && (asked.value == answered.value || !asked.is_append)
-    };
-    if asked.len() == answered.len() && asked.iter().zip(&answered).all(same) {
-        Ok(answered)
-    } else {
-        let problem = "the answer has other steps than the request";
-        Err(malformed(event, problem.to_owned()))
-    }
 }
 
 impl<'h> Lists<'h> {
@@ -137,8 +83,9 @@ impl<'h> Lists<'h> {
                 }
                 let own = own.entry(number).or_default();
                 let list = &mut all.lists[number];
-                if !step.is_append {
-                    let wrong = list.add_read(operation.id, transaction, step.value, own);
+                let value = step.value.unwrap_or(&Value::Nil);
+                if step.action == Action::Read {
+                    let wrong = list.add_read(operation.id, transaction, value, own);
                     all.anomalies.extend(wrong);
                     continue;
                 }
@@ -146,20 +93,23 @@ impl<'h> Lists<'h> {
                 if let Some(before) = after.and_then(|before| list.appends.get_mut(before)) {
                     before.is_last = false;
                 }
-                own.push(step.value);
+                own.push(value);
                 let append = Append {
                     transaction,
                     after,
+                    earlier: own.len() - 1,
                     is_last: true,
                 };
-                if list.appends.insert(step.value, append).is_some() {
+                if list.appends.insert(value, append).is_some() {
                     let line = history.event(operation.invocation).line;
-                    let problem = format!("{} is appended to list {} twice", step.value, step.list);
+                    let problem = format!("{value} is appended to list {} twice", step.list);
                     return Err(Malformed::new(line, problem));
                 }
             }
         }
         for list in &mut all.lists {
+            all.anomalies
+                .extend(list.find_reads_of_future(&all.transactions));
             all.anomalies.extend(list.find_order(&all.transactions));
             for (_, writer) in &list.order {
                 all.transactions[*writer].took_effect |= !all.transactions[*writer].failed;
@@ -169,6 +119,46 @@ impl<'h> Lists<'h> {
             all.anomalies.extend(list.add_unread(&all.transactions));
         }
         Ok(all)
+    }
+
+    /// The lists as they would be if all transactions without an acknowledgement had been undone. This is the kindest
+    /// view for a system that allows dirty reads, so each contradiction in it breaks even that promise.
+    pub(super) fn only_acknowledged(&self) -> Self {
+        let mut transactions = self.transactions.clone();
+        for transaction in &mut transactions {
+            transaction.took_effect = transaction.acknowledged.is_some();
+        }
+        let (mut lists, mut anomalies) = (Vec::new(), Vec::new());
+        for whole in &self.lists {
+            let mut list = List::new(whole.key);
+            list.appends.clone_from(&whole.appends);
+            list.appends
+                .retain(|_, append| transactions[append.transaction].took_effect);
+            for read in &whole.reads {
+                let mut content = read.content.clone();
+                content.retain(|element| list.appends.contains_key(element));
+                list.reads.push(Read {
+                    content,
+                    transaction: read.transaction,
+                    own: read.own,
+                    seen: None,
+                });
+            }
+            // The whole lists report all other anomalies.
+            for mut found in list.find_order(&transactions) {
+                if found.kind == AnomalyKind::IncompatibleOrder {
+                    found.kind = AnomalyKind::DivergentList;
+                    anomalies.push(found);
+                }
+            }
+            list.add_unread(&transactions);
+            lists.push(list);
+        }
+        Lists {
+            transactions,
+            lists,
+            anomalies,
+        }
     }
 
     /// Finds the anomalies that need no search for cycles.
@@ -229,7 +219,10 @@ impl<'h> List<'h> {
         let of_others = content.iter().rposition(|element| !is_own(&element));
         self.reads.push(Read {
             transaction,
-            content: &content[..of_others.map_or(0, |last| last + 1)],
+            content: content[..of_others.map_or(0, |last| last + 1)]
+                .iter()
+                .collect(),
+            own: own.len(),
             seen: None,
         });
         let seen: Vec<&Value> = content.iter().filter(is_own).collect();
@@ -241,17 +234,33 @@ impl<'h> List<'h> {
         })
     }
 
+    /// Finds the reads that show an element which the reader itself appends only later.
+    fn find_reads_of_future(&self, transactions: &[Transaction]) -> Vec<Anomaly> {
+        let find = |read: &Read<'_>| {
+            let element = read.content.iter().find(|element| {
+                self.appends.get(**element).is_some_and(|append| {
+                    append.transaction == read.transaction && append.earlier >= read.own
+                })
+            })?;
+            let key = self.key;
+            let words = format!("T1 read {element} in list {key} before it appended {element}");
+            let reader = transactions[read.transaction].id;
+            Some(anomaly(AnomalyKind::FutureRead, [reader], words))
+        };
+        self.reads.iter().filter_map(find).collect()
+    }
+
     /// Takes the longest read as the order of the elements. Returns anomalies for the reads that contradict this order.
     fn find_order(&mut self, transactions: &[Transaction]) -> Vec<Anomaly> {
         let mut anomalies = Vec::new();
         let key = self.key;
         let mut by_length: Vec<usize> = (0..self.reads.len()).collect();
         by_length.sort_by_key(|at| std::cmp::Reverse(self.reads[*at].content.len()));
-        let mut longest: Option<(&[Value], OperationId)> = None;
+        let mut longest: Option<(Vec<&Value>, OperationId)> = None;
         for at in by_length {
-            let content = self.reads[at].content;
+            let content = &self.reads[at].content;
             let reader = transactions[self.reads[at].transaction].id;
-            if let Some((order, _)) = longest
+            if let Some((order, _)) = &longest
                 && order.starts_with(content)
             {
                 self.reads[at].seen = Some(content.len());
@@ -259,7 +268,7 @@ impl<'h> List<'h> {
             }
             if let Some(wrong) = self.explain_contradiction(content) {
                 anomalies.push(anomaly(AnomalyKind::Corrupted, [reader], wrong));
-            } else if let Some((order, other)) = longest {
+            } else if let Some((order, other)) = &longest {
                 let pairs = order.iter().zip(content);
                 let equal = pairs.take_while(|(one, other)| one == other).count();
                 let words = format!(
@@ -267,25 +276,25 @@ impl<'h> List<'h> {
                     content[equal], order[equal]
                 );
                 let kind = AnomalyKind::IncompatibleOrder;
-                anomalies.push(anomaly(kind, [reader, other], words));
+                anomalies.push(anomaly(kind, [reader, *other], words));
             } else {
-                self.reads[at].seen = Some(content.len());
                 let writers = content
                     .iter()
-                    .map(|element| (element, self.appends[element].transaction));
+                    .map(|element| (*element, self.appends[element].transaction));
                 self.order = writers.collect();
                 self.read_until = content.len();
-                longest = Some((content, reader));
+                longest = Some((content.clone(), reader));
+                self.reads[at].seen = Some(content.len());
             }
         }
         anomalies
     }
 
     /// Explains why no order of the transactions can produce this content; `None` if the content is possible.
-    fn explain_contradiction(&self, content: &[Value]) -> Option<String> {
+    fn explain_contradiction(&self, content: &[&Value]) -> Option<String> {
         let key = self.key;
         let mut known = FxHashSet::default();
-        content.iter().find_map(|element| {
+        content.iter().copied().find_map(|element| {
             let Some(append) = self.appends.get(element) else {
                 return Some(format!(
                     "T1 read {element} in list {key}, which nobody had appended"
@@ -303,16 +312,23 @@ impl<'h> List<'h> {
 
     /// Adds the appends that nobody read to the order. Returns anomalies for lost appends, which a read must have seen.
     fn add_unread(&mut self, transactions: &[Transaction]) -> Vec<Anomaly> {
-        let read = self.reads.iter().flat_map(|read| read.content);
-        let read: FxHashSet<&Value> = read.collect();
+        let read: FxHashSet<&Value> = self
+            .reads
+            .iter()
+            .flat_map(|read| &read.content)
+            .copied()
+            .collect();
         let unread = self.appends.iter().filter(|(element, append)| {
             !read.contains(*element) && transactions[append.transaction].took_effect
         });
         let unread = unread.map(|(element, append)| (*element, append.transaction));
         let mut unread: Vec<(&Value, usize)> = unread.collect();
         unread.sort_unstable_by_key(|(element, writer)| (*writer, *element));
-        let began = |(_, writer): &&(&Value, usize)| transactions[*writer].invoked;
-        let last = self.order.iter().max_by_key(began).copied();
+        // Of the appends that were read, the one that began last.
+        let last = read
+            .iter()
+            .filter_map(|element| Some((*element, self.appends.get(element)?.transaction)))
+            .max_by_key(|(element, writer)| (*writer, *element));
         let mut anomalies = Vec::new();
         unread.retain(|(element, writer)| {
             let acknowledged = transactions[*writer].acknowledged;
@@ -331,7 +347,7 @@ impl<'h> List<'h> {
             anomalies.push(anomaly(AnomalyKind::LostAppend, operations, words));
             false
         });
-        unread.truncate(MAX_UNREAD_APPENDS);
+        unread.dedup_by_key(|(_, writer)| *writer);
         self.order.extend(unread);
         anomalies
     }

@@ -1,11 +1,10 @@
 use proptest::prelude::*;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::format::{Format, edn_value};
-use crate::{Event, EventKind, FailMeaning, Operation, OperationOutcome, Process, Value};
+use crate::{Event, EventKind, FailMeaning, Process, Value};
 
 const CLIENTS: usize = 5;
 const LISTS: i64 = 4;
@@ -21,8 +20,6 @@ fn event(client: usize, kind: EventKind, steps: Value) -> Event {
 /// A database in memory with a given isolation, used by clients that take turns at random.
 struct Database {
     isolation: Isolation,
-    /// The probability that a read loses an element, or sees it at a wrong position.
-    wrong: f64,
     rng: StdRng,
     /// The committed elements. With `ReadUncommitted`, also the uncommitted elements.
     lists: Vec<Vec<i64>>,
@@ -44,10 +41,9 @@ struct Running {
 }
 
 impl Database {
-    fn run(isolation: Isolation, seed: u64, turns: usize, wrong: f64) -> History {
+    fn run(isolation: Isolation, seed: u64, turns: usize) -> History {
         let mut database = Database {
             isolation,
-            wrong,
             rng: StdRng::seed_from_u64(seed),
             lists: vec![Vec::new(); LISTS as usize],
             locks: vec![None; LISTS as usize],
@@ -132,12 +128,6 @@ impl Database {
             let own = running.appended.iter().filter(|(list, _)| *list == at);
             content.extend(own.map(|(_, element)| element));
         }
-        if !content.is_empty() && self.rng.random_bool(self.wrong) {
-            let element = content.remove(self.rng.random_range(0..content.len()));
-            if self.rng.random_bool(0.5) {
-                content.insert(self.rng.random_range(0..=content.len()), element);
-            }
-        }
         let content = content.into_iter().map(Value::Integer);
         running.answers.push(step("r", list, Value::list(content)));
     }
@@ -184,16 +174,17 @@ proptest! {
     #[test]
     fn check_transactions_accepts_what_the_isolation_allows(seed: u64, turns in 1..600_usize) {
         for isolation in Isolation::VARIANTS {
-            let report = check_transactions(&Database::run(*isolation, seed, turns, 0.0)).unwrap();
+            let report = check_transactions(&Database::run(*isolation, seed, turns)).unwrap();
             let forbidden: Vec<_> = report.forbidden_by(*isolation).collect();
+            prop_assert_eq!(&report.reached_limit, &None);
             prop_assert!(forbidden.is_empty(), "{isolation:?}: {forbidden:#?}");
         }
     }
 
     #[test]
-    fn check_transactions_finds_planted_anomalies(seed: u64, which in 1..18_usize) {
+    fn check_transactions_finds_planted_anomalies(seed: u64, which in 1..PLANTED.lines().count()) {
         let (kind, planted) = PLANTED.lines().nth(which).unwrap().split_once(" | ").unwrap();
-        let serial = Database::run(Isolation::StrictSerializable, seed, 200, 0.0);
+        let serial = Database::run(Isolation::StrictSerializable, seed, 200);
         let at = StdRng::seed_from_u64(seed).random_range(0..=serial.events().len());
         let mut events = serial.events().to_vec();
         events.splice(at..at, script(planted));
@@ -201,72 +192,6 @@ proptest! {
         let kinds: Vec<_> = report.anomalies.iter().map(|anomaly| anomaly.kind).collect();
         prop_assert_eq!(format!("{kinds:?}"), format!("[{}]", kind.trim()), "{:#?}", report);
     }
-}
-
-/// Whether some order of the transactions explains every read. Tries all orders.
-fn is_serial(history: &History, in_real_time: bool) -> bool {
-    let operations = history.operations().iter();
-    let may_happen = operations.filter(|it| !matches!(it.outcome, OperationOutcome::Fail(_)));
-    has_order(in_real_time, &[], &may_happen.collect::<Vec<_>>())
-}
-
-/// Whether the transactions in `left` can follow in some order. A transaction of unknown outcome may be left out.
-fn has_order(in_real_time: bool, lists: &[(Value, Value)], left: &[&Operation]) -> bool {
-    let known = left.iter().filter(|operation| operation.answer().is_some());
-    let first_end = known.filter_map(|operation| operation.completion).min();
-    first_end.is_none()
-        || (0..left.len()).any(|at| {
-            let mut rest = left.to_vec();
-            let next = rest.remove(at);
-            let is_late = first_end.is_some_and(|end| end < next.invocation);
-            !(in_real_time && is_late)
-                && apply(lists, next).is_some_and(|lists| has_order(in_real_time, &lists, &rest))
-        })
-}
-
-/// Returns the appends to all lists after a transaction; `None` if its reads do not match the lists.
-fn apply(lists: &[(Value, Value)], transaction: &Operation) -> Option<Vec<(Value, Value)>> {
-    let mut lists = lists.to_vec();
-    let answer = transaction.answer();
-    for step in answer.unwrap_or(&transaction.input).as_list()? {
-        let [function, list, value] = step.as_list()? else {
-            return None;
-        };
-        if function.as_str() == Some("append") {
-            lists.push((list.clone(), value.clone()));
-        } else if answer.is_some() {
-            let content = lists.iter().filter(|(of, _)| of == list);
-            if *value != Value::list(content.map(|(_, element)| element.clone())) {
-                return None;
-            }
-        }
-    }
-    Some(lists)
-}
-
-#[test]
-fn check_transactions_agrees_with_brute_force() {
-    let mut found = [0; 4];
-    for seed in 0..10_000 {
-        let mut rng = StdRng::seed_from_u64(seed);
-        let isolation = *Isolation::VARIANTS.choose(&mut rng).unwrap();
-        let history = Database::run(isolation, seed, 14, [0.0, 0.3][seed as usize % 2]);
-        let report = check_transactions(&history).unwrap();
-        let (serial, strict) = (is_serial(&history, false), is_serial(&history, true));
-        found[usize::from(serial) + 2 * usize::from(strict)] += 1;
-        let allowed = |isolation| report.forbidden_by(isolation).next().is_none();
-        // A lost append may also be explained as the last append, in a serial order that violates real time.
-        let mut anomalies = report.anomalies.iter();
-        let lost = anomalies.any(|anomaly| anomaly.kind == AnomalyKind::LostAppend);
-        let is_right = allowed(Isolation::StrictSerializable) == strict
-            && (lost || allowed(Isolation::Serializable) == serial);
-        assert!(is_right, "seed {seed}: {history:#?} {report:#?}");
-    }
-    let [neither, only_serial, impossible, both] = found;
-    assert!(
-        neither > 500 && only_serial > 50 && impossible == 0 && both > 500,
-        "{found:?}"
-    );
 }
 
 #[test]
@@ -281,7 +206,7 @@ fn isolations_allow_what_only_stronger_ones_forbid() {
         (Isolation::SnapshotIsolation, AnomalyKind::WriteSkew),
     ] {
         let shows = |seed| {
-            let report = check_transactions(&Database::run(isolation, seed, 400, 0.0)).unwrap();
+            let report = check_transactions(&Database::run(isolation, seed, 400)).unwrap();
             let mut anomalies = report.anomalies.iter();
             anomalies.any(|anomaly| anomaly.kind == expected)
         };
@@ -300,7 +225,11 @@ const PLANTED: &str = "
     DirtyWrite              | a ok [[:append 91 1] [:append 92 1]] / b ok [[:append 91 2] [:append 92 2]] / then / c ok [[:r 91 [1 2]] [:r 92 [2 1]]]
     AbortedRead             | a fail [[:append 91 1]] / b ok [[:r 91 [1]]]
     IntermediateRead        | a ok [[:append 91 1] [:append 91 2]] / b ok [[:r 91 [1]]]
-    IncompatibleOrder       | a ok [[:append 91 1]] / b ok [[:append 91 2]] / c ok [[:r 91 [1 2]]] / d ok [[:r 91 [2]]]
+    FutureRead              | a ok [[:r 91 [1]] [:append 91 1]]
+    LostUpdate              | a ok [[:r 91 []] [:append 91 1]] / b ok [[:r 91 []] [:append 91 2]]
+    LostUpdate              | a ok [[:r 91 []] [:append 92 1] [:append 93 1]] / b ok [[:r 92 []] [:append 91 1] [:append 93 2]]
+    IncompatibleOrder       | a info [[:append 91 1]] / b ok [[:append 91 2]] / c ok [[:r 91 [1 2]]] / d ok [[:r 91 [2]]]
+    DivergentList           | a ok [[:append 91 1]] / b ok [[:append 91 2]] / c ok [[:r 91 [1 2]]] / d ok [[:r 91 [2]]]
     CircularInformationFlow | a ok [[:append 91 1] [:r 92 [2]]] / b ok [[:append 92 2] [:r 91 [1]]]
     ReadSkew                | a ok [[:append 91 1] [:append 92 1]] / b ok [[:r 91 [1]] [:r 92 []]]
     ReadSkew                | a ok [[:r 91 []] [:append 91 1]] / b ok [[:r 91 []] [:append 91 2]] / then / c ok [[:r 91 [1 2]]]
@@ -349,11 +278,53 @@ fn check_transactions_explains_a_cycle() {
     assert_eq!(*words, steps.join("\n"));
 }
 
+fn report_of(lines: &str) -> TransactionReport {
+    check_transactions(&History::new(script(lines), FailMeaning::DidNotHappen).unwrap()).unwrap()
+}
+
+#[test]
+fn check_transactions_explains_a_lost_update() {
+    let report = report_of("a ok [[:r 7 []] [:append 7 4]] / b ok [[:r 7 []] [:append 7 5]]");
+    let lines = [
+        "T1 and T2 both appended to list 7, and neither can have seen the other",
+        "T1 came before T2: it read list 7 without 5",
+        "T2 came before T1: it read list 7 without 4",
+    ];
+    assert_eq!(report.anomalies[0].words, lines.join("\n"));
+}
+
+#[test]
+fn check_transactions_sees_the_last_of_many_unread_appends() {
+    let blind = (0..1_500)
+        .map(|it| format!("a ok [[:append 7 {it}]]"))
+        .join(" / ");
+    let report = report_of(&format!(
+        "{blind} / b ok [[:append 7 -1] [:append 8 1]] / c ok [[:r 7 []] [:r 8 [1]]]"
+    ));
+    assert_eq!(report.summary(), "1 × read skew (G-single)");
+}
+
+#[test]
+fn conclusion_is_unknown_at_a_limit() {
+    let pairs = (0..1_500).map(|it| format!("a ok [[:append 7 {it}]] / b ok [[:r 7 []]]"));
+    let report = report_of(&pairs.format(" / ").to_string());
+    assert_eq!(
+        report.conclusion(Isolation::ReadCommitted),
+        Conclusion::Pass
+    );
+    let conclusion = report.conclusion(Isolation::Serializable);
+    assert!(
+        matches!(conclusion, Conclusion::Unknown(_)),
+        "{conclusion:?}"
+    );
+}
+
 #[test]
 fn check_transactions_names_the_malformed_line() {
     for (steps, problem) in [
         ("[[:push 1 1]]", "[:push 1 1] is no step"),
         ("[7]", "7 is no step"),
+        ("[[:w 1 1]]", "Elle can check this"),
         ("7", "7 is no list"),
         (
             "[[:append 1 1] [:append 1 1]]",

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use jepsen_checker::History;
+use itertools::Itertools;
 use jepsen_checker::format::Format;
+use jepsen_checker::{History, Operation, Value};
 
 use crate::arguments::Model;
 
@@ -48,7 +49,11 @@ pub(crate) fn model(history: &History) -> Result<Model, String> {
         return Err("the history has no operations; name the model with --model".to_owned());
     }
     let has_all = |(_, known): &&(&str, &[&str])| functions.iter().all(|it| known.contains(it));
-    if let Some((name, _)) = MODELS.iter().find(has_all) {
+    let name = match functions.iter().exactly_one() {
+        Ok(&"read") => find_model_of_reads(history),
+        _ => MODELS.iter().find(has_all).map(|(name, _)| *name),
+    };
+    if let Some(name) = name {
         return name.parse();
     }
     let functions = Vec::from_iter(functions).join(", ");
@@ -58,14 +63,30 @@ pub(crate) fn model(history: &History) -> Result<Model, String> {
     ))
 }
 
+/// Many models have `read`, so only the answers can tell the model of a history without other functions.
+fn find_model_of_reads(history: &History) -> Option<&'static str> {
+    let answers = || history.operations().iter().filter_map(Operation::answer);
+    let has_balances = |answer: &Value| match answer {
+        Value::Map(accounts) => accounts.iter().all(|(_, it)| it.as_integer().is_some()),
+        _ => false,
+    };
+    let is_plain = |answer: &Value| answer.is_nil() || answer.as_integer().is_some();
+    if answers().all(is_plain) && answers().all_equal() {
+        Some("register")
+    } else {
+        answers().all(has_balances).then_some("bank")
+    }
+}
+
 /// The models that can be recognised by the functions in a history. The first model that has all functions is chosen.
-const MODELS: [(&str, &[&str]); 6] = [
+const MODELS: [(&str, &[&str]); 7] = [
     ("transactions", &["txn"]),
     ("register", &["read", "write"]),
     ("cas-register", &["read", "write", "cas"]),
     ("kv", &["get", "put", "append"]),
     ("list", &["read", "append"]),
     ("queue", &["enqueue", "dequeue"]),
+    ("bank", &["read", "transfer"]),
 ];
 
 #[cfg(test)]
@@ -100,6 +121,7 @@ mod tests {
             (&["read", "cas"], Some("cas-register")),
             (&["put", "append"], Some("kv")),
             (&["read", "append"], Some("list")),
+            (&["read", "transfer"], Some("bank")),
             (&["txn"], Some("transactions")),
             (&["enqueue", "dequeue"], Some("queue")),
             (&["read", "add"], None),

@@ -6,7 +6,61 @@ use itertools::Itertools;
 use jepsen_checker::format::{Doubt, UnclearField};
 use jepsen_checker::lock_operation::{Holder, LockAnswer, LockFunction, LockReader, is_nothing};
 use jepsen_checker::models::{AnyModel, Locks};
-use jepsen_checker::{Event, EventIndex, EventKind, History, OperationOutcome, Value, Violation};
+use jepsen_checker::{
+    Event, EventIndex, EventKind, History, Operation, OperationOutcome, Value, Violation,
+};
+
+/// Refuses a history without events, or one in which no operation has an outcome: every model allows it.
+pub(super) fn refuse_empty(history: &History) -> Result<(), String> {
+    let operations = history.operations();
+    let is_open = |operation: &Operation| operation.outcome == OperationOutcome::Info;
+    if history.events().is_empty() {
+        Err("the history is empty".to_owned())
+    } else if !operations.is_empty() && operations.iter().all(is_open) {
+        Err("no operation ends with `ok` or `fail`, so there is nothing to check".to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+/// Refuses a history whose violation is a fencing token that was granted twice, if all fencing tokens look rounded.
+pub(super) fn refuse_rounded_tokens(
+    history: &History,
+    violation: &Violation,
+) -> Result<(), String> {
+    let mut reader = LockReader::new(history);
+    let (mut tokens, mut stuck) = (Vec::new(), Vec::new());
+    for operation in history.operations() {
+        let read = reader.read(operation).map_err(|error| error.to_string())?;
+        if let Some(read) = read.filter(|read| read.function == LockFunction::Acquire) {
+            let granted = read.locks.iter().filter_map(|lock| lock.token);
+            if operation.id == violation.stuck {
+                stuck.extend(granted);
+            } else {
+                tokens.extend(granted);
+            }
+        }
+    }
+    match stuck.iter().find(|token| tokens.contains(token)) {
+        Some(token) if tokens.iter().copied().all(may_be_rounded) => Err(format!(
+            "line {}: the fencing token {token} is granted twice, but all fencing tokens look rounded, as by a spreadsheet \
+             or by JavaScript. Record them as text, with all their digits",
+            history.event(violation.prefix_end).line
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Spreadsheets show 6 digits of a number with 12 or more, and keep 15. A float keeps 53 bits.
+fn may_be_rounded(number: u64) -> bool {
+    let digits = number.to_string();
+    let significant = digits.trim_end_matches('0').len();
+    let float = number as f64;
+    let is_float = float as u64 == number || float.to_string() == digits;
+    digits.len() >= 12 && significant <= 6
+        || digits.len() > 15 && significant <= 15
+        || number >= 1 << 53 && is_float
+}
 
 /// Refuses unknown fields that may change the verdict, unless `--ignore` lists them.
 pub(super) fn refuse_unclear_fields(

@@ -1,6 +1,7 @@
 //! Reads input files, which may be compressed with gzip, be in UTF-16, or begin with a byte-order mark.
 
-use std::io::Read;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
@@ -9,16 +10,77 @@ pub(super) fn is_stdin(file: &Path) -> bool {
     file == Path::new("-")
 }
 
+/// A gzip file can contain itself.
+const MOST_GZIP_LAYERS: usize = 4;
+
+/// The memory that an input may take.
+#[derive(Clone, Copy)]
+pub(super) struct MemoryLimit {
+    mib: u64,
+}
+
+impl MemoryLimit {
+    /// A very small `--memory-mib` limits only the search.
+    const LEAST_MIB: u64 = 64;
+
+    pub(super) fn new(mib: u64) -> Self {
+        MemoryLimit {
+            mib: mib.max(Self::LEAST_MIB),
+        }
+    }
+
+    pub(super) fn refuse_more(self, needed_bytes: u64) -> Result<(), String> {
+        if needed_bytes <= self.mib << 20 {
+            return Ok(());
+        }
+        Err(format!(
+            "reading it takes about {} MiB of memory, and the limit is {} MiB: raise --memory-mib, or record a shorter history",
+            needed_bytes.div_ceil(1 << 20),
+            self.mib
+        ))
+    }
+
+    /// Reads to the end, unless the text leaves no room for what is made of it. `failure` begins the message of an error.
+    fn read_all(self, input: io::Result<impl Read>, failure: &str) -> Result<Vec<u8>, String> {
+        let most_mib = self.mib / 4;
+        let mut bytes = Vec::new();
+        let length = input
+            .and_then(|input| input.take((most_mib << 20) + 1).read_to_end(&mut bytes))
+            .map_err(|error| format!("{failure}: {error}"))?;
+        if length as u64 > most_mib << 20 {
+            return Err(format!(
+                "it has more than {most_mib} MiB of text, too much for {} MiB of memory: raise --memory-mib, or record a \
+                 shorter history",
+                self.mib
+            ));
+        }
+        Ok(bytes)
+    }
+}
+
 /// Reads a file, or standard input, as UTF-8 without a byte-order mark.
-pub(super) fn read(file: &Path) -> Result<Vec<u8>, String> {
-    let mut input = Vec::new();
-    let read = if is_stdin(file) {
-        std::io::stdin().lock().read_to_end(&mut input).map(|_| ())
+pub(super) fn read(file: &Path, limit: MemoryLimit) -> Result<Vec<u8>, String> {
+    let input = if is_stdin(file) {
+        limit.read_all(Ok(io::stdin().lock()), "cannot be read")
     } else {
-        std::fs::read(file).map(|bytes| input = bytes)
+        limit.read_all(File::open(file), "cannot be read")
     };
-    read.map_err(|error| format!("cannot be read: {error}"))?;
-    decode(input)
+    decode(decompress(input?, limit)?)
+}
+
+fn decompress(mut input: Vec<u8>, limit: MemoryLimit) -> Result<Vec<u8>, String> {
+    for _ in 0..=MOST_GZIP_LAYERS {
+        if !input.starts_with(&[0x1f, 0x8b]) {
+            return Ok(input);
+        }
+        input = limit.read_all(
+            Ok(MultiGzDecoder::new(&input[..])),
+            "cannot be decompressed",
+        )?;
+    }
+    Err(format!(
+        "it is compressed more than {MOST_GZIP_LAYERS} times"
+    ))
 }
 
 fn decode(input: Vec<u8>) -> Result<Vec<u8>, String> {
@@ -31,12 +93,6 @@ fn decode(input: Vec<u8>) -> Result<Vec<u8>, String> {
         Ok(text.into_bytes())
     };
     match &input[..] {
-        [0x1f, 0x8b, ..] => {
-            let mut text = Vec::new();
-            let read = MultiGzDecoder::new(&input[..]).read_to_end(&mut text);
-            read.map_err(|error| format!("cannot be decompressed: {error}"))?;
-            decode(text)
-        }
         [0xef, 0xbb, 0xbf, text @ ..] => Ok(text.to_vec()),
         [0xff, 0xfe, pairs @ ..] => wide(pairs, u16::from_le_bytes),
         [0xfe, 0xff, pairs @ ..] => wide(pairs, u16::from_be_bytes),
@@ -59,6 +115,7 @@ mod tests {
 
     #[test]
     fn decode_accepts_gzip_and_byte_order_marks() {
+        let decode = |input| decompress(input, MemoryLimit::new(1)).and_then(decode);
         let text = "{:value \"é\"}";
         let wide = |bytes: fn(u16) -> [u8; 2]| {
             let letters = std::iter::once(0xfeff).chain(text.encode_utf16());

@@ -9,16 +9,17 @@ use std::path::Path;
 use std::time::Instant;
 
 use itertools::Itertools;
-use jepsen_checker::format::{Reading, TimeUnit};
+use jepsen_checker::bank::constant_total;
+use jepsen_checker::format::{Format, Reading, TimeUnit};
 use jepsen_checker::models::{AnyModel, Locks};
 use jepsen_checker::transactions::{Isolation, TransactionReport, check_transactions};
 use jepsen_checker::witness::{LogDump, WitnessReport, WitnessVerdict};
-use jepsen_checker::{Budget, History, Report, Verdict, explain, html};
+use jepsen_checker::{Budget, CheckReport, Conclusion, History, Report, Verdict, explain, html};
 
 use crate::arguments::{CheckArguments, Model};
 use crate::command::{self, message, printable};
 use crate::run_directory::RunVerdict;
-use input::{is_stdin, read};
+use input::{MemoryLimit, is_stdin, read};
 
 pub(crate) fn run(arguments: &CheckArguments) -> u8 {
     if let Err(problem) = validate(arguments) {
@@ -69,6 +70,7 @@ enum Decision {
     Search(Report),
     Witness(WitnessReport),
     Transactions(TransactionReport, Isolation),
+    Bank(CheckReport),
 }
 
 struct Judged {
@@ -76,6 +78,8 @@ struct Judged {
     decision: Decision,
     /// The format and the model: `format edn (guessed), model kv`.
     read_as: String,
+    /// The name of the model, if it was guessed.
+    guessed_model: Option<String>,
     seconds: f64,
 }
 
@@ -92,24 +96,29 @@ impl Decision {
                 WitnessVerdict::Refuted(_) => RunVerdict::Invalid,
                 WitnessVerdict::Unknown(_) => RunVerdict::Unknown,
             },
-            Decision::Transactions(report, _) if report.transactions == 0 => RunVerdict::Unknown,
-            Decision::Transactions(report, isolation) => {
-                match report.forbidden_by(*isolation).next() {
-                    None => RunVerdict::Valid,
-                    Some(_) => RunVerdict::Invalid,
-                }
-            }
+            Decision::Transactions(report, isolation) => verdict_of(&report.conclusion(*isolation)),
+            Decision::Bank(report) => verdict_of(&report.conclusion),
         }
+    }
+}
+
+fn verdict_of(conclusion: &Conclusion) -> RunVerdict {
+    match conclusion {
+        Conclusion::Pass => RunVerdict::Valid,
+        Conclusion::Fail => RunVerdict::Invalid,
+        Conclusion::Unknown(_) => RunVerdict::Unknown,
     }
 }
 
 fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
     let started = Instant::now();
-    let input = read(file)?;
+    let limit = MemoryLimit::new(arguments.memory_mib);
+    let input = read(file, limit)?;
     let format = match arguments.format {
         Some(format) => format,
         None => detect::format(&input)?,
     };
+    limit.refuse_more(format.memory_bytes_for(&input))?;
     let fail = arguments.fail.unwrap_or(format.fail_meaning());
     let read = |unit| {
         let read = format.read_with(&input[..], fail, unit);
@@ -121,6 +130,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
         time_units,
         unclear_fields,
     } = read(arguments.time_unit)?;
+    doubts::refuse_empty(&history)?;
     let model = match &arguments.model {
         Some(model) => model.clone(),
         None => detect::model(&history)?,
@@ -130,6 +140,11 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
             let report = check_transactions(&history).map_err(|error| error.to_string())?;
             let name = format!("transactions:{isolation}");
             (Decision::Transactions(report, *isolation), name)
+        }
+        Model::Bank(total) => {
+            let report = constant_total(&history, *total, arguments.allow_negative_balances);
+            let report = report.map_err(|error| error.to_string())?;
+            (Decision::Bank(report), "bank".to_owned())
         }
         Model::Objects(model) => {
             match model {
@@ -165,6 +180,9 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
                 ..
             }) = &decision
             {
+                if matches!(model, AnyModel::Locks(_)) {
+                    doubts::refuse_rounded_tokens(&history, violation)?;
+                }
                 for other in doubts::find_other_readings(model, &history, violation) {
                     let again = check_objects(arguments, &other.model, &other.history, started)?;
                     if again.verdict() == RunVerdict::Valid {
@@ -188,6 +206,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
         history,
         decision,
         read_as,
+        guessed_model: arguments.model.is_none().then_some(model_name),
         seconds: started.elapsed().as_secs_f64(),
     })
 }
@@ -212,7 +231,7 @@ fn check_objects(
     started: Instant,
 ) -> Result<Decision, String> {
     if let Some(log) = &arguments.log {
-        let log = read_log(log)?;
+        let log = read_log(log, MemoryLimit::new(arguments.memory_mib))?;
         let report = model.witness(history, &log).map(Decision::Witness);
         return report.map_err(|error| error.to_string());
     }
@@ -226,8 +245,9 @@ fn check_objects(
     report.map_err(|error| error.to_string())
 }
 
-fn read_log(file: &Path) -> Result<LogDump, String> {
-    let log = read(file).and_then(|bytes| {
+fn read_log(file: &Path, limit: MemoryLimit) -> Result<LogDump, String> {
+    let log = read(file, limit).and_then(|bytes| {
+        limit.refuse_more(Format::JsonLines.memory_bytes_for(&bytes))?;
         let text = String::from_utf8(bytes).map_err(|error| error.to_string())?;
         LogDump::read(&text).map_err(|error| error.to_string())
     });
@@ -243,6 +263,14 @@ fn print(
     let mut out = std::io::stdout().lock();
     match result {
         Ok(judged) => {
+            if let (RunVerdict::Invalid, Some(model)) =
+                (judged.decision.verdict(), &judged.guessed_model)
+            {
+                message(&format!(
+                    "{name}: the model {model} is only guessed. If the system promises something else, the following \
+                     verdict is wrong: name the model with --model"
+                ));
+            }
             let verdict = judged.decision.verdict().into_str();
             let read_as = &judged.read_as;
             let (count, seconds) = (judged.history.operations().len(), judged.seconds);
@@ -254,6 +282,7 @@ fn print(
                 let text = match &judged.decision {
                     Decision::Search(report) => explain::report_text(&judged.history, report),
                     Decision::Witness(report) => report.to_string(),
+                    Decision::Bank(report) => bank_text(report),
                     Decision::Transactions(report, isolation) => {
                         explain::transactions_text(&judged.history, report, *isolation)
                     }
@@ -261,11 +290,35 @@ fn print(
                 for line in text.trim_end().lines() {
                     writeln!(out, "{}", printable(&abbreviate(line)))?;
                 }
+                let operations = judged.history.operations();
+                if operations
+                    .iter()
+                    .all(|operation| operation.answer().is_none())
+                {
+                    writeln!(
+                        out,
+                        "No operation succeeded, so the history shows next to nothing about the system."
+                    )?;
+                }
             }
         }
         Err(problem) => message(&format!("{name}: unusable: {}", abbreviate(problem))),
     }
     out.flush()
+}
+
+fn bank_text(report: &CheckReport) -> String {
+    let (reads, wrong) = (report.examined, report.findings_in_all);
+    match &report.conclusion {
+        Conclusion::Unknown(why) => format!("unknown: {why}"),
+        Conclusion::Pass => format!(
+            "valid: {reads} reads show the same total\nNot checked: whether the transfers had their effect."
+        ),
+        Conclusion::Fail => {
+            let findings = report.findings.iter().map(|it| &it.words).join("\n  ");
+            format!("invalid: {wrong} of {reads} reads are wrong\n  {findings}")
+        }
+    }
 }
 
 /// Cuts the middle out of a long line, because a line may quote a whole file.
@@ -282,7 +335,7 @@ fn abbreviate(line: &str) -> String {
 
 fn write_page(judged: &Judged, name: &str, page: &Path) -> Result<(), String> {
     let Decision::Search(report) = &judged.decision else {
-        return Err("--html does not draw transactions".to_owned());
+        return Err("--html does not draw transactions or banks".to_owned());
     };
     let facts = [
         ("operations", judged.history.operations().len().to_string()),

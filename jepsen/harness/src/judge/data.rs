@@ -4,7 +4,7 @@ use jepsen_checker::bank::{bank, lost_transfers};
 use jepsen_checker::explain::{anomaly_text, transactions_text};
 use jepsen_checker::models::{AnyModel, Data};
 use jepsen_checker::transactions::{Isolation, check_transactions};
-use jepsen_checker::{CheckReport, FailMeaning, History, Malformed, lost_elements};
+use jepsen_checker::{CheckReport, Conclusion, FailMeaning, History, Malformed, lost_elements};
 
 use super::search::search;
 use super::{RunRecord, keep_workloads, new_finding, new_result, record_report};
@@ -55,10 +55,10 @@ fn transactions(history: &History, isolation: Isolation) -> Result<CheckResult, 
     let report = check_transactions(history)?;
     let forbidden = report.forbidden_by(isolation);
     let forbidden: Vec<_> = forbidden.take(CheckReport::MOST_FINDINGS).collect();
-    let verdict = match (report.transactions, &forbidden[..]) {
-        (0, _) => RunVerdict::Unknown,
-        (_, []) => RunVerdict::Valid,
-        _ => RunVerdict::Invalid,
+    let verdict = match report.conclusion(isolation) {
+        Conclusion::Unknown(_) => RunVerdict::Unknown,
+        Conclusion::Pass => RunVerdict::Valid,
+        Conclusion::Fail => RunVerdict::Invalid,
     };
     let promise = "transactions that run at the same time disturb each other no more than their isolation allows";
     let explanation = transactions_text(history, &report, isolation);
