@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::check_report::{CheckReport, name};
-use crate::{Event, History, Operation, OperationId, OperationOutcome};
+use crate::{Event, History, Operation, OperationId, OperationOutcome, Value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovery {
@@ -16,10 +16,16 @@ pub struct Recovery {
     /// If a function is called at least this often after recovery, one of the calls must succeed. Fewer calls may all
     /// fail for a good reason.
     pub least_of_each: usize,
+    /// Whether a healthy system knows the outcome of every operation. If so, one unknown outcome keeps the check from
+    /// passing.
+    pub knows_all_outcomes: bool,
 }
 
 /// Checks the operations that begin more than `within_ms` after all faults were healed. Each must be answered, and each
 /// function must succeed at least once. A failure counts as an answer, because the lock may be held.
+///
+/// An unknown outcome may have been a success, so it never fails the check. But it proves nothing either: if a function,
+/// a node or a key shows no recovery, the conclusion is unknown.
 pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
     let promise =
         "once faults are healed, every operation is answered and each function succeeds again";
@@ -35,6 +41,7 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
     // For each function: its operations, and whether any of them succeeded.
     let mut functions: BTreeMap<&str, (Vec<OperationId>, bool)> = BTreeMap::new();
     let within_ms = rules.within_ms;
+    let mut late = Vec::new();
     for operation in history.operations() {
         let began_ns = history.time_ns(operation.invocation);
         if began_ns.is_none_or(|began_ns| began_ns <= from_ns) {
@@ -44,29 +51,38 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
         let (operations, has_succeeded) = functions.entry(&operation.function).or_default();
         operations.push(operation.id);
         *has_succeeded |= operation.answer().is_some();
-        if operation.outcome == OperationOutcome::Info {
-            let error = history.error(operation);
-            let outcome = error.map_or("it was never answered".to_owned(), |error| {
-                format!("its outcome is unknown: {}", error.to_plain_text())
-            });
+        late.push(operation);
+        if operation.completion.is_none() {
             let words = format!(
-                "{} began more than {within_ms} ms after all was healed, and {outcome}",
+                "{} began more than {within_ms} ms after all was healed, and it was never answered",
                 name(history, operation.id)
             );
             report.find([operation.id], words);
         }
     }
+    let mut doubt = None;
     for (function, (operations, has_succeeded)) in functions {
         let count = operations.len();
-        if !has_succeeded && count >= rules.least_of_each {
+        let is_open = |id: &OperationId| history.operation(*id).outcome == OperationOutcome::Info;
+        let open = operations.iter().filter(|id| is_open(id)).count();
+        if !has_succeeded && (count >= rules.least_of_each || open == count) {
             let answers = describe_common_error(history, &operations);
             let beginning = describe_last_success(history, function);
             let words = format!(
                 "none of {count} `{function}` succeeded that began more than {within_ms} ms after all was \
                  healed{answers}{beginning}"
             );
-            report.find(operations.into_iter().take(10), words);
+            if open == 0 {
+                report.find(operations.into_iter().take(10), words);
+            } else {
+                doubt.get_or_insert(format!("{words}; the outcome of {open} is unknown"));
+            }
         }
+    }
+    if report.findings_in_all == 0
+        && let Some(why) = doubt.or_else(|| describe_unknown_outcomes(history, &late, rules))
+    {
+        return report.unknown(why);
     }
     if report.examined < rules.least_operations && report.findings_in_all == 0 {
         let why = format!(
@@ -76,6 +92,42 @@ pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
         return report.unknown(why);
     }
     report.conclude("no operation began after all was healed")
+}
+
+/// Says why the unknown outcomes among these operations leave it open whether the system has recovered, if they do.
+fn describe_unknown_outcomes(
+    history: &History,
+    operations: &[&Operation],
+    rules: Recovery,
+) -> Option<String> {
+    let is_open = |operation: &&Operation| operation.outcome == OperationOutcome::Info;
+    let mut groups: BTreeMap<String, Vec<&Operation>> = BTreeMap::new();
+    for operation in operations {
+        let node = history.event(operation.invocation).node.as_ref();
+        let node = node.map(|node| format!("node {node}"));
+        let key = operation.key.as_ref().map(|key| format!("key {key}"));
+        for group in node.into_iter().chain(key) {
+            groups.entry(group).or_default().push(operation);
+        }
+    }
+    // Requests that hang until their timeout are few.
+    let silent = groups
+        .iter()
+        .find(|(_, all)| all.len() > 2 && all.iter().all(is_open));
+    let (what, example) = match silent {
+        Some((group, all)) => (format!("all {} operations of {group}", all.len()), all[0]),
+        None if rules.knows_all_outcomes => {
+            let operation = operations.iter().copied().find(is_open)?;
+            (name(history, operation.id), operation)
+        }
+        None => return None,
+    };
+    let error = history.error(example).map(Value::to_plain_text);
+    Some(format!(
+        "{what} began more than {} ms after all was healed, and the outcome is unknown: {}",
+        rules.within_ms,
+        error.as_deref().unwrap_or("no reason was given")
+    ))
 }
 
 /// Describes the most frequent error among these operations.
@@ -122,7 +174,7 @@ mod tests {
     use super::*;
     use crate::lock_checks::tests::{history, judge_cases};
 
-    /// Each case begins 200 ms after the faults were healed.
+    /// Each case begins 200 ms after the faults were healed. It is judged without and with `knows_all_outcomes`.
     const CASES: &str = "
         # works => 2
             3 acquire a nil -> 1
@@ -131,6 +183,27 @@ mod tests {
         # one is unanswered => it was never answered
             3 acquire a nil -> 1
             4 acquire a nil
+        # one outcome is unknown => 2 / unknown
+            3 acquire a nil -> 1
+            4 acquire a nil
+            4 info
+        # a function has only unknown outcomes => unknown
+            3 acquire a nil -> 1
+            4 renew a nil
+            4 info
+        # a function fails, or may have succeeded => unknown
+            3 renew a nil
+            3 fail lease_ended
+            4 renew a nil
+            4 info
+        # a key has only unknown outcomes => unknown
+            3 acquire a nil -> 1
+            4 acquire b nil
+            4 info
+            4 acquire b nil
+            4 info
+            4 acquire b nil
+            4 info
         # a function always fails => none of 1 `renew`
             3 acquire a nil -> 1
             4 renew a nil
@@ -146,6 +219,7 @@ mod tests {
             within_ms: 100,
             least_operations: 2,
             least_of_each: 1,
+            knows_all_outcomes: false,
         };
         let judge = |lines: &str| recovery(&history(lines), rules);
         let before = "1 acquire a nil
@@ -154,7 +228,17 @@ mod tests {
             2 acquire a nil
             2 info
             wait 200";
-        judge_cases(CASES, &[&|lines| judge(&format!("{before}\n{lines}"))]);
+        let after = |lines: &str, knows_all_outcomes| {
+            let rules = Recovery {
+                knows_all_outcomes,
+                ..rules
+            };
+            recovery(&history(&format!("{before}\n{lines}")), rules)
+        };
+        judge_cases(
+            CASES,
+            &[&|lines| after(lines, false), &|lines| after(lines, true)],
+        );
         judge_cases("# nothing is healed => unknown\n", &[&judge]);
     }
 }

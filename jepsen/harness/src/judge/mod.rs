@@ -119,6 +119,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
             within_ms: RECOVERY_WITHIN.as_millis() as u64,
             least_operations: 10,
             least_of_each: 5,
+            knows_all_outcomes: run.applied.is_some(),
         };
         let recovery = record_report(&patient, &recovery(&patient, rules));
         match &recorded.was_too_busy {
