@@ -1,108 +1,116 @@
 //! The rules for adding, rotating and removing access tokens. These changes do not affect locks.
+//!
+//! Each change is made on a copy of all access tokens. The copy counts only if it keeps every rule.
+
+use std::collections::BTreeMap;
 
 use lock_model::*;
 
 use crate::Answer;
+use crate::numbers::after;
+use crate::settings::THIRTY_DAYS_MS;
 use crate::state::Specification;
 
-const TOKENS_MAX: u64 = 100_000;
-const PREFIXES_MAX: u64 = 64;
-/// How many replaced access tokens of one name can be valid.
-const OLD_TOKENS_MAX: u64 = 8;
-const OVERLAP_MAX_MS: u64 = 30 * 24 * 3_600_000;
+type Tokens = BTreeMap<Principal, AccessToken>;
 
 impl Specification {
     pub(crate) fn change_tokens(&mut self, change: &TokenChange) -> Answer {
-        let changed = self.change_token(change).map_err(Refusal::Tokens);
-        changed.map(|repeated| Response::TokensChanged { repeated })
-    }
-
-    /// Returns `true` if the change was already in effect.
-    fn change_token(&mut self, change: &TokenChange) -> Result<bool, TokenRefusal> {
-        let (name, token) = match change.clone() {
-            TokenChange::Add {
-                name,
-                hash,
-                role,
-                prefixes,
-            } => {
-                let old = Vec::new();
-                let token = AccessToken {
-                    role,
-                    prefixes,
-                    hash,
-                    old,
-                };
-                if let Some(known) = self.access_tokens.get(&name) {
-                    let mut known = known.clone();
-                    known.old.clear();
-                    let taken = TokenRefusal::NameTaken { name };
-                    return check(known == token, taken).map(|()| true);
-                }
-                let (given, max) = (self.access_tokens.len() as u64 + 1, TOKENS_MAX);
-                check(given <= max, TokenRefusal::TooMany { max })?;
-                let (given, max) = (token.prefixes.len() as u64, PREFIXES_MAX);
-                check(given <= max, TokenRefusal::TooManyPrefixes { given, max })?;
-                let is_possible = !self.access_tokens.is_empty() || is_full_admin(&token);
-                check(is_possible, TokenRefusal::FirstMustBeAdministrator)?;
-                (name, token)
-            }
-            TokenChange::Rotate {
-                name,
-                hash,
-                overlap_ms,
-            } => {
-                let missing = TokenRefusal::NotFound { name: name.clone() };
-                let mut token = self.access_tokens.get(&name).cloned().ok_or(missing)?;
-                if token.hash == hash {
-                    return Ok(true);
-                }
-                let (given_ms, max_ms) = (overlap_ms, OVERLAP_MAX_MS);
-                let too_long = TokenRefusal::OverlapTooLong { given_ms, max_ms };
-                check(given_ms <= max_ms, too_long)?;
-                // The old access token is valid until the overlap ends.
-                let end = self.clock.plus_ms(overlap_ms);
-                token.old.push((token.hash, end));
-                for (_, until) in &mut token.old {
-                    *until = end.min(*until);
-                }
-                token.old.retain(|(_, until)| *until > self.clock);
-                let (given, max) = (token.old.len() as u64, OLD_TOKENS_MAX);
-                let too_many = TokenRefusal::TooManyOld {
-                    name: name.clone(),
-                    max,
-                };
-                check(given <= max, too_many)?;
-                token.hash = hash;
-                (name, token)
-            }
-            TokenChange::Remove { name } => {
-                let others = self.access_tokens.iter();
-                let mut others = others.filter(|(other, _)| **other != name);
-                let is_last = !others.any(|(_, other)| is_full_admin(other));
-                let Some(known) = self.access_tokens.get(&name) else {
-                    return Ok(true);
-                };
-                let is_needed = is_last && is_full_admin(known);
-                let last = TokenRefusal::LastAdministrator { name: name.clone() };
-                check(!is_needed, last)?;
-                self.access_tokens.remove(&name);
-                return Ok(false);
-            }
-        };
-        let has = |other: &AccessToken| other.hashes().any(|hash| hash == token.hash);
-        if let Some((name, _)) = self.access_tokens.iter().find(|(_, other)| has(other)) {
-            return Err(TokenRefusal::HashTaken { name: name.clone() });
+        let before = &self.access_tokens;
+        let (name, changed) = changed(before, change, self.clock).map_err(Refusal::Tokens)?;
+        let repeated = changed == *before;
+        if !repeated && let Some(refusal) = find_broken_rule(before, &changed, name) {
+            return Err(Refusal::Tokens(refusal));
         }
-        self.access_tokens.insert(name, token);
-        Ok(false)
+        self.access_tokens = changed;
+        Ok(Response::TokensChanged { repeated })
     }
 }
 
-fn is_full_admin(token: &AccessToken) -> bool {
-    token.role == Role::Admin && token.prefixes.is_empty()
+/// Returns the name that a change is about, and the access tokens after the change. A repeat changes nothing.
+fn changed<'c>(
+    before: &Tokens,
+    change: &'c TokenChange,
+    now: Timestamp,
+) -> Result<(&'c Principal, Tokens), TokenRefusal> {
+    let mut tokens = before.clone();
+    let name = match change {
+        TokenChange::Remove { name } => {
+            tokens.remove(name);
+            name
+        }
+        TokenChange::Rotate {
+            name,
+            hash,
+            overlap_ms,
+        } => {
+            let missing = TokenRefusal::NotFound { name: name.clone() };
+            let token = tokens.get_mut(name).ok_or(missing)?;
+            if token.hash != *hash {
+                rotate(token, *hash, *overlap_ms, now)?;
+            }
+            name
+        }
+        TokenChange::Add {
+            name,
+            role,
+            prefixes,
+            hash,
+        } => {
+            let token = tokens.entry(name.clone()).or_insert(AccessToken {
+                old: Vec::new(),
+                hash: *hash,
+                prefixes: prefixes.clone(),
+                role: *role,
+            });
+            if token.hash != *hash || token.role != *role || token.prefixes != *prefixes {
+                return Err(TokenRefusal::NameTaken { name: name.clone() });
+            }
+            name
+        }
+    };
+    Ok((name, tokens))
 }
 
-fn check(holds: bool, refusal: TokenRefusal) -> Result<(), TokenRefusal> {
-    if holds { Ok(()) } else { Err(refusal) }
+/// Gives an access token a new hash. No earlier hash is valid for longer than the overlap.
+fn rotate(
+    token: &mut AccessToken,
+    hash: TokenHash,
+    given_ms: u64,
+    now: Timestamp,
+) -> Result<(), TokenRefusal> {
+    let max_ms = THIRTY_DAYS_MS;
+    if given_ms > max_ms {
+        return Err(TokenRefusal::OverlapTooLong { given_ms, max_ms });
+    }
+    let end = after(now, given_ms);
+    token.old = token
+        .old
+        .iter()
+        .chain([&(token.hash, end)])
+        .map(|(old, until)| (*old, end.min(*until)))
+        .filter(|(_, until)| *until > now)
+        .collect();
+    token.hash = hash;
+    Ok(())
+}
+
+/// The first rule that the change of the access token `name` breaks.
+fn find_broken_rule(before: &Tokens, changed: &Tokens, name: &Principal) -> Option<TokenRefusal> {
+    let has_administrator = changed
+        .values()
+        .any(|token| token.role == Role::Admin && token.prefixes.is_empty());
+    let name = name.clone();
+    let Some(token) = changed.get(&name) else {
+        return (!has_administrator).then_some(TokenRefusal::LastAdministrator { name });
+    };
+    let earlier_user = before.iter().find(|(_, other)| {
+        other.hash == token.hash || other.old.iter().any(|(old, _)| *old == token.hash)
+    });
+    match (changed.len(), token.prefixes.len() as u64, token.old.len()) {
+        (100_001.., _, _) => Some(TokenRefusal::TooMany { max: 100_000 }),
+        (_, given @ 65.., _) => Some(TokenRefusal::TooManyPrefixes { given, max: 64 }),
+        (_, _, 9..) => Some(TokenRefusal::TooManyOld { name, max: 8 }),
+        _ if !has_administrator => Some(TokenRefusal::FirstMustBeAdministrator),
+        _ => earlier_user.map(|(name, _)| TokenRefusal::HashTaken { name: name.clone() }),
+    }
 }

@@ -2,6 +2,7 @@
 
 use lock_model::*;
 
+use crate::numbers::{FOREVER_MS, after};
 use crate::quotas::check_size;
 use crate::state::*;
 use crate::{Answer, ensure};
@@ -43,8 +44,8 @@ impl Specification {
                 }
                 (Some(LockChange::SetTtl { ttl_ms }), Some(id)) => {
                     if let Some(lease) = self.leases.get_mut(&id) {
-                        lease.ttl_ms = ttl_ms.unwrap_or(NEVER_MS);
-                        lease.deadline = self.clock.plus_ms(lease.ttl_ms);
+                        lease.ttl_ms = ttl_ms.unwrap_or(FOREVER_MS);
+                        lease.deadline = after(self.clock, lease.ttl_ms);
                     }
                 }
                 (
@@ -66,8 +67,8 @@ impl Specification {
                         value: Some(value.clone()),
                         lock_delay_ms: 0,
                     };
-                    let ttl_ms = ttl_ms.unwrap_or(NEVER_MS);
-                    let deadline = self.clock.plus_ms(ttl_ms);
+                    let ttl_ms = ttl_ms.unwrap_or(FOREVER_MS);
+                    let deadline = after(self.clock, ttl_ms);
                     let lease = self.new_lease(ttl_ms, owner, deadline, Origin::Compared);
                     self.grant(lease, &acquire, 0, position);
                 }
@@ -84,8 +85,8 @@ impl Specification {
             Some(LockChange::Release) => None,
             Some(LockChange::SetTtl { ttl_ms } | LockChange::Grant { ttl_ms, .. }) => *ttl_ms,
         };
-        if let Some(given_ms) = ttl_ms.filter(|ttl_ms| !(1..NEVER_MS).contains(ttl_ms)) {
-            let (min_ms, max_ms) = (1, NEVER_MS - 1);
+        if let Some(given_ms) = ttl_ms.filter(|ttl_ms| !(1..FOREVER_MS).contains(ttl_ms)) {
+            let (min_ms, max_ms) = (1, FOREVER_MS - 1);
             return Err(Refusal::TtlOutOfBounds {
                 given_ms,
                 min_ms,

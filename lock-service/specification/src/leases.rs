@@ -2,6 +2,7 @@
 
 use lock_model::*;
 
+use crate::numbers::{NO_DEADLINE, after, left_ms};
 use crate::quotas::check_size;
 use crate::state::*;
 use crate::{Answer, Attempts, ensure};
@@ -43,16 +44,17 @@ impl Specification {
             let is_same = lease.origin == Origin::Explicit
                 && (lease.ttl_ms, &lease.owner, &lease.metadata) == (ttl_ms, owner, metadata);
             ensure(is_same, Refusal::LeaseExists)?;
-            return Ok(opened(self.clock.ms_until(lease.deadline), true));
+            return Ok(opened(left_ms(self.clock, lease.deadline), true));
         }
         ensure(!self.tombstones.contains_key(&id), self.missing_lease(id))?;
         let settings = &self.settings;
         let max_bytes = settings.metadata_max_bytes;
-        check_size(Field::Metadata, metadata.bytes(), max_bytes)?;
+        let bytes = metadata.iter().map(|(key, value)| key.len() + value.len());
+        check_size(Field::Metadata, bytes.sum(), max_bytes)?;
         check_size(Field::Owner, owner.bytes(), settings.owner_max_bytes)?;
         self.check_ttl(ttl_ms)?;
         self.check_room_for_leases(1)?;
-        let deadline = self.clock.plus_ms(ttl_ms);
+        let deadline = after(self.clock, ttl_ms);
         let mut lease = self.new_lease(ttl_ms, owner, deadline, Origin::Explicit);
         lease.metadata = metadata.clone();
         self.leases.insert(id, lease);
@@ -73,7 +75,7 @@ impl Specification {
     pub(crate) fn waiting_lease_deadline(&self, wait_deadline: Timestamp) -> Timestamp {
         match self.model_version {
             0..5 => wait_deadline,
-            _ => wait_deadline.min(self.clock.plus_ms(WAITS_WITHOUT_CLIENT_MS)),
+            _ => wait_deadline.min(after(self.clock, WAITS_WITHOUT_CLIENT_MS)),
         }
     }
 
@@ -86,12 +88,12 @@ impl Specification {
             Origin::Waiting if self.model_version >= 5 => lease.ttl_ms.max(WAITS_WITHOUT_CLIENT_MS),
             _ => lease.ttl_ms,
         };
-        lease.deadline = lease.deadline.max(self.clock.plus_ms(lives_ms));
+        lease.deadline = lease.deadline.max(after(self.clock, lives_ms));
         // The response tells the client which locks it holds, so the attempts of the last grant no longer matter.
         lease.attempts = Attempts::default();
         Ok(Renewed {
             ttl_ms: lease.ttl_ms,
-            remaining_ms: self.clock.ms_until(lease.deadline),
+            remaining_ms: left_ms(self.clock, lease.deadline),
             holds: grants(&lease.holds),
             waits,
         })
@@ -107,18 +109,17 @@ impl Specification {
         })
     }
 
-    pub(crate) fn force_release(
-        &mut self,
+    /// A forced release must name a current hold, so that it never affects a later holder.
+    pub(crate) fn check_holds(
+        &self,
+        id: LeaseId,
         lock: &LockName,
         token: Token,
-        id: LeaseId,
-        now: bool,
-    ) -> Answer {
+    ) -> Result<(), Refusal> {
         let lease = self.leases.get(&id).ok_or(self.missing_lease(id))?;
         let hold = lease.holds.get(lock);
         let is_held = hold.is_some_and(|hold| hold.token == token);
-        ensure(is_held, Refusal::TokenStale { token })?;
-        Ok(self.end_by_force(id, LeaseEnd::Forced, now))
+        ensure(is_held, Refusal::TokenStale { token })
     }
 
     pub(crate) fn revoke_by_id(&mut self, id: LeaseId, now: bool) -> Answer {
@@ -131,13 +132,13 @@ impl Specification {
         ensure(is_known, Refusal::LeaseNotFound)
     }
 
-    fn end_by_force(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Response {
+    pub(crate) fn end_by_force(&mut self, id: LeaseId, how: LeaseEnd, now: bool) -> Response {
         let released = self.leases.get(&id).map(|lease| grants(&lease.holds));
         let free_at = self.end_lease(id, how, now);
         Response::Ended {
             was_live: released.is_some(),
             released: released.unwrap_or_default(),
-            held_back_ms: self.clock.ms_until(free_at),
+            held_back_ms: left_ms(self.clock, free_at),
         }
     }
 
@@ -149,7 +150,7 @@ impl Specification {
             return all_free_at;
         };
         let is_forced = matches!(how, LeaseEnd::Forced | LeaseEnd::RevokedById);
-        let now = now || lease.deadline == Timestamp::NEVER;
+        let now = now || lease.deadline == NO_DEADLINE;
         for (lock, hold) in lease.holds {
             if is_forced && now {
                 self.end_minimum_hold(&lock);
@@ -162,7 +163,7 @@ impl Specification {
             };
             if let Some(reason) = reason {
                 let delay = Delay {
-                    until: lease.deadline.plus_ms(hold.acquire.lock_delay_ms),
+                    until: after(lease.deadline, hold.acquire.lock_delay_ms),
                     reason,
                     limit: hold.mode.limit(),
                     principal: lease.principal.clone(),
@@ -172,27 +173,28 @@ impl Specification {
             }
             all_free_at = all_free_at.max(free_at);
             let (lease, token) = (id, hold.token);
-            self.event(match how {
-                LeaseEnd::Expired => EventKind::Expired { lock, lease, token },
-                LeaseEnd::Forced | LeaseEnd::RevokedById | LeaseEnd::Restored => {
-                    EventKind::Forced {
-                        lock,
-                        lease,
-                        token,
-                        how,
-                        held_back_until: free_at,
-                    }
+            // Events tell who ended the hold: the clock, an administrator, or else the holder.
+            let event = if how == LeaseEnd::Expired {
+                EventKind::Expired { lease, lock, token }
+            } else if is_forced || how == LeaseEnd::Restored {
+                let held_back_until = free_at;
+                EventKind::Forced {
+                    how,
+                    held_back_until,
+                    lease,
+                    lock,
+                    token,
                 }
-                LeaseEnd::Revoked | LeaseEnd::Unused | LeaseEnd::CancelledBefore => {
-                    let by = ReleasedBy::Revoke;
-                    EventKind::Released {
-                        lock,
-                        lease,
-                        token,
-                        by,
-                    }
+            } else {
+                let by = ReleasedBy::Revoke;
+                EventKind::Released {
+                    by,
+                    lease,
+                    lock,
+                    token,
                 }
-            });
+            };
+            self.event(event);
         }
         let waits = self.waits_of(id).into_iter();
         for place in waits.map(|wait| wait.place).collect::<Vec<_>>() {

@@ -2,8 +2,10 @@
 //! nodes with these rules.
 //!
 //! This crate follows `docs/internals/rules.md` section by section, and knows all model versions. It shares the types
-//! of commands and responses with the lock model, but none of the code for the rules. It has no indexes: every search
-//! goes through the whole state. The documentation of `lock_model` explains words such as *overdue* and *tombstone*.
+//! of commands and responses with the lock model, but none of the code for the rules: `clippy.toml` forbids calls of
+//! the model. It has no indexes: every search goes through the whole state.
+//!
+//! The documentation of `lock_model` explains words such as *overdue* and *tombstone*.
 
 #![forbid(unsafe_code)]
 #![allow(
@@ -17,15 +19,21 @@ mod away_clients;
 mod compare;
 mod leases;
 mod locks;
+mod numbers;
 mod queues;
 mod quotas;
 mod record;
 mod restore;
 mod retries;
+mod settings;
 mod state;
 mod time;
+mod versions;
 
 use lock_model::*;
+
+use quotas::principal_of;
+use settings::check_settings;
 
 pub use attempts::Attempts;
 /// The types of commands and responses.
@@ -45,10 +53,8 @@ impl Specification {
             self.next_position = Position { index, ordinal };
         }
         self.clock = self.clock.max(entry.now);
-        self.principal = command.principal().cloned();
-        if self.model_version == 1 && is_newer_than_version_1(command) {
-            self.model_version = 3;
-        }
+        self.principal = principal_of(command);
+        self.leave_version_1(command);
         self.end_overdue(command, is_first);
         self.grant_waiters();
         let position = self.next_position();
@@ -70,6 +76,7 @@ impl Specification {
     fn run(&mut self, command: &Command, position: Position) -> Answer {
         let can_run = self.cluster_id.is_some() || matches!(command, Command::Bootstrap { .. });
         ensure(can_run, Refusal::NotBootstrapped)?;
+        self.check_version(command)?;
         match command {
             Command::Bootstrap {
                 cluster_id,
@@ -85,16 +92,17 @@ impl Specification {
             Command::Tick => Ok(Response::Ticked),
             Command::OpenLease {
                 lease,
-                ttl_ms,
-                owner,
                 metadata,
-            }
-            | Command::OpenLeaseFor {
+                owner,
+                ttl_ms,
+            } => self.open_lease(*lease, *ttl_ms, owner, metadata),
+            // `self.principal` has what this command says more.
+            Command::OpenLeaseFor {
                 lease,
-                ttl_ms,
-                owner,
                 metadata,
-                ..
+                owner,
+                ttl_ms,
+                principal: _,
             } => self.open_lease(*lease, *ttl_ms, owner, metadata),
             Command::Renew { leases } => {
                 let renew = |(number, lease): (usize, &LeaseId)| Renewal {
@@ -110,34 +118,36 @@ impl Specification {
             }
             Command::Revoke { lease } => self.revoke(*lease),
             Command::ForceRelease {
+                lease,
                 lock,
                 token,
-                lease,
                 now,
-            } => self.force_release(lock, *token, *lease, *now),
+            } => {
+                self.check_holds(*lease, lock, *token)?;
+                Ok(self.end_by_force(*lease, LeaseEnd::Forced, *now))
+            }
             Command::RevokeById { lease, now } => self.revoke_by_id(*lease, *now),
             Command::CompareAndChange { owner, locks, .. } => {
                 self.compare_and_change(owner, locks, position)
             }
-            Command::Acquire(acquire) => self.acquire(acquire, 0, position),
-            Command::AcquireFor {
-                acquire,
-                minimum_hold_ms,
-                ..
-            } => self.acquire(acquire, *minimum_hold_ms, position),
-            Command::AcquireAt { .. }
-            | Command::SetTokenLead { .. }
-            | Command::ReportAttempts {
-                state: AttemptState::Withdrawn,
-                ..
-            } if self.model_version < 8 => Err(Refusal::NeedsModelVersion { needed: 8 }),
+            // Later model versions added the minimum hold, and then the node of the attempt.
             Command::AcquireAt {
                 acquire,
-                minimum_hold_ms,
+                minimum_hold_ms: hold_ms,
                 ..
-            } => self
-                .acquire(acquire, *minimum_hold_ms, position)
-                .inspect(|_| self.connect(acquire, position)),
+            }
+            | Command::AcquireFor {
+                acquire,
+                minimum_hold_ms: hold_ms,
+                ..
+            } => {
+                let response = self.acquire(acquire, *hold_ms, position)?;
+                if matches!(command, Command::AcquireAt { .. }) {
+                    self.connect(acquire, position);
+                }
+                Ok(response)
+            }
+            Command::Acquire(acquire) => self.acquire(acquire, 0, position),
             Command::SetTokenLead { lead } => {
                 self.token_lead = *lead;
                 Ok(Response::TokenLeadSet)
@@ -153,7 +163,7 @@ impl Specification {
             } => self.update(*lease, *token, value),
             Command::EndDelay { lock } => self.end_delay(lock),
             Command::ChangeSettings { settings } => {
-                settings.validate().map_err(Refusal::InvalidSettings)?;
+                check_settings(settings)?;
                 self.settings = settings.clone();
                 Ok(Response::SettingsChanged)
             }
@@ -164,15 +174,6 @@ impl Specification {
                     ..*quota
                 };
                 Ok(Response::QuotaChanged)
-            }
-            Command::ChangeCompleteQuota { .. } if self.model_version < 4 => {
-                Err(Refusal::NeedsModelVersion { needed: 4 })
-            }
-            Command::ChangeTokens(_) | Command::EndRestoreHold if self.model_version < 6 => {
-                Err(Refusal::NeedsModelVersion { needed: 6 })
-            }
-            Command::ReportAttempts { .. } if self.model_version < 7 => {
-                Err(Refusal::NeedsModelVersion { needed: 7 })
             }
             Command::ReportAttempts { attempts, state } => {
                 Ok(self.report_attempts(attempts, *state))
@@ -187,17 +188,6 @@ impl Specification {
                 self.raise_model_version(*model_version)
             }
         }
-    }
-
-    fn raise_model_version(&mut self, model_version: ModelVersion) -> Answer {
-        let (current, given) = (self.model_version, u32::from(model_version));
-        let goes_back = Refusal::ModelVersionGoesBack { current, given };
-        ensure(given >= current, goes_back)?;
-        self.model_version = given;
-        Ok(Response::ModelVersionRaised {
-            model_version,
-            repeated: given == current,
-        })
     }
 
     /// The position of the last response or event.
@@ -224,18 +214,4 @@ type Answer = Result<Response, Refusal>;
 
 fn ensure(holds: bool, refusal: Refusal) -> Result<(), Refusal> {
     if holds { Ok(()) } else { Err(refusal) }
-}
-
-/// Whether model version 1 did not have this command. Such a command moves the cluster to version 3.
-fn is_newer_than_version_1(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::AcquireFor { .. }
-            | Command::OpenLeaseFor { .. }
-            | Command::CancelFor { .. }
-            | Command::EndDelay { .. }
-            | Command::ChangeQuota { .. }
-            | Command::CompareAndChange { .. }
-            | Command::Restore { .. }
-    )
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lock_model::*;
 
+use crate::numbers::{LAST_TOKEN, after, left_ms};
 use crate::quotas::{check_limit, check_size};
 use crate::state::*;
 use crate::{Answer, ensure};
@@ -89,7 +90,7 @@ impl Specification {
                 LockHeldReason::Held { lease, owner }
             }
             (_, Some(delay)) => {
-                let remaining_ms = self.clock.ms_until(delay.until);
+                let remaining_ms = left_ms(self.clock, delay.until);
                 match delay.reason {
                     DelayReason::LockDelay => LockHeldReason::Delayed { remaining_ms },
                     DelayReason::HeldBack => LockHeldReason::HeldBack { remaining_ms },
@@ -110,7 +111,7 @@ impl Specification {
     }
 
     pub(crate) fn check_token_limit(&self, new: u64) -> Result<(), Refusal> {
-        check_limit(Limit::Tokens, self.last_token.0 + new, Token::MAX.0)
+        check_limit(Limit::Tokens, self.last_token.0 + new, LAST_TOKEN.0)
     }
 
     /// Grants a request all its locks, and gives its lease a new deadline.
@@ -143,7 +144,7 @@ impl Specification {
             });
             if minimum_hold_ms > 0 {
                 let delay = Delay {
-                    until: self.clock.plus_ms(minimum_hold_ms),
+                    until: after(self.clock, minimum_hold_ms),
                     reason: DelayReason::MinimumHold,
                     limit: None,
                     principal: lease.principal.clone(),
@@ -151,7 +152,7 @@ impl Specification {
                 self.delay(lock, delay);
             }
         }
-        let renewed = self.clock.plus_ms(lease.ttl_ms);
+        let renewed = after(self.clock, lease.ttl_ms);
         (lease.deadline, lease.origin) = match lease.origin {
             // The deadline of a waiting lease can be more than one TTL away. The first grant replaces this deadline.
             Origin::Waiting => (renewed, Origin::Granted),
@@ -161,7 +162,7 @@ impl Specification {
         let token = tokens.last().copied().unwrap_or_default();
         let ended = Refusal::GrantEnded { token };
         lease.last_grant = Some(Decided::new(acquire, tokens, ended));
-        let remaining_ms = self.clock.ms_until(lease.deadline);
+        let remaining_ms = left_ms(self.clock, lease.deadline);
         for Grant { lock, token, mode } in &grants {
             self.event(EventKind::Granted {
                 lock: lock.clone(),
@@ -278,8 +279,16 @@ impl Specification {
         if self.model_version < 4 {
             delay.principal = None;
         }
-        let before = self.delays.get(lock).map(|it| (it.until, it.reason));
-        if delay.until > self.clock && before < Some((delay.until, delay.reason)) {
+        // Of two delays with the same end, a minimum hold wins, and a lock delay loses.
+        let weight = |delay: &Delay| {
+            let reason = delay.reason;
+            (
+                delay.until,
+                reason == DelayReason::MinimumHold,
+                reason != DelayReason::LockDelay,
+            )
+        };
+        if delay.until > self.clock && self.delays.get(lock).map(weight) < Some(weight(&delay)) {
             self.delays.insert(lock.clone(), delay);
         }
     }
@@ -288,7 +297,7 @@ impl Specification {
     pub(crate) fn end_delay(&mut self, lock: &LockName) -> Answer {
         self.check_restore_hold()?;
         let ended = self.delays.remove(lock);
-        let remaining_ms = ended.map_or(0, |delay| self.clock.ms_until(delay.until));
+        let remaining_ms = ended.map_or(0, |delay| left_ms(self.clock, delay.until));
         Ok(Response::DelayEnded { remaining_ms })
     }
 

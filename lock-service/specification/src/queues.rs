@@ -2,6 +2,7 @@
 
 use lock_model::*;
 
+use crate::numbers::{after, left_ms};
 use crate::quotas::{check_limit, check_size};
 use crate::state::*;
 use crate::{Answer, Attempts, ensure};
@@ -113,7 +114,7 @@ impl Specification {
 
         // Find the lease, or create it.
         let wait_ms = acquire.wait_ms.min(self.settings.wait_max_ms);
-        let deadline = self.clock.plus_ms(wait_ms);
+        let deadline = after(self.clock, wait_ms);
         let lives_until = self.waiting_lease_deadline(deadline);
         let new = self.new_lease(ttl_ms, &acquire.owner, lives_until, Origin::Waiting);
         let lease = self.leases.remove(&acquire.lease).unwrap_or(new);
@@ -260,7 +261,7 @@ impl Specification {
             ahead: ahead.unwrap_or(0),
             queued_position: wait.place,
             deadline: wait.deadline,
-            remaining_ms: self.clock.ms_until(wait.deadline),
+            remaining_ms: left_ms(self.clock, wait.deadline),
             repeated,
         })
     }

@@ -4,6 +4,26 @@ use lock_model::*;
 
 use crate::{Specification, ensure};
 
+/// The quota of a new cluster.
+pub(crate) const FIRST_QUOTA: Quota = Quota {
+    locks_max: 500_000,
+    queue_places_max: 100_000,
+    tombstones_max: 500_000,
+    leases_max: 125_000,
+};
+
+/// The access token whose quota a command uses.
+pub(crate) fn principal_of(command: &Command) -> Option<Principal> {
+    match command.clone() {
+        Command::CancelFor { principal, .. } | Command::OpenLeaseFor { principal, .. } => {
+            Some(principal)
+        }
+        Command::CompareAndChange { principal, .. } => principal,
+        Command::AcquireAt { principal, .. } | Command::AcquireFor { principal, .. } => principal,
+        _ => None,
+    }
+}
+
 pub(crate) fn check_limit(limit: Limit, count: u64, max: u64) -> Result<(), Refusal> {
     ensure(count <= max, Refusal::LimitReached { limit, max })
 }

@@ -2,10 +2,13 @@
 
 use lock_model::*;
 
+use crate::numbers::{LAST_TOKEN, after, left_ms};
+use crate::quotas::FIRST_QUOTA;
+use crate::settings::check_settings;
 use crate::{Answer, Specification, ensure};
 
 fn check_floor(given: Token) -> Result<(), Refusal> {
-    ensure(given <= Token::MAX, Refusal::TokenFloorTooHigh { given })
+    ensure(given <= LAST_TOKEN, Refusal::TokenFloorTooHigh { given })
 }
 
 impl Specification {
@@ -18,10 +21,11 @@ impl Specification {
     ) -> Answer {
         let repeated = self.cluster_id.is_some();
         if !repeated {
-            settings.validate().map_err(Refusal::InvalidSettings)?;
+            check_settings(settings)?;
             check_floor(token_floor)?;
             self.last_token = token_floor;
             self.settings = settings.clone();
+            self.quota = FIRST_QUOTA;
             self.model_version = model_version.into();
         }
         Ok(Response::Bootstrapped {
@@ -48,14 +52,14 @@ impl Specification {
                 self.end_lease(id, LeaseEnd::Restored, true);
             }
             self.delays.clear();
-            let until = self.clock.plus_ms(hold_ms);
+            let until = after(self.clock, hold_ms);
             self.restore_hold_until = (hold_ms > 0).then_some(until);
         }
         let until = self.restore_hold_until.unwrap_or_default();
         Ok(Response::Restored {
             cluster_id,
             token_counter: self.last_token,
-            hold_ms: self.clock.ms_until(until),
+            hold_ms: left_ms(self.clock, until),
             repeated,
         })
     }
@@ -63,7 +67,7 @@ impl Specification {
     /// From the next entry on, locks are granted again.
     pub(crate) fn end_restore_hold(&mut self) -> Response {
         let until = self.restore_hold_until.unwrap_or_default();
-        let remaining_ms = self.clock.ms_until(until);
+        let remaining_ms = left_ms(self.clock, until);
         if remaining_ms > 0 {
             self.restore_hold_until = Some(self.clock);
             for delay in self.delays.values_mut() {
@@ -76,7 +80,7 @@ impl Specification {
     /// Fails during the time after a restore in which no lock is granted.
     pub(crate) fn check_restore_hold(&self) -> Result<(), Refusal> {
         let until = self.restore_hold_until.unwrap_or_default();
-        let remaining_ms = self.clock.ms_until(until);
+        let remaining_ms = left_ms(self.clock, until);
         ensure(remaining_ms == 0, Refusal::RestoreHold { remaining_ms })
     }
 }

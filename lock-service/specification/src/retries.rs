@@ -3,6 +3,7 @@
 use lock_model::*;
 
 use crate::ensure;
+use crate::numbers::{after, left_ms};
 use crate::state::*;
 
 impl Decided {
@@ -84,7 +85,7 @@ impl Specification {
             return Ok(Some(Response::Granted(Granted {
                 grants,
                 ttl_ms: lease.ttl_ms,
-                remaining_ms: self.clock.ms_until(lease.deadline),
+                remaining_ms: left_ms(self.clock, lease.deadline),
                 queued_position: first.place,
                 repeated: true,
             })));
@@ -130,7 +131,7 @@ impl Specification {
     ) {
         let ttl_ms = self.settings.tombstone_ttl_ms.max(min_ttl_ms);
         let tombstone = Tombstone {
-            deadline: self.clock.plus_ms(ttl_ms),
+            deadline: after(self.clock, ttl_ms),
             principal,
             how,
             decided,

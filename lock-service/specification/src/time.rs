@@ -4,136 +4,176 @@ use std::collections::BTreeSet;
 
 use lock_model::*;
 
-use crate::Specification;
+use crate::{Specification, Wait};
 
-/// An item that ends at a deadline. Items with the same deadline end in the order of these variants.
+/// An item that ends at a deadline.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Due {
-    Wait(Position),
-    Lease(LeaseId),
+enum Item {
     Delay(LockName),
-    Tombstone(LeaseId),
+    Lease(LeaseId),
+    OldHash(TokenHash),
     RestoreHold,
-    OldToken(TokenHash),
+    Tombstone(LeaseId),
+    Wait(Position),
+}
+
+/// An overdue item. These are ended in the order of their fields.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Overdue {
+    deadline: Timestamp,
+    /// Decides between items of different kinds with the same deadline.
+    rank: u8,
+    item: Item,
 }
 
 impl Specification {
-    /// All overdue items, sorted by deadline.
-    pub(crate) fn overdue(&self) -> BTreeSet<(Timestamp, Due)> {
-        let waits = self.waits.iter();
-        let waits = waits.map(|(place, wait)| (wait.deadline, Due::Wait(*place)));
-        let leases = self.leases.iter();
-        let leases = leases.map(|(id, lease)| (lease.deadline, Due::Lease(*id)));
-        let delays = self.delays.iter();
-        let delays = delays.map(|(lock, delay)| (delay.until, Due::Delay(lock.clone())));
-        let tombstones = self.tombstones.iter();
-        let tombstones = tombstones.map(|(id, it)| (it.deadline, Due::Tombstone(*id)));
-        let hold = self.restore_hold_until.map(|end| (end, Due::RestoreHold));
-        let tokens = self.access_tokens.values().flat_map(|token| &token.old);
-        let tokens = tokens.map(|(hash, until)| (*until, Due::OldToken(*hash)));
-        let all = waits.chain(leases).chain(delays).chain(tombstones);
-        let all = all.chain(hold).chain(tokens);
-        all.filter(|(at, _)| *at <= self.clock).collect()
+    /// All overdue items, the first to end first.
+    pub(crate) fn overdue(&self) -> BTreeSet<Overdue> {
+        let mut all = BTreeSet::new();
+        let mut add = |deadline, rank, item| {
+            if deadline <= self.clock {
+                all.insert(Overdue {
+                    deadline,
+                    rank,
+                    item,
+                });
+            }
+        };
+        // A wait comes before its lease, so that it ends as timed out.
+        for wait in self.waits.values() {
+            add(wait.deadline, 1, Item::Wait(wait.place));
+        }
+        for (id, lease) in &self.leases {
+            add(lease.deadline, 2, Item::Lease(*id));
+        }
+        for (lock, delay) in &self.delays {
+            add(delay.until, 3, Item::Delay(lock.clone()));
+        }
+        for (id, tombstone) in &self.tombstones {
+            add(tombstone.deadline, 4, Item::Tombstone(*id));
+        }
+        if let Some(until) = self.restore_hold_until {
+            add(until, 5, Item::RestoreHold);
+        }
+        for (hash, until) in self.access_tokens.values().flat_map(|token| &token.old) {
+            add(*until, 6, Item::OldHash(*hash));
+        }
+        all
     }
 
     /// Ends the overdue items that the command uses. An entry's first command also ends others, up to `expiry_cap`.
     pub(crate) fn end_overdue(&mut self, command: &Command, is_first: bool) {
-        let (leases, locks) = self.touched_by(command);
-        for due in self.overdue() {
-            let is_touched = match &due.1 {
-                Due::Wait(place) => {
-                    let wait = self.waits.get(place);
-                    wait.is_some_and(|wait| leases.contains(&wait.acquire.lease))
-                }
-                Due::Lease(id) | Due::Tombstone(id) => leases.contains(id),
-                Due::Delay(lock) => locks.contains(lock),
-                Due::RestoreHold | Due::OldToken(_) => false,
-            };
+        let used: Vec<Overdue> = self
+            .overdue()
+            .into_iter()
+            .filter(|it| self.is_used(&it.item, command))
+            .collect();
+        for overdue in used {
             // A wait, for example, may have ended together with its lease.
-            if is_touched && self.overdue().contains(&due) {
-                self.end(due.1);
+            if self.overdue().contains(&overdue) {
+                self.end(overdue.item);
             }
         }
         let mut freed = 0;
-        while let Some((_, due)) = self.overdue().pop_first().filter(|_| is_first) {
-            let more = freed + self.expiry_cost(&due);
+        while let Some(Overdue { item, .. }) = self.overdue().pop_first().filter(|_| is_first) {
+            let more = freed + self.expiry_cost(&item);
             if freed > 0 && more > self.settings.expiry_cap {
                 break;
             }
             freed = more;
-            self.end(due);
+            self.end(item);
         }
     }
 
-    /// Returns the leases and the locks that a command uses. A command uses the locks and leases that it names, and the
-    /// holders of these locks. It also uses the leases of overdue requests at the front of each lock's queue, and at
-    /// the front of each lock's skipped requests.
-    fn touched_by(&self, command: &Command) -> (Vec<LeaseId>, Vec<LockName>) {
-        let (mut leases, locks) = match command {
-            Command::OpenLease { lease, .. }
-            | Command::OpenLeaseFor { lease, .. }
-            | Command::Release { lease, .. }
-            | Command::Cancel { lease, .. }
-            | Command::CancelFor { lease, .. }
-            | Command::Revoke { lease }
-            | Command::Update { lease, .. }
-            | Command::RevokeById { lease, .. } => (vec![*lease], Vec::new()),
-            Command::Renew { leases } => (leases.clone(), Vec::new()),
-            Command::ReportAttempts { attempts, .. } => {
-                (attempts.iter().map(|it| it.lease).collect(), Vec::new())
-            }
-            Command::ForceRelease { lock, lease, .. } => (vec![*lease], vec![lock.clone()]),
-            Command::EndDelay { lock } => (Vec::new(), vec![lock.clone()]),
-            Command::Acquire(acquire)
-            | Command::AcquireFor { acquire, .. }
-            | Command::AcquireAt { acquire, .. } => {
-                let locks = acquire.locks.iter().map(|request| request.lock.clone());
-                (vec![acquire.lease], locks.collect())
-            }
-            Command::CompareAndChange { locks, .. } => {
-                let new = locks.iter().filter_map(|compared| match compared.change {
-                    Some(LockChange::Grant { lease, .. }) => Some(lease),
-                    _ => None,
-                });
-                let locks = locks.iter().map(|compared| compared.lock.clone());
-                (new.collect(), locks.collect())
-            }
-            _ => (Vec::new(), Vec::new()),
+    /// A command uses the locks and leases that it names, and the holders of these locks. It also uses the leases of
+    /// overdue requests at the front of each lock's queue, and at the front of each lock's skipped requests.
+    fn is_used(&self, item: &Item, command: &Command) -> bool {
+        let locks = named_locks(command);
+        let id = match item {
+            Item::Lease(id) | Item::Tombstone(id) => *id,
+            Item::Wait(place) => self.waits[place].acquire.lease,
+            Item::Delay(lock) => return locks.contains(&lock),
+            Item::OldHash(_) | Item::RestoreHold => return false,
         };
-        for lock in &locks {
-            let holders = self.holders(lock).into_iter();
-            leases.extend(holders.map(|hold| hold.acquire.lease));
-            for front in [self.queue(lock), self.passed_over(lock)] {
-                let overdue = front.into_iter().take_while(|wait| !self.is_live(wait));
-                leases.extend(overdue.map(|wait| wait.acquire.lease));
-            }
-        }
-        (leases, locks)
+        let is_at_front = |waits: Vec<&Wait>| {
+            waits
+                .iter()
+                .take_while(|wait| !self.is_live(wait))
+                .any(|wait| wait.acquire.lease == id)
+        };
+        names_lease(command, id)
+            || locks.into_iter().any(|lock| {
+                self.holders(lock)
+                    .iter()
+                    .any(|hold| hold.acquire.lease == id)
+                    || is_at_front(self.queue(lock))
+                    || is_at_front(self.passed_over(lock))
+            })
     }
 
     /// How much this item counts towards `expiry_cap`: the number of locks that it holds or waits for, but at least 1.
-    fn expiry_cost(&self, due: &Due) -> u64 {
-        let freed = match due {
-            Due::Wait(place) => self.waits[place].acquire.locks.len() as u64,
-            Due::Lease(id) => self.leases[id].holds.len() as u64 + self.queue_places_of(*id),
-            Due::Delay(_) | Due::Tombstone(_) | Due::RestoreHold | Due::OldToken(_) => 1,
+    fn expiry_cost(&self, item: &Item) -> u64 {
+        let locks = match item {
+            Item::Wait(place) => self.waits[place].acquire.locks.len() as u64,
+            Item::Lease(id) => self.leases[id].holds.len() as u64 + self.queue_places_of(*id),
+            _ => 0,
         };
-        freed.max(1)
+        locks.max(1)
     }
 
-    fn end(&mut self, due: Due) {
-        match due {
-            Due::Wait(place) => self.end_wait(place, WaitEnd::TimedOut),
-            Due::Lease(id) => {
+    fn end(&mut self, item: Item) {
+        match item {
+            Item::Wait(place) => self.end_wait(place, WaitEnd::TimedOut),
+            Item::Lease(id) => {
                 self.end_lease(id, LeaseEnd::Expired, false);
             }
-            Due::Delay(lock) => drop(self.delays.remove(&lock)),
-            Due::Tombstone(id) => drop(self.tombstones.remove(&id)),
-            Due::RestoreHold => self.restore_hold_until = None,
-            Due::OldToken(hash) => {
-                let tokens = self.access_tokens.values_mut();
-                tokens.for_each(|token| token.old.retain(|(old, _)| *old != hash));
+            Item::Delay(lock) => drop(self.delays.remove(&lock)),
+            Item::Tombstone(id) => drop(self.tombstones.remove(&id)),
+            Item::RestoreHold => self.restore_hold_until = None,
+            Item::OldHash(hash) => {
+                for token in self.access_tokens.values_mut() {
+                    token.old.retain(|(old, _)| *old != hash);
+                }
             }
         }
+    }
+}
+
+fn acquire_of(command: &Command) -> Option<&Acquire> {
+    match command {
+        Command::AcquireAt { acquire, .. } | Command::AcquireFor { acquire, .. } => Some(acquire),
+        Command::Acquire(acquire) => Some(acquire),
+        _ => None,
+    }
+}
+
+fn named_locks(command: &Command) -> Vec<&LockName> {
+    match command {
+        Command::EndDelay { lock } | Command::ForceRelease { lock, .. } => vec![lock],
+        Command::CompareAndChange { locks, .. } => locks.iter().map(|it| &it.lock).collect(),
+        _ => acquire_of(command)
+            .iter()
+            .flat_map(|acquire| &acquire.locks)
+            .map(|it| &it.lock)
+            .collect(),
+    }
+}
+
+fn names_lease(command: &Command, id: LeaseId) -> bool {
+    match command {
+        // What a holder does with its lease.
+        Command::OpenLeaseFor { lease, .. } | Command::OpenLease { lease, .. } => *lease == id,
+        Command::Renew { leases } => leases.contains(&id),
+        Command::Revoke { lease } => *lease == id,
+        // What a holder does with its locks and requests.
+        Command::Update { lease, .. } | Command::Release { lease, .. } => *lease == id,
+        Command::CancelFor { lease, .. } | Command::Cancel { lease, .. } => *lease == id,
+        // What administrators and nodes do.
+        Command::RevokeById { lease, .. } | Command::ForceRelease { lease, .. } => *lease == id,
+        Command::ReportAttempts { attempts, .. } => attempts.iter().any(|it| it.lease == id),
+        Command::CompareAndChange { locks, .. } => locks
+            .iter()
+            .any(|it| matches!(it.change, Some(LockChange::Grant { lease, .. }) if lease == id)),
+        _ => acquire_of(command).is_some_and(|acquire| acquire.lease == id),
     }
 }
