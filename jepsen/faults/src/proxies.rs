@@ -107,6 +107,25 @@ impl Proxies {
         Ok((proxies, layout))
     }
 
+    /// Gives each node a further port for clients, and links all clients to it. Returns the addresses at which the nodes
+    /// must listen, and for each client the addresses that it dials.
+    pub fn add_client_ports(
+        &mut self,
+        clients: usize,
+    ) -> io::Result<(Vec<SocketAddr>, Vec<Vec<SocketAddr>>)> {
+        let (mut targets, mut links) = (Vec::new(), vec![Vec::new(); clients]);
+        for node in 0..self.nodes.len() {
+            let target = self.ports.add(1)?;
+            targets.push(target);
+            for (client, links) in links.iter_mut().enumerate() {
+                let listen = self.ports.add(1)?;
+                self.link(Some(End::Client(client)), node, listen, target);
+                links.push(listen);
+            }
+        }
+        Ok((targets, links))
+    }
+
     /// Links client 0 to nodes that already run. Returns the address that the client dials for each node.
     pub fn connect_to_running_nodes(nodes: Vec<SocketAddr>) -> io::Result<(Self, Vec<SocketAddr>)> {
         let (mut proxies, mut listens) = (Proxies::new(0), Vec::new());

@@ -33,6 +33,7 @@ pub(crate) struct Node {
     pub(crate) preload: Preload,
     /// The current fault may make the node exit.
     pub(crate) may_exit: bool,
+    pub(crate) more_arguments: Vec<String>,
 }
 
 /// How nodes reacted to a requested stop.
@@ -90,6 +91,7 @@ impl Cluster {
                 },
                 preload: Preload::default(),
                 may_exit: false,
+                more_arguments: Vec::new(),
             });
         }
         Ok(Cluster {
@@ -145,6 +147,7 @@ impl Cluster {
     pub(crate) fn start(&mut self, number: usize) -> Result<(), String> {
         let node = &mut self.nodes[number];
         let mut command = self.system.start_command(&node.spec, &node.membership);
+        command.args(&node.more_arguments);
         node.preload.prepare(&mut command);
         bind_to_this_thread(&mut command);
         node.process.start(command.stdin(Stdio::null()))?;

@@ -57,18 +57,23 @@ pub fn confirmed_overlap(record: &GrantHistory<'_>) -> CheckReport {
     let promise =
         "no two holders that exclude each other say at the same time that they hold a lock";
     let report = CheckReport::new("confirmed overlap", promise);
-    let mut last_check_ns: HashMap<(&Value, u64), u64> = HashMap::new();
+    // A hold is known by its fencing token, or else by its client.
+    let mut last_check_ns: HashMap<(&Value, Result<u64, u64>), u64> = HashMap::new();
     for operation in record.history.operations() {
         if &*operation.function == "check"
             && operation.answer().is_some()
-            && let (Some(lock), Some(token)) = (&operation.key, token(operation))
+            && let Some(lock) = &operation.key
             && let Some(asked_ns) = record.history.time_ns(operation.invocation)
         {
-            last_check_ns.insert((lock, token), asked_ns);
+            let hold = token(operation).ok_or(operation.client);
+            last_check_ns.insert((lock, hold), asked_ns);
         }
     }
     check_holds(report, record, |_, grant| {
-        last_check_ns.get(&(&grant.lock, grant.token?)).copied()
+        let hold = grant
+            .token
+            .ok_or(record.history.operation(grant.operation).client);
+        last_check_ns.get(&(&grant.lock, hold)).copied()
     })
 }
 

@@ -183,9 +183,10 @@ fn random_transactions(rng: &mut StdRng) -> Vec<Transaction> {
             match step {
                 Step::Append(list, element) => own[*list].push(*element),
                 Step::Read(list, content) => {
-                    let moment = match rng.random_bool(wrong) {
-                        true => rng.random_range(0..=count),
-                        false => snapshot,
+                    let moment = if rng.random_bool(wrong) {
+                        rng.random_range(0..=count)
+                    } else {
+                        snapshot
                     };
                     content.clone_from(&states[moment][*list]);
                     if moment <= at {
@@ -249,9 +250,10 @@ fn check_transactions_agrees_with_brute_force() {
         for isolation in Isolation::VARIANTS {
             let is_allowed = allows(*isolation, &all);
             levels += usize::from(is_allowed);
-            let expected = match is_allowed {
-                true => Conclusion::Pass,
-                false => Conclusion::Fail,
+            let expected = if is_allowed {
+                Conclusion::Pass
+            } else {
+                Conclusion::Fail
             };
             assert_eq!(
                 report.conclusion(*isolation),

@@ -34,9 +34,19 @@ pub(super) struct Competition {
 struct Held<'u> {
     program: &'u ClientProgram,
     lock: String,
-    token: u64,
+    /// `None` for a lock of the Redis port.
+    token: Option<u64>,
     /// The process number under which the history records this hold.
     process: u64,
+}
+
+/// The fields that name the holder. Without a fencing token, only a lease tells one hold of a program from the next.
+fn holder_fields(program: &ClientProgram, process: u64, token: Option<u64>) -> Value {
+    let owner = ("owner", Value::text(program.name.as_str()));
+    let lease = Value::text(&format!("{}-{process}", program.name));
+    let lease = program.nature.uses_redis.then_some(("lease", lease));
+    let token = token.map(|token| ("token", number(token)));
+    map([owner].into_iter().chain(lease).chain(token))
 }
 
 fn random_duration(rng: &mut StdRng, least: u64, most: u64) -> Duration {
@@ -110,7 +120,7 @@ impl Competition {
         if let Some(wait_ms) = wait_ms {
             request["timeout_ms"] = json!(wait_ms);
         }
-        let owner = map([("owner", Value::text(program.name.as_str()))]);
+        let owner = holder_fields(program, process, None);
         let invocation = Invocation::new("acquire", Some(&lock), owner);
         let answer = async {
             let mut answer = std::pin::pin!(program.call("lock", request));
@@ -125,13 +135,16 @@ impl Competition {
             answer.await
         };
         match self.call(process, invocation, answer).await? {
-            Ok(Some(token)) => Ok(Some(Held {
+            Ok(token) if token.is_some() != program.nature.uses_redis => Ok(Some(Held {
                 program,
                 lock,
                 token,
                 process,
             })),
-            Ok(None) => Err(Ended::Violation(format!("{} got no token", program.name))),
+            Ok(token) => Err(Ended::Violation(format!(
+                "{} got the fencing token {token:?}",
+                program.name
+            ))),
             Err(_) => Ok(None),
         }
     }
@@ -145,8 +158,9 @@ impl Competition {
         };
         let until = Instant::now() + random_duration(rng, least, most);
         let by = (&self.recorder, held.process);
-        let token = Some(held.token);
-        let read = self.resources.read(by, &held.lock, token);
+        let token = held.token;
+        // Without a fencing token, nothing protects the resource from a paused holder.
+        let read = token.map(|_| self.resources.read(by, &held.lock, token));
         loop {
             if !self.check(held).await? {
                 return Ok(());
@@ -158,7 +172,7 @@ impl Competition {
             }
             sleep(CHECK_INTERVAL).await;
         }
-        if let Ok(saw) = read {
+        if let Some(Ok(saw)) = read {
             let new_value = i64::try_from(self.recorder.now_ns()).unwrap_or(i64::MAX);
             // The history tells whether the resource accepted the fencing token.
             let values = (saw, new_value);
@@ -168,11 +182,8 @@ impl Competition {
     }
 
     async fn release(&self, held: &Held<'_>) -> Result {
-        let fields = [
-            ("owner", Value::text(held.program.name.as_str())),
-            ("token", number(held.token)),
-        ];
-        let release = Invocation::new("release", Some(&held.lock), map(fields));
+        let fields = holder_fields(held.program, held.process, held.token);
+        let release = Invocation::new("release", Some(&held.lock), fields);
         let unlock = held.program.call("unlock", json!({}));
         // Whatever the outcome of the release is, the program no longer uses the lock.
         self.call(held.process, release, unlock).await.map(drop)
@@ -181,10 +192,14 @@ impl Competition {
     /// Asks a program whether it still holds its lock. If not, the program must send the event `lost` exactly once.
     async fn check(&self, held: &Held<'_>) -> Result<bool> {
         let (program, token) = (held.program, held.token);
-        let value = map([("token", number(token))]);
+        let value = map(token.map(|token| ("token", number(token))));
         let check = Invocation::new("check", Some(&held.lock), value);
         let answer = program.call("check", json!({}));
-        match self.call(held.process, check, answer).await? {
+        let answer = self.call(held.process, check, answer).await?;
+        let Some(token) = token else {
+            return Ok(answer.is_ok());
+        };
+        match answer {
             Ok(Some(answered)) if answered == token => {
                 if program.count_loss_reports(token) == 0 {
                     return Ok(true);
@@ -234,10 +249,13 @@ impl Competition {
             }
         }
         hold_back(true);
-        let interrupted = others.iter().map(|program| {
-            let lock = format!("end-{}", program.name);
-            self.acquire(program, lock, LONG_TTL, None, soon)
-        });
+        let interrupted = others
+            .iter()
+            .filter(|program| !program.nature.uses_redis)
+            .map(|program| {
+                let lock = format!("end-{}", program.name);
+                self.acquire(program, lock, LONG_TTL, None, soon)
+            });
         // A client tries to clean up only for a limited time. This delay must fit into that time.
         let deliver = async {
             sleep(Duration::from_millis(800)).await;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ::faults::{End, Rule, Rules};
-use nix::sys::signal::Signal;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -174,11 +173,10 @@ impl Injector<'_> {
             self.set_rules(client, Rule::Blackhole, Rule::Pass);
             sleep(TTL * 2 / 5).await;
         }
-        holder.signal(Signal::SIGSTOP)?;
+        holder.set_paused(true).await?;
         self.cluster.network.set(&Rules::new());
         sleep(TTL).await;
         self.pause(300, 1_200).await;
-        holder.signal(Signal::SIGCONT)?;
-        Ok(())
+        holder.set_paused(false).await
     }
 }

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use ::faults::{Rule, Rules, find_faketime};
 use derive_more::From;
-use futures::future::{join_all, try_join_all};
-use itertools::Itertools;
+use futures::future::try_join_all;
+use itertools::{Itertools, izip};
 use jepsen_checker::explain::operation_words;
 use jepsen_checker::lock_checks::{
     GrantHistory, TokenScope, confirmed_overlap, fencing, guarded_resource,
@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep};
 use self::answers::judge_answers;
 use self::competition::Competition;
 use self::faults::{Fault, Injector, rules_between};
-use self::program::ClientProgram;
+use self::program::{ClientProgram, Nature};
 use self::tokens::Tokens;
 use crate::arguments::ClientsArguments;
 use crate::cluster::Cluster;
@@ -107,21 +107,28 @@ async fn judge(
         let rate = 1.0 + direction * rng.random_range(0.0..0.009);
         node.preload.clock_rate = has_faketime.then_some(rate);
     }
+    let (redis_ports, redis_links) = cluster
+        .network
+        .add_client_ports(clients)
+        .map_err(|error| format!("the Redis ports cannot be set up: {error}"))?;
+    for (node, address) in cluster.nodes.iter_mut().zip(redis_ports) {
+        node.more_arguments = vec!["--listen-redis".to_owned(), address.to_string()];
+    }
     cluster.start_all().await?;
     let mut programs = Vec::new();
     for (number, command) in arguments.programs.iter().enumerate() {
         let name = format!("p{}", number + 1);
         programs.push(ClientProgram::start(name, command, directory)?);
     }
-    let opened = programs.iter().zip(&cluster.client_addresses);
-    let opened = opened.map(|(program, nodes)| {
-        let nodes = nodes.iter().map(|node| format!("http://{node}")).join(",");
-        let request = json!({"endpoints": nodes, "token_file": tokens.file});
-        program.call("open", request)
-    });
-    for answer in join_all(opened).await {
-        answer?.map_err(|(kind, why)| Ended::Violation(format!("open: {kind}: {why}")))?;
-    }
+    let opened = izip!(&mut programs, &cluster.client_addresses, &redis_links).map(
+        |(program, nodes, redis)| {
+            let nodes = nodes.iter().map(|node| format!("http://{node}")).join(",");
+            let redis = redis.iter().map(|node| format!("redis://{node}")).join(",");
+            program.open(json!({"endpoints": nodes, "redis": redis, "token_file": tokens.file}))
+        },
+    );
+    try_join_all(opened).await?;
+    let natures: Vec<Nature> = programs.iter().map(|program| program.nature).collect();
     for (program, command) in programs.iter().zip(&arguments.programs) {
         message(&format!("{}: {command}", program.name));
     }
@@ -167,6 +174,7 @@ async fn judge(
         .programs
         .iter()
         .enumerate()
+        .filter(|(number, _)| !natures[*number].uses_redis)
         .unique_by(|(_, command)| *command)
         .map(|(number, command)| {
             let name = format!("p{}-alone", number + 1);
@@ -193,9 +201,12 @@ async fn judge_regularly(recorder: &Recorder) -> Ended {
 fn judge_history(recorder: &Recorder) -> Result {
     let history = recorder.history()?;
     let malformed = |error: jepsen_checker::Malformed| error.to_string();
-    let record = GrantHistory::read(&history).map_err(malformed)?;
+    let mut record = GrantHistory::read(&history).map_err(malformed)?;
+    let overlap = confirmed_overlap(&record);
+    // Clients of Redis get no fencing tokens. `Competition` demands them of all other programs.
+    record.grants.retain(|grant| grant.token.is_some());
     let reports = [
-        confirmed_overlap(&record),
+        overlap,
         fencing(&record, TokenScope::Cluster),
         guarded_resource(&history).map_err(malformed)?,
     ];

@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin};
@@ -35,9 +36,20 @@ pub(super) struct ClientProgram {
     child: Child,
     requests: tokio::sync::Mutex<ChildStdin>,
     shared: Arc<Mutex<Shared>>,
+    /// What the program said about itself when it was opened.
+    pub(super) nature: Nature,
     pub(super) holds: Cell<bool>,
     /// While this is set, the program does not release its lock, because a fault needs a holder.
     pub(super) must_keep: Cell<bool>,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Nature {
+    /// The program uses the Redis port. So it has no fencing tokens, is not told of a loss, and cannot cancel a request.
+    pub(super) uses_redis: bool,
+    /// The holder is another process, which the program stops on the request `pause`, and continues on `resume`.
+    pauses_itself: bool,
 }
 
 #[derive(Default)]
@@ -84,9 +96,24 @@ impl ClientProgram {
             child,
             requests: tokio::sync::Mutex::new(input),
             shared,
+            nature: Nature::default(),
             holds: Cell::new(false),
             must_keep: Cell::new(false),
         })
+    }
+
+    pub(super) async fn open(&mut self, request: Json) -> Result {
+        let answer = self.demand("open", request).await?;
+        self.nature = Option::deserialize(&answer)
+            .map_err(|error| format!("{} answered `open` with {answer}: {error}", self.name))?
+            .unwrap_or_default();
+        Ok(())
+    }
+
+    /// Sends a request that has no reason to fail.
+    async fn demand(&self, function: &str, request: Json) -> Result<Json> {
+        let answer = self.call(function, request).await?;
+        answer.map_err(|(kind, why)| Ended::Violation(format!("{function}: {kind}: {why}")))
     }
 
     pub(super) async fn call(&self, function: &str, mut request: Json) -> Result<Answer> {
@@ -131,8 +158,16 @@ impl ClientProgram {
         shared.lost.iter().filter(|lost| **lost == token).count()
     }
 
-    pub(super) fn signal(&self, signal: Signal) -> std::result::Result<(), String> {
-        killpg(self.process, signal).map_err(|error| format!("{}: {error}", self.name))
+    pub(super) async fn set_paused(&self, is_paused: bool) -> Result {
+        let (function, signal) = if is_paused {
+            ("pause", Signal::SIGSTOP)
+        } else {
+            ("resume", Signal::SIGCONT)
+        };
+        if self.nature.pauses_itself {
+            return self.demand(function, json!({})).await.map(drop);
+        }
+        Ok(killpg(self.process, signal).map_err(|error| format!("{}: {error}", self.name))?)
     }
 
     /// Closes the program's standard input. The program must then exit with status 0.
