@@ -107,8 +107,8 @@ impl Proxies {
         Ok((proxies, layout))
     }
 
-    /// Gives each node a further port for clients, and links all clients to it. Returns the addresses at which the nodes
-    /// must listen, and for each client the addresses that it dials.
+    /// Gives each node a further port for clients, and links all clients to it. Returns the addresses at which the
+    /// nodes must listen, and for each client the addresses that it dials.
     pub fn add_client_ports(
         &mut self,
         clients: usize,

@@ -229,7 +229,8 @@ pub(crate) struct CheckArguments {
     /// The model: register, cas-register, kv, set, list, counter, queue, mutex, owner-mutex, fenced-mutex, rw-lock,
     /// semaphore:N, multi-lock or lease-lock. register:V and cas-register:V start with the value V, which may be nil.
     /// transactions:LEVEL looks for anomalies that an isolation level forbids. Without LEVEL, the level is
-    /// strict-serializable. bank and bank:TOTAL check that all reads show the same total [default: guessed, if the operations allow only one]
+    /// strict-serializable. bank and bank:TOTAL check that all reads show the same total [default: guessed, if the
+    /// operations allow only one]
     #[arg(long, value_name = "MODEL")]
     pub(crate) model: Option<Model>,
 

@@ -24,8 +24,8 @@ pub struct Recovery {
 /// Checks the operations that begin more than `within_ms` after all faults were healed. Each must be answered, and each
 /// function must succeed at least once. A failure counts as an answer, because the lock may be held.
 ///
-/// An unknown outcome may have been a success, so it never fails the check. But it proves nothing either: if a function,
-/// a node or a key shows no recovery, the conclusion is unknown.
+/// An unknown outcome may have been a success, so it never fails the check. But it proves nothing either: if a
+/// function, a node or a key shows no recovery, the conclusion is unknown.
 pub fn recovery(history: &History, rules: Recovery) -> CheckReport {
     let promise =
         "once faults are healed, every operation is answered and each function succeeds again";

@@ -10,7 +10,8 @@ use super::snapshots::{Answer, Conflict, OutOfSteps, Schedules};
 use super::{Anomaly, AnomalyKind, MOST_ANOMALIES};
 use crate::History;
 
-/// How many `Missed` edges may lead to the unread appends of one list. Their number grows with the square of the history.
+/// How many `Missed` edges may lead to the unread appends of one list. Their number grows with the square of the
+/// history.
 const MOST_EDGES_TO_UNREAD: usize = 2_000_000;
 /// The limit of all searches for schedules together. It takes a few seconds to reach.
 const MOST_SCHEDULE_STEPS: u64 = 500_000_000;
@@ -440,8 +441,8 @@ impl<'l, 'h> Graph<'l, 'h> {
     }
 }
 
-/// The appends that may be the first from index `from` on, each with its index and its transaction: the next append that
-/// was read, or else all unread appends.
+/// The appends that may be the first from index `from` on, each with its index and its transaction: the next append
+/// that was read, or else all unread appends.
 fn following(
     lists: &Lists<'_>,
     list: &List<'_>,

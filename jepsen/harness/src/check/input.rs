@@ -40,7 +40,8 @@ impl MemoryLimit {
         ))
     }
 
-    /// Reads to the end, unless the text leaves no room for what is made of it. `failure` begins the message of an error.
+    /// Reads to the end, unless the text leaves no room for what is made of it. `failure` begins the message of an
+    /// error.
     fn read_all(self, input: io::Result<impl Read>, failure: &str) -> Result<Vec<u8>, String> {
         let most_mib = self.mib / 4;
         let mut bytes = Vec::new();

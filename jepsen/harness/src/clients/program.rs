@@ -46,7 +46,8 @@ pub(super) struct ClientProgram {
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Nature {
-    /// The program uses the Redis port. So it has no fencing tokens, is not told of a loss, and cannot cancel a request.
+    /// The program uses the Redis port. So it has no fencing tokens, is not told of a loss, and cannot cancel a
+    /// request.
     pub(super) uses_redis: bool,
     /// The holder is another process, which the program stops on the request `pause`, and continues on `resume`.
     pauses_itself: bool,
