@@ -39,7 +39,8 @@ impl Service {
             // Only the leader knows which members are silent. If it hears no majority, it may be cut off itself. Its
             // report would reach the next leader later, and would make the waiters at healthy nodes lose their turns.
             let status = self.node.status();
-            let has_majority = status.progress.leader == Some(status.node) || is_planted(ServiceBug::ReportOfCutOffLeader);
+            let has_majority = status.progress.leader == Some(status.node)
+                || is_planted(ServiceBug::ReportOfCutOffLeader);
             silent_since = status
                 .members
                 .iter()

@@ -65,11 +65,12 @@ impl RedisClient {
             let reply = self.send(&["SET", LOCK, &value, "NX", "PX", &ttl_ms]).await;
             if reply.as_deref() == Some("+OK") {
                 let is_exposed = !std::mem::take(&mut self.unanswered).is_empty();
-if is_exposed {
+                if is_exposed {
                     self.world
                         .reach(RareState::RedisValueIsUsedAgainAfterTimeout);
                 }
-                self.keep_lock(self.habits.hold_time(is_exposed), sent + TTL * 99 / 100).await;
+                self.keep_lock(self.habits.hold_time(is_exposed), sent + TTL * 99 / 100)
+                    .await;
                 let release = ["EVAL", RELEASE, "1", LOCK, &value];
                 // If this times out, the lock has expired anyway.
                 let _ = timeout(TTL, self.send_until_answered(&release)).await;
