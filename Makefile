@@ -12,6 +12,8 @@ FROM ?=
 PROGRAMS ?=
 CUTS ?= 2000
 SIMULATIONS ?= 200
+# Of `make find-bugs`: only this bug.
+BUG ?=
 
 # rustup installs cargo there, and a shell that was open before does not know yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -29,6 +31,8 @@ help:
 	@echo 'make release what one would publish, from a checkout without changes, in a folder; nothing is uploaded'
 	@echo 'make check   formatting, lints, licences: what changes nothing and must be clean'
 	@echo 'make soak    faults for $(SECONDS) s, $(CUTS) power cuts of a log, $(SIMULATIONS) simulations; SEED=N repeats'
+	@echo 'make simulate  whole nodes and their clients on virtual time, with $(SIMULATIONS) seeds; SEED=N is the first'
+	@echo 'make find-bugs  puts bugs of earlier builds back, and lets the simulation search for each; BUG=NAME for one'
 	@echo 'make bench-peers     compares Palisade with etcd on this machine, and writes docs/performance.md'
 	@echo 'make jepsen  the long matrix of the harness: hours of real clusters under real faults'
 	@echo 'make attack  what attackers can do to a cluster on this machine, with a healthy client beside each; a table'
@@ -101,11 +105,23 @@ check: set-up
 soak: set-up-tests
 	cargo build --release --workspace --bins --locked
 	PALISADE_SIMULATION_SEEDS=$(SIMULATIONS) $(if $(SEED),PALISADE_SIMULATION_SEED=$(SEED)) \
-	    cargo test --release --locked --workspace --test simulation through -- --nocapture
+	    cargo test --release --locked --workspace --test simulation -- --nocapture
 	PALISADE_CUTS=$(CUTS) $(if $(SEED),PALISADE_TEST_SEED=$(SEED)) \
 	    cargo test --release --locked --workspace --lib power_cuts -- --nocapture
 	'$(target_dir)/release/palisade-jepsen' run --workload mixed --nemesis all --nodes 5 \
 	    --time $(SECONDS)s $(if $(SEED),--seed $(SEED))
+
+.PHONY: simulate
+simulate: set-up-tests
+	PALISADE_SIMULATION_SEEDS=$(SIMULATIONS) $(if $(SEED),PALISADE_SIMULATION_SEED=$(SEED)) \
+	    cargo test --release --locked --workspace --lib simulation::tests::service_keeps -- --nocapture
+
+# Each search uses all cores, so they run one after the other.
+.PHONY: find-bugs
+find-bugs: set-up-tests
+	PALISADE_SIMULATION_FAULTS=any $(if $(SEED),PALISADE_SIMULATION_SEED=$(SEED)) \
+	    cargo test --release --locked --workspace --lib simulation::tests::search_finds_the_$(subst -,_,$(BUG)) -- \
+	    --include-ignored --nocapture --test-threads 1
 
 # Its nodes need a disk, which /tmp may not be.
 .PHONY: bench-peers

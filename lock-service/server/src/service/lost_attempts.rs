@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lock_model::{Attempt, AttemptState, NodeNumber, Position};
-use raft_core::NodeId;
+use raft_core::{NodeId, Status};
 use tokio::time::sleep;
 
 use super::Service;
@@ -36,18 +36,10 @@ impl Service {
         let (mut lost_before, mut searched_at) = (BTreeSet::new(), Instant::now());
         loop {
             sleep(CHECK_INTERVAL).await;
-            // Only the leader knows which members are silent. If it hears no majority, it may be cut off itself. Its
-            // report would reach the next leader later, and would make the waiters at healthy nodes lose their turns.
-            let status = self.node.status();
-            let has_majority = status.progress.leader == Some(status.node)
-                || is_planted(ServiceBug::ReportOfCutOffLeader);
-            silent_since = status
-                .members
-                .iter()
-                .filter(|member| has_majority && member.heard == Some(false))
+            silent_since = silent_members(&self.node.status())
                 .map(|member| {
-                    let since = silent_since.get(&member.node).copied();
-                    (member.node, since.unwrap_or_else(Instant::now))
+                    let since = silent_since.get(&member).copied();
+                    (member, since.unwrap_or_else(Instant::now))
                 })
                 .collect();
             let lost: BTreeSet<NodeId> = silent_since
@@ -105,5 +97,41 @@ impl Service {
             self.report_attempts(attempts, AttemptState::Lost).await;
             sleep(REPORT_PAUSE).await;
         }
+    }
+}
+
+/// The members that this node does not hear, if it leads. A leader that hears no majority may be cut off itself. Its
+/// report would reach the next leader later, and the waiters at healthy nodes would lose their turns.
+fn silent_members(status: &Status) -> impl Iterator<Item = NodeId> {
+    let leads_majority =
+        status.progress.leader == Some(status.node) || is_planted(ServiceBug::ReportOfCutOffLeader);
+    status
+        .members
+        .iter()
+        .filter(move |member| leads_majority && member.heard == Some(false))
+        .map(|member| member.node)
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_model::ModelVersion;
+
+    use super::*;
+    use crate::service::tests::cluster;
+
+    #[tokio::test]
+    async fn silent_members_needs_a_leader_with_a_majority() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut status = cluster(folder.path(), ModelVersion::LATEST)
+            .await
+            .node()
+            .status();
+        let mut silent = status.members[0].clone();
+        (silent.node, silent.heard) = (NodeId(7), Some(false));
+        status.members.push(silent);
+        status.progress.leader = Some(status.node);
+        assert_eq!(silent_members(&status).collect::<Vec<_>>(), [NodeId(7)]);
+        status.progress.leader = None;
+        assert_eq!(silent_members(&status).count(), 0);
     }
 }

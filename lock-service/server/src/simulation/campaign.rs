@@ -24,6 +24,8 @@ use crate::metrics::Exposition;
 const FIRST_SEED: &str = "PALISADE_SIMULATION_SEED";
 const SEEDS: &str = "PALISADE_SIMULATION_SEEDS";
 const FAULTS: &str = "PALISADE_SIMULATION_FAULTS";
+/// With this value of [`FAULTS`], each seed chooses its own faults.
+const ANY_FAULTS: &str = "any";
 const BUG: &str = "PALISADE_PLANTED_BUG";
 /// The test that calls [`run_child`].
 const CHILD: &str = "simulation::tests::one_run";
@@ -54,7 +56,8 @@ pub fn run_child() -> Outcome {
         name.parse()
             .unwrap_or_else(|_| panic!("{BUG}={name} is not a bug of `ServiceBug`"))
     });
-    let faults = env::var(FAULTS).ok().map(|names| {
+    let faults = env::var(FAULTS).ok().filter(|names| names != ANY_FAULTS);
+    let faults = faults.map(|names| {
         let parse = |name: &str| {
             name.parse()
                 .unwrap_or_else(|_| panic!("{FAULTS}: {name} is not a `Fault`"))
@@ -86,7 +89,7 @@ pub fn run_child() -> Outcome {
 /// What the runs of a campaign have in common.
 #[derive(Clone, Copy, Default)]
 pub struct Options {
-    /// Names of faults, separated by commas. Without this and [`FAULTS`], each seed chooses its own faults.
+    /// Names of faults, separated by commas. [`FAULTS`] overrides them. By default, each seed chooses its own.
     pub faults: Option<&'static str>,
     pub bug: Option<&'static str>,
 }
@@ -110,10 +113,9 @@ impl Run {
     pub async fn of(seed: u64, options: Options) -> Self {
         let variables = [
             Some((FIRST_SEED, seed.to_string())),
-            options
-                .faults
-                .map(str::to_owned)
-                .or(env::var(FAULTS).ok())
+            env::var(FAULTS)
+                .ok()
+                .or(options.faults.map(str::to_owned))
                 .map(|faults| (FAULTS, faults)),
             options.bug.map(|bug| (BUG, bug.to_owned())),
         ];

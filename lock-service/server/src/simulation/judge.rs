@@ -197,16 +197,16 @@ impl Judge {
                 && hold.until > now()
                 && hold.grant.as_ref().is_some_and(|grant| grant.0 == token)
         });
-        let is_right = match verdict {
-            "current" => !is_superseded,
-            "superseded" => is_superseded || !is_held,
-            _ => false,
+        let promise = match verdict {
+            _ if position < before.position => "stale read",
+            "current" if !is_superseded => return,
+            "superseded" if is_superseded || !is_held => return,
+            "superseded" => "hold ends early",
+            _ => "stale read",
         };
-        if !is_right || position < before.position {
-            self.fail(format!(
-                "stale read: {token} of {lock} is {verdict} at {position:?}, after {before:?}"
-            ));
-        }
+        self.fail(format!(
+            "{promise}: {token} of {lock} is {verdict} at {position:?}, after {before:?}"
+        ));
     }
 
     pub fn begin_trouble(&mut self, node: usize) {
