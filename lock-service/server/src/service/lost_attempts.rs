@@ -103,8 +103,14 @@ impl Service {
 /// The members that this node does not hear, if it leads. A leader that hears no majority may be cut off itself. Its
 /// report would reach the next leader later, and the waiters at healthy nodes would lose their turns.
 fn silent_members(status: &Status) -> impl Iterator<Item = NodeId> {
-    let leads_majority =
-        status.progress.leader == Some(status.node) || is_planted(ServiceBug::ReportOfCutOffLeader);
+    let is_heard = |node: &&NodeId| {
+        let mut members = status.members.iter();
+        members.any(|member| member.node == **node && member.heard == Some(true))
+    };
+    let is_majority_heard =
+        |voters: &BTreeSet<NodeId>| 2 * voters.iter().filter(is_heard).count() > voters.len();
+    let leads_majority = status.membership.voters.iter().all(is_majority_heard)
+        || is_planted(ServiceBug::ReportOfCutOffLeader);
     status
         .members
         .iter()
@@ -126,12 +132,14 @@ mod tests {
             .await
             .node()
             .status();
-        let mut silent = status.members[0].clone();
-        (silent.node, silent.heard) = (NodeId(7), Some(false));
-        status.members.push(silent);
-        status.progress.leader = Some(status.node);
+        for (number, heard) in [(7, false), (8, true)] {
+            let mut member = status.members[0].clone();
+            (member.node, member.heard) = (NodeId(number), Some(heard));
+            status.membership.voters[0].insert(member.node);
+            status.members.push(member);
+        }
         assert_eq!(silent_members(&status).collect::<Vec<_>>(), [NodeId(7)]);
-        status.progress.leader = None;
+        status.members[2].heard = Some(false);
         assert_eq!(silent_members(&status).count(), 0);
     }
 }

@@ -127,8 +127,11 @@ impl Run {
                 .map(|(name, value)| format!("{name}={value}"))
                 .join(" ")
         );
+        // A child that is killed cannot remove its own folder.
+        let folder = tempfile::tempdir().unwrap();
         let child = Command::new(env::current_exe().unwrap())
             .args([CHILD, "--exact", "--ignored", "--nocapture"])
+            .env("TMPDIR", folder.path())
             .env_remove(BUG)
             .envs(variables)
             .stdin(Stdio::null())
@@ -176,6 +179,10 @@ impl Coverage {
         for (state, count) in &outcome.reached {
             *self.0.entry(state.clone()).or_default() += count;
         }
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.counts().all(|(_, count)| count > 0)
     }
 
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {

@@ -123,11 +123,11 @@ impl Nemesis {
         ));
         troubled
             .iter()
-            .for_each(|node| self.world.judge().begin_trouble(*node));
+            .for_each(|node| self.world.judge().queue_order.begin_trouble(*node));
         self.cause(fault, node, duration).await;
         troubled
             .iter()
-            .for_each(|node| self.world.judge().end_trouble(*node));
+            .for_each(|node| self.world.judge().queue_order.end_trouble(*node));
         note(format_args!("fault ends: {fault:?} {troubled:?}"));
     }
 
@@ -249,8 +249,8 @@ impl Nemesis {
     fn excuse_peers_of_leader(&self, node: usize) {
         if self.world.leader() == Some(node) {
             for peer in NODES {
-                self.world.judge().begin_trouble(peer);
-                self.world.judge().end_trouble(peer);
+                self.world.judge().queue_order.begin_trouble(peer);
+                self.world.judge().queue_order.end_trouble(peer);
             }
         }
     }

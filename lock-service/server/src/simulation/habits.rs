@@ -1,4 +1,4 @@
-//! How long the clients of one run keep their locks.
+//! How long the clients of one run keep their locks, and how long they rest.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use super::random;
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
     longest_hold_ms: u64,
+    longest_rest_ms: u64,
     /// Whether a client that has left a request unanswered keeps its next lock for long. Then the late effects of that
     /// request can meet the hold.
     waits_for_late_effects: bool,
@@ -16,8 +17,13 @@ impl Habits {
     pub fn random() -> Self {
         Self {
             longest_hold_ms: random::one_of(&[20, 200, 1_000, 3_000]),
+            longest_rest_ms: random::one_of(&[20, 500]),
             waits_for_late_effects: random::chance(0.5),
         }
+    }
+
+    pub fn rest_time(self) -> Duration {
+        random::millis_of_any_scale(1..self.longest_rest_ms)
     }
 
     pub fn hold_time(self, has_unanswered_request: bool) -> Duration {

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::judge::Position;
 use super::network::{Host, Port};
+use super::queue_order::Position;
 use super::random;
 use super::system_calls::now;
 use super::world::{NODES, World, note};

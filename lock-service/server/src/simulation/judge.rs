@@ -10,13 +10,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::queue_order::{Position, QueueOrder, Request};
 use super::system_calls::now;
-
-/// After a fault has ended, the cluster may need this long to notice that the node is back.
-const RECOVERY: Duration = Duration::from_secs(3);
-
-/// A place in the log: an index and an ordinal.
-pub type Position = (u64, u64);
 
 /// A lock that a client may use.
 #[derive(Clone, Debug)]
@@ -27,18 +22,6 @@ pub struct Hold {
     pub grant: Option<(u64, String)>,
     /// The local deadline.
     pub until: Duration,
-}
-
-/// A grant that a client has received, even if it came too late to be used.
-#[derive(Clone, Debug)]
-pub struct Grant {
-    pub client: usize,
-    pub lock: &'static str,
-    pub is_shared: bool,
-    pub token: u64,
-    pub queued_at: Position,
-    /// If the client needed only one HTTP request: its node, and when it was sent.
-    pub only_attempt: Option<(usize, Duration)>,
 }
 
 /// All that clients had been told at some moment.
@@ -63,13 +46,10 @@ pub struct Judge {
     holds: BTreeMap<usize, (Hold, bool)>,
     /// The fencing token of each lock's last holder, and whether it was shared.
     last_holders: BTreeMap<&'static str, (u64, bool)>,
-    /// All grants, and whether the client was connected to a healthy node all the time.
-    grants: Vec<(Grant, bool)>,
+    pub queue_order: QueueOrder,
     knowledge: Knowledge,
-    /// For each node: how many faults affect it, and when the last one ended.
-    troubles: BTreeMap<usize, (usize, Duration)>,
-    /// When each client last began to use a lock.
-    pub last_holds: BTreeMap<usize, Duration>,
+    /// When each client last got a lock, each lock last got a holder, and each node last answered a read.
+    last_successes: BTreeMap<String, Duration>,
     pub hold_count: u64,
 }
 
@@ -97,8 +77,9 @@ impl Judge {
                 "fencing token does not rise: c{client} gets {hold:?} after {last}"
             ));
         }
+        self.record_success(format!("c{client}"));
+        self.record_success(format!("lock {}", hold.lock));
         self.holds.insert(client, (hold, false));
-        self.last_holds.insert(client, now());
         self.hold_count += 1;
     }
 
@@ -143,33 +124,23 @@ impl Judge {
         }
     }
 
-    pub fn record_grant(&mut self, grant: Grant) {
-        let newest = self.knowledge.tokens.entry(grant.lock).or_default();
-        *newest = grant.token.max(*newest);
-        let was_connected = grant
-            .only_attempt
-            .is_some_and(|(node, sent)| self.is_healthy_since(node, sent));
-        let overtakes = |later: &Grant, earlier: &Grant| {
-            later.lock == earlier.lock
-                && !(later.is_shared && earlier.is_shared)
-                && later.queued_at > earlier.queued_at
-                && later.token < earlier.token
-        };
-        // The answers to two grants can arrive in either order.
-        let overtaken = self.grants.iter().find_map(|(other, was_other_connected)| {
-            if was_connected && overtakes(other, &grant) {
-                Some((other, &grant))
-            } else {
-                (*was_other_connected && overtakes(&grant, other)).then_some((&grant, other))
-            }
-        });
-        if let Some((later, earlier)) = overtaken {
-            let (one, other) = (later.client, earlier.client);
-            self.fail(format!(
-                "waiter is overtaken: c{one} gets {later:?} before c{other} gets {earlier:?}"
-            ));
+    pub fn record_success(&mut self, of: String) {
+        self.last_successes.insert(of, now());
+    }
+
+    pub fn has_succeeded_since(&self, who: &str, since: Duration) -> bool {
+        self.last_successes.get(who) >= Some(&since)
+    }
+
+    /// Records a grant, even if it came too late to be used, or the timeout of a wait.
+    pub fn record_answer(&mut self, request: Request) {
+        if let Some((token, _)) = request.grant {
+            let newest = self.knowledge.tokens.entry(request.lock).or_default();
+            *newest = token.max(*newest);
         }
-        self.grants.push((grant, was_connected));
+        if let Err(how) = self.queue_order.add(request) {
+            self.fail(format!("waiter is overtaken: {how}"));
+        }
     }
 
     /// Records the position in any answer of a node.
@@ -208,21 +179,6 @@ impl Judge {
             "{promise}: {token} of {lock} is {verdict} at {position:?}, after {before:?}"
         ));
     }
-
-    pub fn begin_trouble(&mut self, node: usize) {
-        self.troubles.entry(node).or_default().0 += 1;
-    }
-
-    pub fn end_trouble(&mut self, node: usize) {
-        let (count, ended) = self.troubles.entry(node).or_default();
-        (*count, *ended) = (*count - 1, now());
-    }
-
-    pub fn is_healthy_since(&self, node: usize, since: Duration) -> bool {
-        self.troubles
-            .get(&node)
-            .is_none_or(|(count, ended)| *count == 0 && *ended + RECOVERY <= since)
-    }
 }
 
 #[cfg(test)]
@@ -241,23 +197,12 @@ mod tests {
         }
     }
 
-    fn grant(token: u64, queued_at: u64) -> Grant {
-        Grant {
-            client: 0,
-            lock: "a",
-            is_shared: false,
-            token,
-            queued_at: (queued_at, 0),
-            only_attempt: Some((0, now())),
-        }
-    }
-
     /// Returns the promise that is broken if `steps` follow an exclusive hold of client 0, with fencing token 5.
     fn broken_promise(steps: impl FnOnce(&mut Judge) + Send + 'static) -> Option<String> {
         let run = move || {
             take_over_thread(1);
             let mut judge = Judge::default();
-            judge.record_grant(grant(5, 5));
+            judge.knowledge.tokens.insert("a", 5);
             judge.begin_hold(0, hold(5, false));
             steps(&mut judge);
             Some(judge.violation?.split(':').next()?.to_owned())
@@ -303,19 +248,6 @@ mod tests {
             judge.lose_hold(0);
         });
         assert_eq!(late, None);
-    }
-
-    #[test]
-    fn record_grant_protects_only_waiters_at_healthy_nodes() {
-        for wrong_order in [grant(6, 4), grant(4, 6)] {
-            let overtaken = broken_promise(|judge| judge.record_grant(wrong_order));
-            assert_eq!(overtaken.unwrap(), "waiter is overtaken");
-        }
-        let troubled = broken_promise(|judge| {
-            judge.begin_trouble(0);
-            judge.record_grant(grant(6, 4));
-        });
-        assert_eq!(troubled, None);
     }
 
     #[test]

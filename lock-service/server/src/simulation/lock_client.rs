@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
 use super::http::{ANSWER_TIMEOUT, HttpClient, Response};
-use super::judge::{Grant, Hold};
+use super::judge::Hold;
+use super::queue_order::Request;
 use super::random::{self, chance};
 use super::system_calls::now;
 use super::world::{NODES, RareState, Wanted, World, note};
@@ -36,6 +37,7 @@ struct Acquire {
     lock: &'static str,
     is_shared: bool,
     body: Value,
+    began: Duration,
     attempts: usize,
     /// Whether an attempt has ended with an error other than `still_waiting`, or without an answer.
     was_interrupted: bool,
@@ -60,6 +62,7 @@ impl Acquire {
             lock,
             is_shared,
             body,
+            began: now(),
             attempts: 0,
             was_interrupted: false,
         }
@@ -94,7 +97,7 @@ impl LockClient {
 
     pub async fn run(mut self) {
         loop {
-            sleep(random::millis_of_any_scale(1..500)).await;
+            sleep(self.habits.rest_time()).await;
             self.http.node = random::one_of(&NODES);
             let mut acquire = Acquire::random();
             let patience = if chance(0.15) {
@@ -118,10 +121,15 @@ impl LockClient {
             let response = self.send_attempt(acquire).await;
             match &response {
                 Some(grant) if grant.status == 200 => {
-                    self.record_grant(acquire, grant);
+                    self.record_answer(acquire, grant);
                     return response;
                 }
-                Some(refusal) if refusal.is_final() => return None,
+                Some(refusal) if refusal.is_final() => {
+                    if refusal.text("code") == "wait_timeout" {
+                        self.record_answer(acquire, refusal);
+                    }
+                    return None;
+                }
                 Some(problem) => self.read_problem(acquire, problem),
                 None => {}
             }
@@ -190,34 +198,41 @@ impl LockClient {
         }
     }
 
-    fn record_grant(&self, acquire: &Acquire, grant: &Response) {
+    /// Records a grant, or the timeout of a wait.
+    fn record_answer(&self, acquire: &Acquire, answer: &Response) {
+        let mut judge = self.world.judge();
+        let is_granted = answer.status == 200;
         let is_own = |field: &&str| {
             acquire
                 .body
                 .get(field)
-                .is_none_or(|sent| *sent == grant.body[field])
+                .is_none_or(|sent| *sent == answer.body[field])
         };
-        if !["lock", "lease", "request_id"].iter().all(is_own) {
-            self.world
-                .judge()
-                .fail(format!("{} is answered with {grant:?}", acquire.body));
+        if is_granted && !["lock", "lease", "request_id"].iter().all(is_own) {
+            judge.fail(format!("{} is answered with {answer:?}", acquire.body));
         }
-        let only_attempt = (acquire.attempts == 1).then_some((self.http.node, grant.sent));
-        let mut judge = self.world.judge();
-        judge.record_grant(Grant {
+        let request = Request {
             client: self.number,
             lock: acquire.lock,
             is_shared: acquire.is_shared,
-            token: grant.number("token"),
-            queued_at: grant.position("queued_position").unwrap(),
-            only_attempt,
-        });
-        let was_connected =
-            only_attempt.is_some_and(|(node, sent)| judge.is_healthy_since(node, sent));
+            began: acquire.began,
+            only_node: (acquire.attempts == 1).then_some(self.http.node),
+            grant: is_granted.then(|| {
+                (
+                    answer.number("token"),
+                    answer.position("queued_position").unwrap(),
+                )
+            }),
+            answered_at: answer.position("position").unwrap(),
+        };
         let is_down = |node: &usize| self.world.service(*node).is_none();
-        if was_connected && now() > grant.sent + LOST_AFTER && NODES.iter().any(is_down) {
+        if judge.queue_order.was_connected(&request)
+            && now() > acquire.began + LOST_AFTER
+            && NODES.iter().any(is_down)
+        {
             self.world.reach(RareState::WaiterOutlastsLostNode);
         }
+        judge.record_answer(request);
     }
 
     async fn cancel(&mut self, acquire: &Acquire) {
@@ -236,8 +251,8 @@ impl LockClient {
     async fn use_lock(&mut self, acquire: &Acquire, grant: &Response) {
         let ttl = Duration::from_millis(grant.number("ttl_ms"));
         let mut deadline = local_deadline(grant);
-        // After a long wait, a renewal is due before the lock may be used.
-        if deadline < now() + ttl * 2 / 3 {
+        // After a long wait, the lock may be used only after a renewal.
+        if deadline <= now() {
             let renewed = timeout(ttl, self.renew(grant)).await;
             deadline = renewed.ok().flatten().unwrap_or_default();
         }

@@ -12,7 +12,7 @@
 //! lock_client, redis_client, reader    the clients, which tell the judge what they were told
 //! http, habits                         what the clients share
 //! node                                 `palisaded` on a simulated machine
-//! world, judge                         what all share; the promises
+//! world, judge, queue_order            what all share; the promises
 //! network, process                     connections; a runtime that can be paused and killed
 //! random, system_calls                 randomness and time
 //! ```
@@ -26,6 +26,7 @@ mod lock_client;
 mod network;
 mod node;
 mod process;
+mod queue_order;
 mod random;
 mod reader;
 mod redis_client;

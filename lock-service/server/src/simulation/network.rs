@@ -97,12 +97,25 @@ struct Backlog {
     acceptor: Option<Waker>,
 }
 
-#[derive(Default)]
-struct Disturbances(BTreeMap<u64, (Link, Disturbance)>);
+struct Links {
+    disturbances: BTreeMap<u64, (Link, Disturbance)>,
+    /// The limit for the latency of an undisturbed link.
+    latency_ms: u64,
+}
 
-impl Disturbances {
+impl Default for Links {
+    /// The hosts are in one room, or far apart. Long ways keep short-lived states alive for longer.
+    fn default() -> Self {
+        Self {
+            disturbances: BTreeMap::new(),
+            latency_ms: random::one_of(&[4, 30]),
+        }
+    }
+}
+
+impl Links {
     fn of(&self, link: Link) -> impl Iterator<Item = Disturbance> {
-        self.0
+        self.disturbances
             .values()
             .filter(move |(disturbed, _)| *disturbed == link)
             .map(|(_, disturbance)| *disturbance)
@@ -123,7 +136,7 @@ impl Disturbances {
                 Disturbance::Delays(delay) => Some(delay),
                 _ => None,
             })
-            .fold(random::millis(1..4), Duration::max)
+            .fold(random::millis(1..self.latency_ms), Duration::max)
     }
 }
 
@@ -132,7 +145,7 @@ struct State {
     next_id: u64,
     pipes: BTreeMap<PipeId, Pipe>,
     listeners: BTreeMap<(Host, Port), Backlog>,
-    disturbances: Disturbances,
+    links: Links,
     late_requests: u64,
 }
 
@@ -149,7 +162,7 @@ impl State {
             return Err(ErrorKind::BrokenPipe.into());
         }
         pipe.has_end_been_sent = data.is_none();
-        let arrival = now() + self.disturbances.latency(pipe.link);
+        let arrival = now() + self.links.latency(pipe.link);
         pipe.in_flight.push_back((arrival, data));
         Ok(())
     }
@@ -165,7 +178,7 @@ impl Network {
         for (id, pipe) in &mut state.pipes {
             while let Some((arrival, data)) = pipe.in_flight.front()
                 && now() >= pipe.continues_at.max(*arrival)
-                && !state.disturbances.is_blocked(
+                && !state.links.is_blocked(
                     pipe.link,
                     id % 2 == 0,
                     data.as_ref().map_or(0, Vec::len),
@@ -185,7 +198,7 @@ impl Network {
     pub fn disturb(&self, link: Link, disturbance: Disturbance) -> DisturbedLink {
         let mut state = self.0.lock();
         let id = state.new_id();
-        state.disturbances.0.insert(id, (link, disturbance));
+        state.links.disturbances.insert(id, (link, disturbance));
         DisturbedLink {
             network: self.clone(),
             id,
@@ -220,15 +233,10 @@ impl Network {
 
     pub async fn connect(&self, from: Host, to: Host, port: Port) -> io::Result<Socket> {
         for link in [(from, to), (to, from)] {
-            while self
-                .0
-                .lock()
-                .disturbances
-                .is_blocked(link, link.0 == from, 0)
-            {
+            while self.0.lock().links.is_blocked(link, link.0 == from, 0) {
                 sleep(CONNECT_INTERVAL).await;
             }
-            let latency = self.0.lock().disturbances.latency(link);
+            let latency = self.0.lock().links.latency(link);
             sleep(latency).await;
         }
         let state = &mut *self.0.lock();
@@ -260,7 +268,7 @@ pub struct DisturbedLink {
 impl Drop for DisturbedLink {
     fn drop(&mut self) {
         let mut state = self.network.0.lock();
-        let (link, _) = state.disturbances.0.remove(&self.id).unwrap();
+        let (link, _) = state.links.disturbances.remove(&self.id).unwrap();
         for pipe in state.pipes.values_mut() {
             if pipe.link == link && !pipe.in_flight.is_empty() {
                 pipe.continues_at = now() + random::millis_of_any_scale(1..500);

@@ -33,6 +33,7 @@ pub async fn read_fences(world: Arc<World>, node: usize) {
         if let Ok(Some(response)) = read.await
             && response.body["verdict"].is_string()
         {
+            world.judge().record_success(format!("n{node}"));
             let (verdict, position) = (
                 response.text("verdict"),
                 response.position("position").unwrap(),

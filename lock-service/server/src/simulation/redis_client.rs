@@ -19,7 +19,7 @@ use super::random;
 use super::system_calls::now;
 use super::world::{ADMIN_TOKEN, NODES, RareState, World, note};
 
-const LOCK: &str = "r";
+pub const LOCK: &str = "r";
 const TTL: Duration = Duration::from_secs(4);
 const EXTEND: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('pexpire', KEYS[1], ARGV[2]) \
                       else return 0 end";

@@ -11,12 +11,12 @@ use tokio::time::{sleep, timeout};
 
 use super::faults::{Fault, Nemesis};
 use super::habits::Habits;
-use super::lock_client::LockClient;
+use super::lock_client::{LOCKS, LockClient};
 use super::node::Supervisor;
 use super::process::{Process, TICK};
 use super::random;
 use super::reader::read_fences;
-use super::redis_client::RedisClient;
+use super::redis_client::{self, RedisClient};
 use super::system_calls::{advance_clock, now, take_over_thread};
 use super::world::{NODES, RareState, World, note};
 use crate::planted_bugs::{SIMULATED, ServiceBug};
@@ -26,7 +26,7 @@ const REDIS_CLIENTS: usize = 2;
 /// Faults are injected for this time, or until clients have had this many locks.
 const TIME_OF_FAULTS: Duration = Duration::from_secs(60);
 const MAX_HOLDS: u64 = 1_000;
-/// After the last fault, each client must get a lock within this time. Leases of lost clients can block it for a while.
+/// After the last fault, each client, lock and node must work within this time. Clients that hang can delay this.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(120);
 /// No correct run needs this much virtual time.
 const TIME_LIMIT: Duration = Duration::from_secs(300);
@@ -136,13 +136,22 @@ async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
 
 async fn check_recovery(world: &World) {
     let healed = now();
-    let is_starving = |client: &usize| world.judge().last_holds.get(client) < Some(&healed);
-    while let Some(client) = (0..LOCK_CLIENTS + REDIS_CLIENTS).find(is_starving) {
-        if now() > healed + RECOVERY_LIMIT {
-            return world.judge().fail(format!(
-                "no recovery: c{client} gets no lock for {RECOVERY_LIMIT:?}"
-            ));
+    let clients = (0..LOCK_CLIENTS + REDIS_CLIENTS).map(|number| format!("c{number}"));
+    let locks = LOCKS
+        .into_iter()
+        .chain([redis_client::LOCK])
+        .map(|lock| format!("lock {lock}"));
+    for who in clients
+        .chain(locks)
+        .chain(NODES.map(|node| format!("n{node}")))
+    {
+        while !world.judge().has_succeeded_since(&who, healed) {
+            if now() > healed + RECOVERY_LIMIT {
+                return world.judge().fail(format!(
+                    "no recovery: {who} has no success for {RECOVERY_LIMIT:?}"
+                ));
+            }
+            sleep(Duration::from_millis(100)).await;
         }
-        sleep(Duration::from_millis(100)).await;
     }
 }

@@ -1,3 +1,4 @@
+use std::ops::Range;
 use std::time::Instant;
 
 use futures::StreamExt;
@@ -5,7 +6,9 @@ use futures::StreamExt;
 use super::campaign::{Coverage, Options, Run, run_child, run_seeds, seeds};
 
 /// The seeds of `make test`. A campaign of at least this many must reach every rare state.
-const CAMPAIGN: u64 = 30;
+const CAMPAIGN: u64 = 20;
+/// A campaign that has missed a rare state runs up to this many further seeds.
+const FURTHER_SEEDS: u64 = 100;
 /// The search for a planted bug ends after this many seeds.
 const SEARCH: u64 = 1_000;
 
@@ -17,22 +20,28 @@ fn one_run() {
 
 #[tokio::test]
 async fn service_keeps_its_promises_under_faults() {
+    let Range { start, end } = seeds(CAMPAIGN);
+    let must_cover = end - start >= CAMPAIGN;
     let mut coverage = Coverage::default();
-    let mut runs = run_seeds(seeds(CAMPAIGN), Options::default());
+    let further = if must_cover { FURTHER_SEEDS } else { 0 };
+    let mut runs = run_seeds(start..end + further, Options::default());
     while let Some(run) = runs.next().await {
         if let Some(violation) = run.violation() {
             panic!("{}\n{violation}", run.end_of_trace());
         }
         println!("seed {}: {} holds", run.seed, run.outcome.holds);
         coverage.add(&run.outcome);
+        if run.seed + 1 >= end && coverage.is_complete() {
+            break;
+        }
     }
     for (state, count) in coverage.counts() {
         println!("{count:8} {state}");
     }
-    if seeds(CAMPAIGN).count() as u64 >= CAMPAIGN {
-        let missed: Vec<_> = coverage.counts().filter(|(_, count)| *count == 0).collect();
-        assert!(missed.is_empty(), "never reached: {missed:?}");
-    }
+    assert!(
+        coverage.is_complete() || !must_cover,
+        "a rare state was never reached"
+    );
 }
 
 #[tokio::test]
