@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    Run(RunArguments),
+    Run(Box<RunArguments>),
     New(NewArguments),
     SelfTest(SelfTestArguments),
     Check(CheckArguments),
@@ -43,7 +43,7 @@ pub(crate) enum Command {
     Client,
 }
 
-/// Start a cluster, inject faults while clients use it, and judge what they saw
+/// Start a cluster or use one that runs, inject faults while clients use it, and judge what they saw
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Exit status:
@@ -71,11 +71,12 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "N", value_parser = parse_number_up_to(9))]
     pub(crate) nodes: Option<usize>,
 
-    /// How long to inject faults. Recovery takes another 10 seconds or more
+    /// How long to inject faults. The rest of the run usually takes 10 to 20 seconds, and at most 6 minutes and a
+    /// tenth of this time
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub(crate) time: Duration,
 
-    /// Approximate duration of the whole run: faults, recovery and verdict
+    /// The time limit of the whole run: start, faults, recovery and verdict
     #[arg(long, value_name = "DURATION", conflicts_with = "time", value_parser = parse_duration)]
     pub(crate) within: Option<Duration>,
 
@@ -111,6 +112,55 @@ pub(crate) struct RunArguments {
     /// Also write the results as JUnit's XML, which CI systems show
     #[arg(long, value_name = "FILE")]
     pub(crate) junit: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) remote: RemoteArguments,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "A cluster that already runs")]
+pub(crate) struct RemoteArguments {
+    /// Start no nodes, and send requests only to these: URLs for palisade, HOST:PORT for an adapter
+    #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = ["nodes", "binary", "nemesis"])]
+    pub(crate) endpoints: Vec<String>,
+
+    /// The file with Palisade's access token, which needs the role `lock`
+    #[arg(long, value_name = "FILE", requires = "endpoints")]
+    pub(crate) token_file: Option<PathBuf>,
+
+    /// The file with the CAs to trust for Palisade's https [default: the machine's]
+    #[arg(long, value_name = "FILE", requires = "endpoints")]
+    pub(crate) ca: Option<PathBuf>,
+
+    /// The start of all keys and lock names. A random id of the run follows it [default: palisade-jepsen/ for
+    /// palisade, the workload for an adapter]
+    #[arg(long, value_name = "TEXT", requires = "endpoints")]
+    pub(crate) prefix: Option<String>,
+
+    /// Send the adapter its request `setup`, which creates tables or buckets
+    #[arg(long, requires = "endpoints")]
+    pub(crate) setup: bool,
+
+    /// A shell command that causes a fault. $FAULT_NODE (1, 2, …), $FAULT_ENDPOINT and $FAULT_HOST name a random
+    /// endpoint. Several faults take turns
+    #[arg(long = "fault", value_name = "COMMAND", requires = "endpoints")]
+    pub(crate) faults: Vec<String>,
+
+    /// The shell command that heals a --fault, with the same variables. It also runs after Ctrl-C
+    #[arg(long = "heal", value_name = "COMMAND", requires = "endpoints")]
+    pub(crate) heals: Vec<String>,
+
+    /// How long a --fault lasts, and how long the cluster is then left alone
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration, requires = "faults")]
+    pub(crate) fault_time: Duration,
+
+    /// The time after which a --fault or --heal is killed
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration, requires = "faults")]
+    pub(crate) command_timeout: Duration,
+
+    /// Cause faults yourself. Type a name and Enter when a fault begins, and Enter alone when it is healed
+    #[arg(long, requires = "endpoints", conflicts_with = "faults")]
+    pub(crate) by_hand: bool,
 }
 
 /// Write an adapter with which `run` can test another system, and a small server with a bug to try it on

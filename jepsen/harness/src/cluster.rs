@@ -29,10 +29,21 @@ const TERMINATE_LIMIT: Duration = Duration::from_secs(20);
 pub(crate) struct Node {
     pub(crate) spec: NodeSpec,
     membership: Membership,
+    /// The members to which this node was announced before its first start.
+    joins: Vec<NodeSpec>,
     pub(crate) process: Process,
     pub(crate) preload: Preload,
     /// The current fault may make the node exit.
     pub(crate) may_exit: bool,
+}
+
+/// A new node that replaces a member of an adapter's system.
+#[derive(Clone, Copy)]
+pub(crate) struct Replacement {
+    pub(crate) spare: usize,
+    pub(crate) leaving: usize,
+    /// Whether a member has confirmed that the new node will join.
+    pub(crate) is_announced: bool,
 }
 
 /// How nodes reacted to a requested stop.
@@ -53,6 +64,9 @@ pub(crate) struct Cluster {
     states: Arc<Mutex<Vec<ProcessState>>>,
     /// Unexpected exits stay here until they are reported, even if a fault starts the node again.
     unreported_exits: Vec<String>,
+    /// While a fault is injected or healed: when it stops waiting for nodes, however busy the machine is.
+    pub(crate) patience_ends: Option<tokio::time::Instant>,
+    pub(crate) unfinished_replacement: Option<Replacement>,
 }
 
 impl Cluster {
@@ -88,6 +102,7 @@ impl Cluster {
                 } else {
                     Membership::Join(peers.clone())
                 },
+                joins: Vec::new(),
                 preload: Preload::default(),
                 may_exit: false,
             });
@@ -100,6 +115,8 @@ impl Cluster {
             system,
             client_addresses: layout.clients,
             unreported_exits: Vec::new(),
+            patience_ends: None,
+            unfinished_replacement: None,
         })
     }
 
@@ -144,7 +161,9 @@ impl Cluster {
 
     pub(crate) fn start(&mut self, number: usize) -> Result<(), String> {
         let node = &mut self.nodes[number];
-        let mut command = self.system.start_command(&node.spec, &node.membership);
+        let mut command = self
+            .system
+            .start_command(&node.spec, &node.membership, &node.joins);
         node.preload.prepare(&mut command);
         bind_to_this_thread(&mut command);
         node.process.start(command.stdin(Stdio::null()))?;
@@ -309,6 +328,10 @@ impl Cluster {
                     let limit = limit.as_secs();
                     (number, format!("{name} does not serve after {limit} s"))
                 }
+                None if self.is_out_of_patience() => {
+                    let (name, waited) = (self.name(number), began.elapsed().as_secs());
+                    (number, format!("{name} does not serve after {waited} s"))
+                }
                 None => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     continue;
@@ -319,6 +342,11 @@ impl Cluster {
             return Err(format!("{last_line} (the end of the log; {problem})"));
         }
         Ok(())
+    }
+
+    pub(crate) fn is_out_of_patience(&self) -> bool {
+        self.patience_ends
+            .is_some_and(|end| end <= tokio::time::Instant::now())
     }
 
     /// Returns the running members that get too little processor time on this machine.
@@ -363,6 +391,20 @@ impl Cluster {
         self.system.send_admin_request(node, request).await
     }
 
+    pub(crate) fn has_adapter(&self) -> bool {
+        self.system.adapter().is_some()
+    }
+
+    /// Tells the member `asked` that the node `new` will join.
+    pub(crate) async fn announce_member(&mut self, asked: usize, new: usize) -> Result<(), String> {
+        let spec = |node: usize| self.nodes[node].spec.clone();
+        self.system
+            .announce_member(&spec(asked), &spec(new))
+            .await?;
+        self.nodes[new].joins = self.members.iter().copied().map(spec).collect();
+        Ok(())
+    }
+
     /// Takes snapshots on all running members, again and again, until the task is aborted.
     pub(crate) fn take_snapshots(&self) -> tokio::task::JoinHandle<()> {
         let system = self.system.clone();
@@ -388,19 +430,30 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn stop_all(&mut self) -> Stopped {
+    /// Stops the nodes one after the other. Kills those that still run at the deadline, which is not their fault.
+    pub(crate) async fn stop_all(&mut self, deadline: tokio::time::Instant) -> Stopped {
         let mut stopped = Stopped {
             problems: self.describe_unexpected_exits(),
             exit_statuses: Vec::new(),
         };
         for number in 0..self.nodes.len() {
             if self.state(number) != ProcessState::Down {
-                match self.terminate(number).await {
-                    Ok(status) => stopped.exit_statuses.extend(status),
-                    Err(problem) => stopped.problems.push(problem),
+                match tokio::time::timeout_at(deadline, self.terminate(number)).await {
+                    // A node that was removed, or has not joined yet, promises nothing.
+                    Ok(Err(_)) if self.nodes[number].may_exit => {}
+                    Ok(Ok(status)) => stopped.exit_statuses.extend(status),
+                    Ok(Err(problem)) => stopped.problems.push(problem),
+                    Err(_) => {
+                        let name = self.name(number);
+                        let killed = format!(
+                            "{name} was killed, because the run had no time to wait for its end"
+                        );
+                        stopped.exit_statuses.push(killed);
+                    }
                 }
             }
         }
+        self.kill_all();
         stopped
     }
 

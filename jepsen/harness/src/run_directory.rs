@@ -10,6 +10,7 @@
 //!   history.edn          the same, for Jepsen's tools
 //!   nemesis.jsonl        the faults                            FaultRecord
 //!   cluster.jsonl        the nodes' status over time           ClusterSample
+//!   commands.log         what the user's --fault and --heal printed
 //!   events.jsonl         what subscriptions received
 //!   checked.jsonl        the history as the lock models judged it, if the system has no log
 //!   nodes/NAME/log       what the node printed
@@ -48,7 +49,12 @@ pub(crate) const NEMESIS: &str = "nemesis.jsonl";
 pub(crate) const CLUSTER: &str = "cluster.jsonl";
 pub(crate) const EVENTS: &str = "events.jsonl";
 pub(crate) const CHECKED: &str = "checked.jsonl";
+pub(crate) const COMMANDS_LOG: &str = "commands.log";
 pub(crate) const NODES: &str = "nodes";
+
+// The reasons why a run did less than planned begin with these words.
+pub(crate) const INTERRUPTED: &str = "the run was interrupted";
+pub(crate) const OUT_OF_TIME: &str = "the run reached a time limit";
 
 /// `run.json`: written at the start of a run, and again at its end.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -85,8 +91,17 @@ pub(crate) struct RunDescription {
     /// Absent while the run is in progress, and if the run was killed.
     #[serde(default)]
     pub(crate) ended_unix_ms: Option<u64>,
-    /// Faults and workloads that this machine or this system does not support.
+    /// The faults, workloads and checks that the run did not use, and why. For people.
     pub(crate) left_out: Vec<String>,
+    /// The workloads that the system offers, and that no client ran.
+    #[serde(default)]
+    pub(crate) workloads_left_out: Vec<String>,
+    /// The endpoints of a cluster that already ran, in the order of `nodes`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) endpoints: Vec<String>,
+    /// For each workload, the names that its keys have in such a cluster: `set/3f9a01c277be-*`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) keys: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,13 @@
 //! Seeds are fixed; a failure prints the verdict and the command that repeats the run.
 #![cfg(test)]
 
+#[path = "harness/limits.rs"]
+mod limits;
+#[path = "harness/operations.rs"]
+mod operations;
+#[path = "harness/remote.rs"]
+mod remote;
+
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;

@@ -52,6 +52,7 @@ pages! {
     the_sizing_page_runs => "docs/operating/sizing.md",
     the_harness_page_runs => "docs/testing/harness.md",
     the_page_on_other_systems_runs => "docs/testing/another-system.md",
+    the_page_on_running_clusters_runs => "docs/testing/running-cluster.md",
     the_page_on_histories_runs => "docs/testing/histories.md",
     the_api_page_runs => "docs/reference/http.md",
     the_command_line_page_runs => "docs/reference/command-line.md",

@@ -21,7 +21,7 @@ pub(super) fn lock_history(history: &History) -> Result<History, Malformed> {
         match (&*operation.function, &operation.outcome) {
             // Drop a renewal with an unknown outcome: the lease may expire as if it had not been renewed.
             ("renew", OperationOutcome::Info) => {}
-            ("acquire" | "release" | "renew", _) => events.extend(recorded),
+            ("acquire" | "release" | "renew" | "revoke", _) => events.extend(recorded),
             // Each holder that a read returns held the lock at some moment of the read. For the models, express this as
             // an acquire that fails because the lease already has the lock.
             ("read", OperationOutcome::Ok(holders)) => {

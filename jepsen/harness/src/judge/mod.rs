@@ -4,6 +4,8 @@
 mod data;
 mod locks;
 mod log;
+mod remote;
+mod repeats;
 mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,8 +72,10 @@ pub(crate) struct RunRecord<'a> {
     pub(crate) features: &'a [Feature],
     pub(crate) isolation: Isolation,
     pub(crate) time: Duration,
-    /// The deadline of the search for a linearization. Set only with `--within`.
-    pub(crate) search_until: Option<Instant>,
+    /// The deadline of all searches for a linearization.
+    pub(crate) search_until: Instant,
+    /// Whether the cluster already ran, so that the harness has seen only what clients saw.
+    pub(crate) is_remote: bool,
 }
 
 pub(crate) struct Judged {
@@ -133,6 +137,9 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         }
     }
     checks.push(check_coverage(run, cut_short));
+    if run.is_remote {
+        remote::keep_to_what_clients_know(&mut checks);
+    }
     // Ignore checks that prove nothing: those based on time after a clock drift, and all after an adapter's mistake.
     if faults.iter().any(|fault| {
         fault.fault == Fault::ClockDrift.into_str() && fault.outcome != FaultOutcome::Skipped
@@ -186,7 +193,8 @@ fn judge_locks(
         let model = AnyModel::Locks(Locks::LeaseLock);
         let promise =
             "locks, leases and tokens behave as if one node processed one request at a time";
-        let locks = locks::lock_history(history)?;
+        let merged = has(Feature::RequestIds).then(|| repeats::merge_repeats(history));
+        let locks = locks::lock_history(merged.transpose()?.as_ref().unwrap_or(history))?;
         let shown = "as acquires that fail with already_held".to_owned();
         let facts = [("reads of holders", shown)];
         let name = "linearizability";
@@ -195,6 +203,9 @@ fn judge_locks(
         (judged, violation) = (Some(locks), searched.1);
         if has(Feature::Tokens) {
             reports.push(fencing(&record, TokenScope::Lock));
+        }
+        if run.is_remote {
+            reports.extend(Some(remote::check_reads(&record)).filter(|it| it.examined > 0));
         }
     }
     reports.extend([early_expiry(&record), holder_overlap(&record)]);
@@ -366,32 +377,45 @@ fn keep_workloads(
     History::new(events.map(|(_, event)| event.clone()), fail_meaning)
 }
 
-/// Checks that all planned faults occurred, and that enough operations succeeded.
+/// Checks that all planned faults occurred, and that enough operations succeeded. Each kind of gap is named once.
 fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
-    let mut missing = Vec::new();
+    // These reasons come first, because they explain the other gaps.
+    let mut missing = cut_short;
+    let (mut absent, mut details) = (Vec::new(), Vec::new());
     for name in run.expected_faults {
         // Any fault of a group is enough.
         let faults = run.recorded.faults.iter();
         let mut expected = faults.filter(|fault| fault.group == *name || fault.fault == *name);
         let is_installed = |fault: &&FaultRecord| fault.outcome == FaultOutcome::Installed;
         if !expected.clone().any(|fault| is_installed(&fault)) {
+            absent.push(format!("`{name}`"));
             let why = expected.find_map(|fault| fault.reason.as_deref());
-            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-            missing.push(format!("the planned fault `{name}` did not happen{why}"));
+            details.extend(why.map(|why| (name, why)));
         }
+    }
+    match (&absent[..], &details[..]) {
+        ([], _) => {}
+        ([only], []) => missing.push(format!("the planned fault {only} did not happen")),
+        ([only], [(_, why)]) => {
+            missing.push(format!("the planned fault {only} did not happen: {why}"))
+        }
+        _ => missing.push(format!(
+            "the planned faults {} did not happen",
+            absent.join(", ")
+        )),
     }
     let least = (run.time.as_secs() / 2).clamp(5, 50);
     let counts = count_operations(run.history);
     let workloads = run.workloads.iter();
     let functions = workloads.flat_map(|workload| workload.required_functions());
     let functions: BTreeSet<&str> = functions.copied().collect();
+    let (mut rare_functions, mut few_grants, mut few_successes) =
+        (Vec::new(), Vec::new(), Vec::new());
     for function in &functions {
         let of_function = counts.iter().filter(|count| count.function == **function);
         let succeeded: u64 = of_function.map(|count| count.ok).sum();
         if succeeded < least {
-            missing.push(format!(
-                "{succeeded} of `{function}` succeeded, fewer than {least}"
-            ));
+            rare_functions.push(format!("{succeeded} of `{function}`"));
         }
     }
     let healed = run.history.last_remark(HEALED);
@@ -402,9 +426,7 @@ fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
             let acquires = of_workload.find(|count| count.function == "acquire");
             let grants = acquires.map_or(0, |count| count.ok);
             if grants < MIN_GRANTS {
-                missing.push(format!(
-                    "`{name}` was granted {grants} locks, fewer than {MIN_GRANTS}"
-                ));
+                few_grants.push(format!("{grants} in `{name}`"));
             }
             continue;
         }
@@ -416,23 +438,36 @@ fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
         });
         let count = under_faults.count();
         if count < MIN_SUCCESSES_UNDER_FAULTS {
-            missing.push(format!(
-                "{count} operations of `{name}` succeeded before everything was healed, fewer than \
-                 {MIN_SUCCESSES_UNDER_FAULTS}: give it more --time"
-            ));
+            few_successes.push(format!("{count} in `{name}`"));
         }
     }
-    missing.extend(cut_short);
+    for (what, gaps) in [
+        (format!("{least} requests succeeded"), rare_functions),
+        (format!("{MIN_GRANTS} locks were granted"), few_grants),
+        (
+            format!(
+                "{MIN_SUCCESSES_UNDER_FAULTS} operations succeeded before everything was healed"
+            ),
+            few_successes,
+        ),
+    ] {
+        if !gaps.is_empty() {
+            missing.push(format!("fewer than {what}: {}", gaps.join(", ")));
+        }
+    }
     let examined = run.expected_faults.len() + functions.len();
     if examined == 0 {
         missing.push("nothing was planned".to_owned());
     }
     let promise = "the planned faults happened, and enough operations succeeded to show anything";
-    let (verdict, explanation) = if missing.is_empty() {
+    let (verdict, mut explanation) = if missing.is_empty() {
         (RunVerdict::Valid, format!("{examined} examined"))
     } else {
         (RunVerdict::Unknown, missing.join("; "))
     };
+    if absent.len() > 1 {
+        explanation.extend(details.iter().map(|(name, why)| format!("\n{name}: {why}")));
+    }
     let mut result = new_result("coverage", promise, verdict, explanation);
     result.examined = examined as u64;
     result

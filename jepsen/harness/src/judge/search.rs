@@ -1,18 +1,17 @@
 //! Searches for an order of the operations that explains all answers. If there is none, describes the wrong answer.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use jepsen_checker::explain::{operation_words, report_text};
 use jepsen_checker::models::AnyModel;
 use jepsen_checker::{
-    Budget, EventIndex, History, Malformed, Mistake, OperationId, Verdict, cause, html,
+    Budget, EventIndex, History, Malformed, Mistake, Operation, OperationId, Verdict, cause, html,
 };
 
 use super::{new_finding, new_result};
 use crate::run_directory::{CheckResult, RunVerdict};
 
-/// How long the search may take, and how much memory it may use.
-const SEARCH_LIMIT: Duration = Duration::from_secs(120);
+/// How much memory the search may use.
 const SEARCH_MEMORY_BYTES: u64 = 3 << 30;
 
 /// Returns the result. For an invalid history, also returns an HTML page with `facts` and the first illegal step.
@@ -21,10 +20,9 @@ pub(super) fn search(
     name: &str,
     promise: &str,
     history: &History,
-    until: Option<Instant>,
+    deadline: Instant,
     facts: &[(&str, String)],
 ) -> Result<(CheckResult, Option<String>), Malformed> {
-    let deadline = until.unwrap_or_else(|| Instant::now() + SEARCH_LIMIT);
     let budget = Budget {
         steps: u64::MAX,
         memory_bytes: SEARCH_MEMORY_BYTES,
@@ -49,7 +47,10 @@ pub(super) fn search(
         Err(reason) if alternative.origin.operation() == stuck => Some(format!(": {reason}")),
         _ => None,
     });
-    let operation = operation_words(history, stuck);
+    let mut operation = operation_words(history, stuck);
+    if returns_nothing(history.operation(stuck)) {
+        operation += " -> nil";
+    }
     let mut words = format!("no order explains {operation}{}", why.unwrap_or_default());
     let mut operations = vec![stuck];
     if let Some((mistake, contradicted)) = cause(history, stuck) {
@@ -60,6 +61,11 @@ pub(super) fn search(
     searched.findings.push(finding);
     let page = html::page("first illegal step", history, &report, facts);
     Ok((searched, Some(page)))
+}
+
+/// Whether an operation without an argument, such as a read, was answered with nil.
+fn returns_nothing(operation: &Operation) -> bool {
+    operation.input.is_nil() && operation.answer().is_some_and(|answer| answer.is_nil())
 }
 
 /// Says what is wrong with an answer, which node gave it, and which change it contradicts.

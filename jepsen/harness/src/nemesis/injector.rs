@@ -97,6 +97,9 @@ impl Injector<'_> {
             Fault::RestartOne => self.restart_one().await,
             Fault::RestartRolling => self.restart_rolling().await,
             Fault::Transfer => self.transfer_leadership().await,
+            Fault::ReplaceMember if self.cluster.has_adapter() => {
+                self.replace_member_of_adapter().await
+            }
             Fault::ReplaceMember => self.replace_member().await,
             Fault::SnapshotStorm => Ok(self.take_snapshots()),
             Fault::ClockJump => self.clock_jump(),

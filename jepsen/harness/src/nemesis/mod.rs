@@ -6,8 +6,11 @@ mod clocks;
 mod disks;
 mod fault;
 mod injector;
+mod members;
 mod network;
 mod processes;
+mod shell;
+mod user_faults;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,6 +23,7 @@ use tokio::time::Instant;
 
 pub(crate) use fault::{Fault, Library, select};
 use injector::{Heal, Injector};
+pub(crate) use user_faults::{UserFaults, expected_user_faults};
 
 use crate::cluster::Cluster;
 use crate::run_directory::{FaultOutcome, FaultRecord, LinesWriter};
@@ -30,6 +34,8 @@ pub(crate) const HEALED: &str = "heal-all";
 const MAX_ACTIVE_FAULTS: usize = 2;
 /// How many later faults may overtake a queued fault that is incompatible with the active faults.
 const MAX_OVERTAKES: usize = 2;
+/// How long injecting or healing one fault may wait for nodes. Meanwhile, no other fault begins or ends.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 struct ActiveFault {
     fault: Fault,
@@ -50,6 +56,10 @@ pub(crate) struct Nemesis<'r> {
     active: Vec<ActiveFault>,
     next: Instant,
     begun: u64,
+    /// The fault that is being injected or healed. It stays here if that is cancelled.
+    changing: Option<FaultRecord>,
+    /// When faults stop waiting for nodes, because the run must end.
+    last_wait: Instant,
     pub(crate) records: Vec<FaultRecord>,
 }
 
@@ -78,13 +88,59 @@ impl<'r> Nemesis<'r> {
             active: Vec::new(),
             next: Instant::now() + Duration::from_millis(500),
             begun: 0,
+            changing: None,
+            last_wait: deadline,
             records: Vec::new(),
         }
     }
 
     pub(crate) fn active_faults(&self) -> String {
-        let active = self.active.iter();
-        active.map(|active| active.fault.into_str()).join(" ")
+        self.active
+            .iter()
+            .map(|active| active.fault.into_str())
+            .chain(self.changing.iter().map(|record| &*record.fault))
+            .join(" ")
+    }
+
+    pub(crate) fn stop_waiting_at(&mut self, last_wait: Instant) {
+        self.last_wait = last_wait;
+    }
+
+    /// Whether [`Self::run`] was cancelled while it injected or healed a fault. Then only [`Self::abandon`] is safe.
+    pub(crate) fn is_in_the_middle_of_a_fault(&self) -> bool {
+        self.changing.is_some()
+    }
+
+    /// Ends all faults without healing them, and kills the nodes. A fault that was left half done could make a correct
+    /// node exit or fail to start.
+    pub(crate) fn abandon(&mut self) -> Result<(), String> {
+        let unfinished = self.changing.take().map(|record| FaultRecord {
+            outcome: FaultOutcome::Indeterminate,
+            reason: Some("the run ended in the middle of it".to_owned()),
+            ..record
+        });
+        let active = std::mem::take(&mut self.active);
+        for mut record in active.into_iter().map(|it| it.record).chain(unfinished) {
+            record.end_ns = self.injector.shared.recorder.now_ns();
+            self.save(record);
+        }
+        for node in &mut self.injector.cluster.nodes {
+            node.may_exit = true;
+        }
+        self.injector.cluster.kill_all();
+        self.injector.cluster.network.set(&faults::Rules::new());
+        let clients: Vec<usize> = (0..self.injector.shared.processes.len()).collect();
+        self.injector.resume_clients(&clients)
+    }
+
+    fn begin_change(&mut self, record: &FaultRecord) {
+        self.changing = Some(record.clone());
+        self.injector.cluster.patience_ends = Some(self.last_wait.min(Instant::now() + PATIENCE));
+    }
+
+    fn end_change(&mut self) {
+        self.changing = None;
+        self.injector.cluster.patience_ends = None;
     }
 
     /// Removes from the queue the first fault that is compatible with the active faults.
@@ -152,7 +208,10 @@ impl<'r> Nemesis<'r> {
             lost_bytes: None,
         };
         self.begun += 1;
-        match self.injector.inject(fault).await {
+        self.begin_change(&record);
+        let injected = self.injector.inject(fault).await;
+        self.end_change();
+        match injected {
             Ok(injected) => {
                 let nodes = injected.nodes.iter();
                 let nodes = nodes.map(|node| self.injector.cluster.name(*node).to_owned());
@@ -183,7 +242,10 @@ impl<'r> Nemesis<'r> {
 
     async fn heal(&mut self, active: ActiveFault) {
         let mut record = active.record;
-        match self.injector.heal(&active.nodes, active.heal).await {
+        self.begin_change(&record);
+        let healed = self.injector.heal(&active.nodes, active.heal).await;
+        self.end_change();
+        match healed {
             Ok(None) => {}
             Ok(effect) => record.reason = effect,
             Err(why) => {
@@ -213,7 +275,8 @@ impl<'r> Nemesis<'r> {
 
     /// Heals all faults and waits until every member serves.
     pub(crate) async fn heal_all(&mut self, limit: Duration) -> Result<(), String> {
-        for active in std::mem::take(&mut self.active) {
+        while !self.active.is_empty() {
+            let active = self.active.remove(0);
             self.heal(active).await;
         }
         let healed = self.injector.heal_all(limit).await;

@@ -55,7 +55,9 @@ fn mentions(program: &str, name: &str) -> bool {
 }
 
 fn assignment(name: &str, value: &str) -> String {
-    if SECRET_WORDS.iter().any(|word| name.contains(word)) {
+    // A connection string can contain a password: `postgres://me:PASSWORD@db`, `host=db password=PASSWORD`.
+    let has_password = value.contains('@') || value.to_lowercase().contains("password=");
+    if has_password || SECRET_WORDS.iter().any(|word| name.contains(word)) {
         // Write `NAME="$NAME"` instead of the secret. Whoever repeats the run must set this variable first.
         return format!("{name}=\"${name}\"");
     }
@@ -79,6 +81,7 @@ mod tests {
         for (name, value, expected) in [
             ("MODE", "a,b", "MODE=a,b"),
             ("MODE", "a b'c", r"MODE='a b'\''c'"),
+            ("DB_URL", "pg://me:x@db", r#"DB_URL="$DB_URL""#),
             ("DB_PASSWORD", "x", r#"DB_PASSWORD="$DB_PASSWORD""#),
         ] {
             assert_eq!(assignment(name, value), expected);

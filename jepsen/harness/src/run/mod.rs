@@ -1,27 +1,32 @@
 //! `palisade-jepsen run`: tests a system under faults, and says whether it kept its promises.
 //!
-//! A [`Plan`] follows from the arguments and from what the system supports. `drive` starts the clients and the nemesis,
-//! and records what happens. Then [`judge`] decides, and [`report`] writes the page. Everything is written to a
-//! [`RunDirectory`].
+//! A [`Plan`] follows from the arguments and from what the system supports. `drive` starts a cluster, the clients and the
+//! nemesis, and records what happens. `remote` does so for a cluster that already runs. Then [`judge`] decides, and
+//! [`report`] writes the page. Everything is written to a [`RunDirectory`], and `limits` bounds how long it all takes.
 
+mod clients;
 mod drive;
 mod environment;
+mod interrupt;
+mod limits;
+mod remote;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use itertools::Itertools;
 use jepsen_checker::format::{write_edn, write_json_lines};
 use jepsen_checker::transactions::Isolation;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
 use crate::command::{message, printable, random_seed};
-use crate::judge::{RECOVERY_WITHIN, RunRecord, judge};
+use crate::judge::{RunRecord, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
 use crate::run_directory::{
@@ -29,11 +34,11 @@ use crate::run_directory::{
     RunVerdict, VIOLATION,
 };
 use crate::system::palisade::applied_log;
-use crate::system::{self, LockEvent, System};
+use crate::system::remote::Remote;
+use crate::system::{self, Feature, LockEvent, System};
 use crate::workload::{self, Workload};
+use limits::{Limits, Phase, RECOVERY};
 
-/// How long operations continue after [`RECOVERY_WITHIN`], to show that everything works again.
-const AFTER_RECOVERY: Duration = Duration::from_secs(4);
 /// How much of a finding is printed. The report shows the whole finding.
 const MAX_FINDING_CHARS: usize = 500;
 /// The environment variable that selects the bug in `palisaded-planted`.
@@ -43,13 +48,33 @@ pub(crate) async fn run(arguments: &RunArguments) -> Result<u8, String> {
     if let Some(file) = &arguments.junit {
         report::check_junit(file)?;
     }
-    let plan = Plan::new(arguments).await?;
+    let limits = Limits::new(arguments)?;
+    let _watchdog = limits.start_watchdog();
+    let planning = Plan::new(arguments, limits);
+    let plan = limit_start(&limits, "asking the system what it offers", planning).await?;
     let results = run_and_judge(arguments, &plan).await;
     if let Some(file) = &arguments.junit {
         let run = format!("{} on {}", plan.workload, plan.system.name);
         report::write_junit(file, &run, &plan.command(arguments), &results)?;
     }
     Ok(results?.verdict as u8)
+}
+
+/// Fails if the time for the start of the run is over before `work` is done.
+async fn limit_start<T>(
+    limits: &Limits,
+    what: &str,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    let deadline = limits.deadline(Phase::Start, limits.began);
+    let done = tokio::time::timeout_at(deadline, work).await;
+    done.unwrap_or_else(|_| {
+        let seconds = limits.began.elapsed().as_secs();
+        let advice = limits.within.map_or("", |_| "; use a longer --within");
+        Err(format!(
+            "the run has not begun after {seconds} s, because {what} takes too long{advice}"
+        ))
+    })
 }
 
 const DEFAULT_NODES: usize = 3;
@@ -85,43 +110,72 @@ struct Plan {
     faults: Vec<Fault>,
     /// Faults, or groups of faults, that must occur.
     expected_faults: Vec<String>,
-    /// Notes on requested faults and options that this system or this machine does not support.
+    /// Notes on the faults, workloads, checks and options that the run does not use.
     left_out: Vec<String>,
+    /// The workloads that the system offers, and that no client runs.
+    workloads_left_out: Vec<Workload>,
+    /// Set for a cluster that already runs.
+    remote: Option<Arc<Remote>>,
+    sends_setup: bool,
     nodes: usize,
     clients: usize,
     seed: u64,
     rate: f64,
-    time: Duration,
-    /// The deadline of the search for a linearization. Set only with `--within`.
-    search_until: Option<Instant>,
+    limits: Limits,
 }
 
-/// The part of `--within` that is reserved for the start, the recovery and the verdict. The rest is for faults.
-const SETUP_AND_JUDGING_TIME: Duration = Duration::from_secs(20);
-
-fn time_of_faults(arguments: &RunArguments) -> Result<Duration, String> {
-    let Some(within) = arguments.within else {
-        return Ok(arguments.time);
+/// Finds the system under test, and with `--endpoints` the cluster that already runs.
+async fn find_system(
+    arguments: &RunArguments,
+) -> Result<(Arc<System>, Option<Arc<Remote>>), String> {
+    let is_palisade = arguments.system == system::PALISADE;
+    let remote = match arguments.remote.endpoints[..] {
+        [] => None,
+        _ => Some(Arc::new(Remote::new(&arguments.remote, is_palisade)?)),
     };
-    let time = within.checked_sub(SETUP_AND_JUDGING_TIME);
-    let time = time.filter(|time| *time >= Duration::from_secs(5));
-    time.ok_or_else(|| "--within must be 25s or more".to_owned())
+    let access = remote.as_ref().and_then(|remote| remote.access.as_ref());
+    let system = match (&remote, access, arguments.isolation) {
+        (Some(remote), Some(access), None) => Arc::new(remote.find_palisade(access).await?),
+        _ => {
+            system::find(
+                &arguments.system,
+                arguments.binary.clone(),
+                arguments.isolation,
+            )
+            .await?
+        }
+    };
+    if !is_palisade && remote.is_none() && system.faults.is_none() {
+        return Err(format!(
+            "`{} info` names no `faults`; add them, or use --endpoints for a cluster that already runs",
+            arguments.system
+        ));
+    }
+    Ok((system, remote))
 }
 
 impl Plan {
-    async fn new(arguments: &RunArguments) -> Result<Self, String> {
-        let binary = arguments.binary.clone();
-        let system = system::find(&arguments.system, binary, arguments.isolation).await?;
+    async fn new(arguments: &RunArguments, limits: Limits) -> Result<Self, String> {
+        let (system, remote) = find_system(arguments).await?;
         let (name, features) = (&system.name, &system.features);
         let mut left_out = Vec::new();
         let wanted = arguments.nodes.unwrap_or(DEFAULT_NODES);
-        let nodes = system.nodes.unwrap_or(wanted);
-        if nodes == 1 && system.adapter().is_none() {
+        let nodes = match &remote {
+            Some(remote) => remote.endpoints.len(),
+            None => system.nodes.unwrap_or(wanted),
+        };
+        if nodes == 1 && system.adapter().is_none() && remote.is_none() {
             let problem = "a Palisade cluster is bootstrapped by two nodes or more: --nodes 2";
             return Err(problem.to_owned());
         }
         if arguments.nodes.is_some_and(|wanted| wanted != nodes) {
             left_out.push(format!("--nodes: {name} always has {nodes}"));
+        }
+        if remote.is_some() && arguments.workload.as_deref() == Some(Workload::Events.into_str()) {
+            return Err(
+                "--workload events needs the nodes' logs, so it does not work with --endpoints"
+                    .to_owned(),
+            );
         }
         // A fault can be injected if the system promises to survive it, and if this machine has what the fault needs.
         let workloads = choose_workloads(arguments.workload.as_deref(), &system)?;
@@ -156,13 +210,16 @@ impl Plan {
             }
         }
         let mut nemesis = arguments.nemesis.clone();
-        if nemesis.is_empty() {
+        if nemesis.is_empty() && remote.is_none() {
             nemesis = DEFAULT_NEMESIS.map(String::from).to_vec();
             // Leave out default faults that are impossible here. The user has not asked for them, so this is no error.
             nemesis.retain(|group| {
                 let mut faults = Fault::ALL.iter().filter(|fault| fault.group() == group);
                 faults.any(|fault| usable(*fault).is_ok())
             });
+            if nemesis.is_empty() {
+                nemesis.push("none".to_owned());
+            }
         }
         // Leave out the faults that are impossible on this machine, and note why.
         let mut faults = Vec::new();
@@ -186,20 +243,50 @@ impl Plan {
                 name => expected_faults.push(name.to_owned()),
             }
         }
-        let expected_faults = expected_faults.into_iter().sorted().dedup().collect();
+        let mut expected_faults: Vec<String> =
+            expected_faults.into_iter().sorted().dedup().collect();
+        let mut sends_setup = features.contains(&Feature::Setup);
+        if remote.is_some() {
+            expected_faults = nemesis::expected_user_faults(&arguments.remote)?;
+            nemesis.clone_from(&expected_faults);
+            left_out.push(remote::describe_unchecked(&system));
+            if arguments.remote.setup && !sends_setup {
+                return Err(format!("--setup: {name} has no feature `setup`"));
+            }
+            // An adapter may have been written for a cluster of its own, and drop tables in its `setup`.
+            sends_setup = arguments.remote.setup;
+        }
         // Three clients for each workload are enough to cause conflicts.
         let clients = workloads.len().saturating_mul(3).max(10);
+        let clients = arguments.clients.unwrap_or(clients);
+        let used = &workloads[..clients.min(workloads.len())];
+        let workloads_left_out: Vec<Workload> = Workload::ALL
+            .iter()
+            .copied()
+            .filter(|it| it.missing_feature(features).is_none() && !used.contains(it))
+            .collect();
+        if !workloads_left_out.is_empty() {
+            let names = workloads_left_out.iter().map(|it| it.into_str()).join(", ");
+            let advice = if used.len() < workloads.len() {
+                "each needs a client, see --clients"
+            } else {
+                "--workload mixed runs them all"
+            };
+            left_out.push(format!("other workloads of {name} ({names}): {advice}"));
+        }
         Ok(Plan {
             workload: match &workloads[..] {
                 [only] => only.into_str(),
                 _ => workload::MIXED,
             },
             nemesis,
-            clients: arguments.clients.unwrap_or(clients),
+            clients,
             seed: arguments.seed.unwrap_or_else(random_seed),
             rate: arguments.rate,
-            time: time_of_faults(arguments)?,
-            search_until: arguments.within.map(|within| Instant::now() + within),
+            limits,
+            workloads_left_out,
+            remote,
+            sends_setup,
             system,
             workloads,
             faults,
@@ -209,13 +296,17 @@ impl Plan {
         })
     }
 
+    fn start_deadline(&self) -> Instant {
+        self.limits.deadline(Phase::Start, self.limits.began)
+    }
+
     fn needs(&self, library: Library) -> bool {
         let mut faults = self.faults.iter();
         faults.any(|fault| fault.library() == Some(library))
     }
 
     fn command(&self, arguments: &RunArguments) -> String {
-        let time = humantime::format_duration(self.time).to_string();
+        let time = humantime::format_duration(self.limits.time).to_string();
         let mut words = vec!["palisade-jepsen".to_owned(), "run".to_owned()];
         for (option, value) in [
             ("--system", arguments.system.clone()),
@@ -227,7 +318,12 @@ impl Plan {
             ("--rate", self.rate.to_string()),
             ("--seed", self.seed.to_string()),
         ] {
-            words.extend([option.to_owned(), value]);
+            if self.remote.is_none() || !["--nemesis", "--nodes"].contains(&option) {
+                words.extend([option.to_owned(), value]);
+            }
+        }
+        if let Some(remote) = &self.remote {
+            words.extend(remote::repeat_options(&arguments.remote, remote));
         }
         if let Some(isolation) = arguments.isolation {
             words.extend(["--isolation".to_owned(), isolation.to_string()]);
@@ -241,9 +337,8 @@ impl Plan {
         command.join(" ")
     }
 
-    fn describe(&self, arguments: &RunArguments, cluster: &Cluster) -> RunDescription {
+    fn describe(&self, arguments: &RunArguments) -> RunDescription {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let nodes = cluster.members.iter();
         RunDescription {
             format: "palisade-jepsen-run".to_owned(),
             version: 1,
@@ -252,12 +347,14 @@ impl Plan {
             binary: self.system.program.display().to_string(),
             workload: self.workload.to_owned(),
             nemeses: self.nemesis.clone(),
-            nodes: nodes.map(|node| cluster.name(*node).to_owned()).collect(),
+            nodes: (1..=self.nodes)
+                .map(|number| format!("n{number}"))
+                .collect(),
             clients: self.clients as u64,
             seed: self.seed,
             rate: self.rate,
-            time_ms: ms(self.time),
-            recovery_ms: ms(RECOVERY_WITHIN + AFTER_RECOVERY),
+            time_ms: ms(self.limits.time),
+            recovery_ms: ms(RECOVERY),
             environment: environment::assignments(&self.system),
             command: self.command(arguments),
             harness_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -265,7 +362,45 @@ impl Plan {
             clock_began_unix_ms: None,
             ended_unix_ms: None,
             left_out: self.left_out.clone(),
+            workloads_left_out: self
+                .workloads_left_out
+                .iter()
+                .map(|it| it.into_str().to_owned())
+                .collect(),
+            endpoints: self
+                .remote
+                .iter()
+                .flat_map(|remote| remote.endpoints.clone())
+                .collect(),
+            keys: self.describe_keys(),
         }
+    }
+
+    fn describe_keys(&self) -> Vec<String> {
+        let Some(remote) = &self.remote else {
+            return Vec::new();
+        };
+        let describe = |workload: &Workload| match workload {
+            Workload::Transactions => remote.names.describe_lists(),
+            _ => remote.names.key(&format!("{}/*", workload.into_str())),
+        };
+        self.workloads.iter().map(describe).collect()
+    }
+
+    /// Prepares the nodes, but does not start them.
+    fn new_cluster(&self, directory: &RunDirectory) -> Result<Cluster, String> {
+        let spares = 3 * usize::from(self.faults.contains(&Fault::ReplaceMember));
+        let system = self.system.clone();
+        let mut cluster = Cluster::new(
+            system,
+            directory,
+            self.nodes,
+            spares,
+            self.clients,
+            self.seed,
+        )?;
+        cluster.set_up_preload(self.needs(Library::Disk), self.needs(Library::Faketime))?;
+        Ok(cluster)
     }
 }
 
@@ -303,17 +438,7 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
     let folder = folder.unwrap_or_else(|| default_folder(plan));
     let directory = RunDirectory::create(&folder)?;
     let file_error = |error: io::Error| format!("{}: {error}", directory.root().display());
-    let spares = 3 * usize::from(plan.faults.contains(&Fault::ReplaceMember));
-    let mut cluster = Cluster::new(
-        plan.system.clone(),
-        &directory,
-        plan.nodes,
-        spares,
-        plan.clients,
-        plan.seed,
-    )?;
-    cluster.set_up_preload(plan.needs(Library::Disk), plan.needs(Library::Faketime))?;
-    let mut description = plan.describe(arguments, &cluster);
+    let mut description = plan.describe(arguments);
     directory.write(RUN, &description).map_err(file_error)?;
     let folder = directory.root().display();
     message(&format!("seed {}, in {folder}", plan.seed));
@@ -322,31 +447,42 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
         message(&format!("left out: {what}"));
     }
 
-    // Run the cluster, the clients and the nemesis, then stop the nodes and collect their last problems.
-    if let Err(why) = cluster.start_all().await {
-        cluster.kill_all();
-        return Err(format!("the cluster does not start: {why}"));
+    if !description.keys.is_empty() {
+        message(&format!("keys: {}", description.keys.join(", ")));
     }
-    let recorded = drive::drive(plan, &directory, &mut cluster).await;
-    let stopped = cluster.stop_all().await;
-    let mut recorded = recorded?;
-    recorded.failures.extend(stopped.problems);
-    recorded.failures.extend(cluster.panics());
-    recorded.exit_statuses = stopped.exit_statuses;
+
+    let (recorded, nodes) = match &plan.remote {
+        Some(remote) => (
+            remote::drive(plan, &arguments.remote, remote, &directory).await?,
+            Vec::new(),
+        ),
+        None => {
+            let mut cluster = plan.new_cluster(&directory)?;
+            let recorded = drive::drive(plan, &directory, &mut cluster).await?;
+            (
+                recorded,
+                cluster.nodes.into_iter().map(|node| node.spec).collect(),
+            )
+        }
+    };
 
     // Save the recorded data before judging it.
     let ended_unix_ms = unix_ms();
     let duration_ms = recorded.recorder.now_ns() / 1_000_000;
     description.ended_unix_ms = Some(ended_unix_ms);
     description.clock_began_unix_ms = Some(ended_unix_ms.saturating_sub(duration_ms));
-    directory.write(RUN, &description).map_err(file_error)?;
     let history = recorded.recorder.history()?;
+    if let Some(remote) = &plan.remote {
+        description
+            .left_out
+            .extend(remote::describe_unused_endpoints(remote, &history));
+    }
+    directory.write(RUN, &description).map_err(file_error)?;
     write_file(&directory, HISTORY_EDN, |out| write_edn(&history, out))?;
-    let specs = cluster.nodes.iter().map(|node| &node.spec);
-    let applied = specs.map(|spec| (&*spec.name, &*spec.applied));
-    let applied = match plan.system.adapter() {
-        None => Some(applied_log::read(applied).map_err(file_error)?),
-        Some(_) => None,
+    let applied = nodes.iter().map(|node| (&*node.name, &*node.applied));
+    let applied = match (plan.system.adapter(), &plan.remote) {
+        (None, None) => Some(applied_log::read(applied).map_err(file_error)?),
+        _ => None,
     };
     let samples = directory.read_lines(CLUSTER).map_err(file_error)?;
     // Judge the history, the logs of the nodes, and whether the faults happened.
@@ -360,8 +496,12 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
         expected_faults: &plan.expected_faults,
         features: &plan.system.features,
         isolation: isolation.unwrap_or(Isolation::StrictSerializable),
-        time: plan.time,
-        search_until: plan.search_until,
+        time: plan.limits.time,
+        search_until: plan
+            .limits
+            .deadline(Phase::Search, Instant::now())
+            .into_std(),
+        is_remote: plan.remote.is_some(),
     });
     let judged = judged.map_err(|error| format!("the history cannot be judged: {error}"))?;
     // Write the results and the report. The nodes' data is deleted if the run is valid.
@@ -381,9 +521,9 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
         Err(why) => message(&format!("no report: {why}")),
     }
     if results.verdict == RunVerdict::Valid {
-        for node in &cluster.nodes {
+        for node in &nodes {
             // A spare node may never have been started.
-            let _ = std::fs::remove_dir_all(&node.spec.data);
+            let _ = std::fs::remove_dir_all(&node.data);
         }
     }
     print_results(&results, &description.left_out, &directory)
@@ -451,7 +591,7 @@ fn print_results(
     let faults = if faults.is_empty() { "none" } else { &faults };
     writeln!(out, "  faults: {faults}")?;
     for what in left_out {
-        writeln!(out, "  left out: {what}")?;
+        writeln!(out, "  left out: {}", printable(what))?;
     }
     writeln!(out, "  in {}", directory.root().display())
 }

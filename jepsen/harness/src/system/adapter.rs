@@ -16,21 +16,27 @@ use serde_json::{Map, json};
 use tokio::net::TcpStream;
 
 use super::client_process::ClientProcess;
-use super::{Feature, Kind, Membership, NodeSpec, NodeStatus, System};
-use crate::history::Invocation;
+use super::{AdminRequest, Feature, Kind, Membership, NodeSpec, NodeStatus, System};
+use crate::history::{Completion, Invocation, map};
 
 const INFO_LIMIT: Duration = Duration::from_secs(60);
 const MAX_QUOTED_CHARS: usize = 300;
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 /// How long a node may take to say whether it is the leader.
 const LEADER_LIMIT: Duration = Duration::from_millis(500);
+/// How long a node may take to change the members, transfer the leadership or take a snapshot.
+const ADMIN_LIMIT: Duration = Duration::from_secs(5);
+/// The harness waits this much longer for an answer, because a client may have to start first.
+const ANSWER_GRACE: Duration = Duration::from_secs(5);
+
 /// What `ADAPTER info` prints.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Info {
     version: String,
     features: Vec<Feature>,
-    faults: Vec<String>,
+    /// Not needed for a cluster that already runs.
+    faults: Option<Vec<String>>,
     /// The number of nodes, if the system has a fixed number.
     nodes: Option<usize>,
     /// Whether a node serves clients and peers at the same port: `listen` and `listen_peer` are then equal.
@@ -45,8 +51,9 @@ struct Info {
 
 #[derive(Debug, Default)]
 pub(crate) struct Adapter {
-    /// For each node, the client that asks whether the node is the leader. So a silent node delays no other node.
-    askers: Mutex<BTreeMap<String, Asker>>,
+    /// A client for each node and each function that no workload uses. So a silent node delays no other node, and a
+    /// snapshot does not delay the question whether the node is the leader.
+    askers: Mutex<BTreeMap<(String, &'static str), Asker>>,
 }
 
 type Asker = Arc<tokio::sync::Mutex<Option<ClientProcess>>>;
@@ -98,7 +105,7 @@ pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result
         name: name.into_owned(),
         version: info.version,
         features: info.features.into_iter().chain(of_nodes).collect(),
-        faults: Some(info.faults),
+        faults: info.faults,
         isolation,
         nodes: info.nodes,
         peer_ports: if info.one_port {
@@ -113,34 +120,118 @@ pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result
 
 impl Adapter {
     pub(super) async fn status(&self, system: &System, node: &NodeSpec) -> Option<NodeStatus> {
-        let name = node.name.clone();
-        let asker = self.askers.lock().entry(name).or_default().clone();
-        let mut asker = asker.lock().await;
-        let is_lost = |asker: &ClientProcess| asker.handle().failure().is_some();
-        if asker.as_ref().is_none_or(is_lost) {
-            let started = ClientProcess::start(system, vec![node.addresses.client]).await;
-            *asker = started.ok();
-        }
         let request = Invocation::new("leader", None, Value::Nil);
-        let answer = asker.as_mut()?.call(0, &request, LEADER_LIMIT).await;
+        let answer = self.ask(system, node, &request, LEADER_LIMIT).await;
         (answer.kind == EventKind::Ok).then_some(NodeStatus {
             leads: answer.value == Value::Bool(true),
             term: None,
         })
     }
+
+    pub(super) async fn send_admin_request(
+        &self,
+        system: &System,
+        node: &NodeSpec,
+        request: &AdminRequest,
+    ) -> Result<(), String> {
+        let (function, value) = match request {
+            AdminRequest::TransferLeadership(to) => {
+                let to = to.as_deref().map_or(Value::Nil, Value::text);
+                ("transfer-leadership", map([("to", to)]))
+            }
+            AdminRequest::TakeSnapshot => ("snapshot", Value::Nil),
+            AdminRequest::RemoveMember(name) => {
+                ("remove-member", map([("name", Value::text(name))]))
+            }
+        };
+        self.administer(system, node, function, value).await
+    }
+
+    pub(super) async fn announce_member(
+        &self,
+        system: &System,
+        asked: &NodeSpec,
+        new: &NodeSpec,
+    ) -> Result<(), String> {
+        let peer = Value::text(&new.addresses.advertised_peer.to_string());
+        let member = map([("name", Value::text(&new.name)), ("peer", peer)]);
+        self.administer(system, asked, "add-member", member).await
+    }
+
+    async fn administer(
+        &self,
+        system: &System,
+        node: &NodeSpec,
+        function: &'static str,
+        value: Value,
+    ) -> Result<(), String> {
+        let request = Invocation::new(function, None, value);
+        match self.ask(system, node, &request, ADMIN_LIMIT).await.error {
+            None => Ok(()),
+            Some(error) => {
+                let error = error.field("code").unwrap_or(&error).to_plain_text();
+                Err(format!("`{function}` at {}: {error}", node.name))
+            }
+        }
+    }
+
+    /// Sends a request that is not recorded in the history.
+    async fn ask(
+        &self,
+        system: &System,
+        node: &NodeSpec,
+        request: &Invocation,
+        limit: Duration,
+    ) -> Completion {
+        let name = (node.name.clone(), request.function);
+        let asker = self.askers.lock().entry(name).or_default().clone();
+        let asking = async {
+            let mut idle = asker.lock().await;
+            // If this future is dropped, so is the process. Otherwise its answer would be taken for the next one.
+            let mut process = match idle.take().filter(|it| it.handle().failure().is_none()) {
+                Some(process) => process,
+                None => ClientProcess::start(system, &[node.addresses.client]).await?,
+            };
+            let answer = process.call(0, request, limit).await;
+            *idle = Some(process);
+            Ok::<_, std::io::Error>(answer)
+        };
+        match tokio::time::timeout(limit + ANSWER_GRACE, asking).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) => Completion::unknown(&format!("the client does not start: {error}")),
+            Err(_) => Completion::unknown("the adapter does not answer"),
+        }
+    }
 }
 
-pub(super) fn add_args(command: &mut Command, node: &NodeSpec, membership: &Membership) {
-    let (Membership::Bootstrap(peers) | Membership::Join(peers)) = membership;
-    let peers = (1..).zip(peers);
-    let peers = peers.map(|(number, peer)| (format!("n{number}"), json!(peer)));
-    let node = json!({
+pub(super) fn add_args(
+    command: &mut Command,
+    node: &NodeSpec,
+    membership: &Membership,
+    joins: &[NodeSpec],
+) {
+    let peers: Map<_, _> = match membership {
+        Membership::Bootstrap(peers) => (1..)
+            .zip(peers)
+            .map(|(number, peer)| (format!("n{number}"), json!(peer)))
+            .collect(),
+        Membership::Join(_) => joins
+            .iter()
+            .chain([node])
+            .map(|member| (member.name.clone(), json!(member.addresses.advertised_peer)))
+            .collect(),
+    };
+    let mut node = json!({
         "name": node.name,
         "listen": node.addresses.client,
         "listen_peer": node.addresses.peer,
-        "peers": peers.collect::<Map<_, _>>(),
+        "peers": peers,
         "data": node.data,
     });
+    // Adapters without the feature `membership` may refuse fields that they do not know.
+    if matches!(membership, Membership::Join(_)) {
+        node["join"] = json!(true);
+    }
     command.arg("node").arg(node.to_string());
 }
 
@@ -152,13 +243,18 @@ pub(super) async fn is_ready(node: &NodeSpec) -> bool {
 
 fn parse_info(printed: &[u8]) -> Result<Info, String> {
     let info: Info = serde_json::from_slice(printed).map_err(|error| error.to_string())?;
-    let can_offer = |feature: &&Feature| **feature <= Feature::Leader;
+    let can_offer = |feature: &&Feature| {
+        **feature <= Feature::Leader || (Feature::Transfer..=Feature::Snapshots).contains(*feature)
+    };
     if let Some(other) = info.features.iter().find(|feature| !can_offer(feature)) {
         let offers: Vec<&Feature> = Feature::ALL.iter().filter(can_offer).collect();
         let (other, offers) = (json!(other), json!(offers));
         return Err(format!(
             "adapters cannot offer {other}; choose from {offers}"
         ));
+    }
+    if info.features.contains(&Feature::Transfer) && !info.features.contains(&Feature::Leader) {
+        return Err("the feature `transfer` needs the feature `leader`".to_owned());
     }
     Ok(info)
 }
@@ -192,7 +288,9 @@ mod tests {
         let known = info("cas-register").unwrap();
         assert_eq!(known.features, [Feature::CasRegister]);
         assert!(info("chess").unwrap_err().contains("chess"));
-        assert!(info("transfer").unwrap_err().contains("cas-register"));
+        assert!(info("events").unwrap_err().contains("cas-register"));
+        assert!(info("membership").is_ok() && info("snapshots").is_ok());
+        assert!(info("transfer").unwrap_err().contains("`leader`"));
     }
 
     #[test]

@@ -6,7 +6,6 @@
 //! connections. For Palisade, a client process runs this program. For other systems, it runs the adapter.
 
 use std::io::{self, Write};
-use std::net::SocketAddr;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +25,7 @@ use crate::children::{spawn_line_process, this_program};
 use crate::command::printable;
 use crate::history::{Completion, Invocation, map};
 
+use super::remote::{Access, Remote};
 use super::{System, WatchEnd, Watched, palisade, read_answer, request_line};
 
 const SUBCOMMAND: &str = "client";
@@ -47,12 +47,25 @@ const MAX_QUOTED_CHARS: usize = 200;
 /// How long the harness waits for the rest of a client's standard error after the client has ended.
 const STDERR_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a client of Palisade, which answers each line of standard input.
+/// Runs a client of Palisade, which answers each line of standard input. A line with an [`Access`] gets no answer.
 pub(crate) async fn serve() -> io::Result<()> {
-    let client = palisade::Palisade::new(None);
+    let mut client = palisade::Palisade::new(None);
+    let mut access = None;
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
-        let answer = client.handle_line(&serde_json::from_str(&line)?).await;
+        if let Ok(given) = serde_json::from_str::<Access>(&line) {
+            client = palisade::Palisade::with_access(&given).map_err(io::Error::other)?;
+            access = Some(given);
+            continue;
+        }
+        let mut answer = client
+            .handle_line(&serde_json::from_str(&line)?)
+            .await
+            .to_string();
+        if let Some(access) = &access {
+            // A proxy may repeat the request in its error.
+            answer = access.hide_token(&answer);
+        }
         let mut out = io::stdout().lock();
         writeln!(out, "{answer}")?;
         out.flush()?;
@@ -126,6 +139,11 @@ impl ClientHandle {
         self.doubt.lock().clone()
     }
 
+    /// Whether a request has no answer yet.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.pending.lock().is_some()
+    }
+
     /// Describes the pending request if it has had no answer for longer than [`UNANSWERED_LIMIT`].
     pub(crate) fn describe_hang(&self) -> Option<String> {
         let pending = self.pending.lock();
@@ -147,7 +165,9 @@ pub(crate) struct ClientProcess {
     answers: Lines<BufReader<ChildStdout>>,
     /// Forwards what the process writes to standard error, and returns the last line.
     stderr_reader: Option<JoinHandle<Option<String>>>,
-    nodes: Vec<SocketAddr>,
+    nodes: Vec<String>,
+    /// Set for a cluster that already runs.
+    remote: Option<Arc<Remote>>,
     /// Adapters get neither lease secrets nor request ids.
     is_adapter: bool,
     isolation: Option<String>,
@@ -155,7 +175,7 @@ pub(crate) struct ClientProcess {
 
 impl ClientProcess {
     /// Starts a client. Call this from a thread that lives as long as the process should.
-    pub(crate) async fn start(system: &System, nodes: Vec<SocketAddr>) -> io::Result<Self> {
+    pub(crate) async fn start(system: &System, nodes: &[impl ToString]) -> io::Result<Self> {
         let mut command = match system.adapter() {
             Some(program) => std::process::Command::new(program),
             None => this_program(),
@@ -175,10 +195,21 @@ impl ClientProcess {
             answers: process.output,
             stderr_reader: Some(tokio::spawn(forward_stderr(stderr))),
             child: process.child,
-            nodes,
+            nodes: nodes.iter().map(ToString::to_string).collect(),
+            remote: None,
             is_adapter: system.adapter().is_some(),
             isolation: system.isolation.map(|level| level.to_string()),
         })
+    }
+
+    /// Makes this a client of a cluster that already runs. Call this before the first request.
+    pub(crate) async fn use_remote(&mut self, remote: Arc<Remote>) -> io::Result<()> {
+        if let Some(access) = &remote.access {
+            let line = serde_json::to_string(access)? + "\n";
+            self.commands.write_all(line.as_bytes()).await?;
+        }
+        self.remote = Some(remote);
+        Ok(())
     }
 
     pub(crate) fn handle(&self) -> ClientHandle {
@@ -208,7 +239,17 @@ impl ClientProcess {
             more.extend(secret.map(|text| ("secret", text)));
             more.extend(id.map(|text| ("request_id", text)));
         }
-        let line = request_line(request, self.nodes[node], timeout, more);
+        let remote = self.remote.clone();
+        let renamed = remote.as_ref().map(|remote| {
+            remote.leases.note_request(request);
+            remote.names.rename_request(request)
+        });
+        let line = request_line(
+            renamed.as_ref().unwrap_or(request),
+            &self.nodes[node],
+            timeout,
+            more,
+        );
         let doubt = self.handle.doubt.clone();
         let read = |answer: &str| {
             let (completion, in_doubt) = read_answer(request, answer)?;
@@ -218,7 +259,13 @@ impl ClientProcess {
             Ok(completion)
         };
         let answer = self.exchange(line, timeout, read).await;
-        answer.unwrap_or_else(|why| Completion::unknown(&format!("the client's process: {why}")))
+        let answer = answer
+            .unwrap_or_else(|why| Completion::unknown(&format!("the client's process: {why}")));
+        let Some(remote) = remote else {
+            return answer;
+        };
+        remote.leases.note_answer(request, &answer);
+        remote.names.rename_answer(request, answer)
     }
 
     /// Receives events from one node of Palisade for `duration`.
@@ -228,7 +275,7 @@ impl ClientProcess {
         request: &Invocation,
         duration: Duration,
     ) -> Watched {
-        let line = request_line(request, self.nodes[node], duration, []);
+        let line = request_line(request, &self.nodes[node], duration, []);
         let read = |answer: &str| serde_json::from_str(answer).map_err(|error| error.to_string());
         let watched = self.exchange(line, duration, read).await;
         watched.unwrap_or_else(|why| Watched::nothing(WatchEnd::Failed(why.to_string())))

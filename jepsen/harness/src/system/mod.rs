@@ -7,6 +7,7 @@ pub(crate) mod adapter;
 pub(crate) mod client_process;
 pub(crate) mod palisade;
 mod protocol;
+pub(crate) mod remote;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -44,7 +45,8 @@ macro_rules! features {
     };
 }
 
-// The order matters. Adapters can offer the features up to `Leader`. Palisade has all from `Lock` on, except `Setup`.
+// The order matters. Adapters can offer the features up to `Leader`, and from `Transfer` to `Snapshots`. Palisade has all
+// from `Lock` on, except `Setup`.
 features! {
     Register "registers";
     CasRegister "registers with compare-and-set";
@@ -148,11 +150,17 @@ impl System {
         }
     }
 
-    pub(crate) fn start_command(&self, node: &NodeSpec, membership: &Membership) -> Command {
+    /// `joins` lists the members to which an adapter's node was announced. It is empty for the first members.
+    pub(crate) fn start_command(
+        &self,
+        node: &NodeSpec,
+        membership: &Membership,
+        joins: &[NodeSpec],
+    ) -> Command {
         let mut command = Command::new(&self.program);
         match &self.kind {
             Kind::Palisade(palisade) => palisade.add_args(&mut command, node, membership),
-            Kind::Adapter(_) => adapter::add_args(&mut command, node, membership),
+            Kind::Adapter(_) => adapter::add_args(&mut command, node, membership, joins),
         }
         command
     }
@@ -186,7 +194,19 @@ impl System {
     ) -> Result<(), String> {
         match &self.kind {
             Kind::Palisade(palisade) => palisade.send_admin_request(node, request).await,
-            Kind::Adapter(_) => Err("the system does not support this".to_owned()),
+            Kind::Adapter(adapter) => adapter.send_admin_request(self, node, request).await,
+        }
+    }
+
+    /// Tells the member `asked` that the node `new` will join. Palisade's nodes do that themselves.
+    pub(crate) async fn announce_member(
+        &self,
+        asked: &NodeSpec,
+        new: &NodeSpec,
+    ) -> Result<(), String> {
+        match &self.kind {
+            Kind::Palisade(_) => Ok(()),
+            Kind::Adapter(adapter) => adapter.announce_member(self, asked, new).await,
         }
     }
 }

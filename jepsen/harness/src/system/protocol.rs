@@ -2,7 +2,6 @@
 //! are lines of JSON, which docs/testing/another-system.md describes. [`jepsen_checker::lock_operation`] describes the
 //! values of lock operations.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use itertools::Itertools;
@@ -160,7 +159,7 @@ fn hex(bytes: &[u8]) -> String {
 /// Builds the line that asks a client for one attempt at a node. `more` holds the fields that only some systems get.
 pub(crate) fn request_line<'a>(
     request: &'a Invocation,
-    node: SocketAddr,
+    node: impl ToString,
     timeout: Duration,
     more: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Vec<u8> {
@@ -383,6 +382,8 @@ pub(crate) enum WatchEnd {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use jepsen_checker::EventKind;
     use rand::SeedableRng;
 

@@ -1,25 +1,35 @@
 //! An HTTP client that sends each request at most once.
 
 use std::error::Error;
+use std::fmt::Display;
 use std::iter::successors;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::http::response::Parts;
 use hyper::{Request, Response};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use itertools::Itertools;
+use rustls::ClientConfig;
 use serde_json::Value as Json;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Keeps connections open for the next request.
+/// Keeps connections open for the next request. Follows no redirect, and uses no proxy.
 #[derive(Clone)]
-pub(super) struct Http(Client<HttpConnector, Full<Bytes>>);
+pub(super) enum Http {
+    /// For the nodes that the harness starts.
+    Plain(Client<HttpConnector, Full<Bytes>>),
+    /// For a cluster that already runs: `http` or `https`, and an access token that every request has.
+    Remote(
+        Box<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>,
+        Option<String>,
+    ),
+}
 
 /// Why there is no complete answer.
 #[derive(Debug)]
@@ -36,24 +46,40 @@ impl NoAnswer {
     }
 }
 
+fn tcp() -> HttpConnector {
+    let mut tcp = HttpConnector::new();
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    tcp
+}
+
 impl Http {
     pub(super) fn new() -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let mut client = Client::builder(TokioExecutor::new());
-        Self(client.pool_timer(TokioTimer::new()).build(tcp))
+        Self::Plain(client.pool_timer(TokioTimer::new()).build(tcp()))
+    }
+
+    pub(super) fn with_access(tls: ClientConfig, token: Option<String>) -> Self {
+        let mut tcp = tcp();
+        tcp.enforce_http(false);
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .build(HttpsConnector::from((tcp, tls)));
+        Self::Remote(Box::new(client), token)
     }
 
     /// Sends a POST if there is a body, otherwise a GET. Returns when the head of the answer has arrived.
     pub(super) async fn send(
         &self,
-        node: SocketAddr,
+        node: impl Display,
         path_and_query: &str,
         header: Option<(&str, &str)>,
         body: Option<&Json>,
     ) -> Result<Response<Incoming>, NoAnswer> {
-        let url = format!("http://{node}{path_and_query}");
+        let url = match self {
+            Http::Plain(_) => format!("http://{node}{path_and_query}"),
+            Http::Remote(..) => format!("{node}{path_and_query}"),
+        };
         let mut request = match body {
             None => Request::get(url),
             Some(_) => Request::post(url).header("content-type", "application/json"),
@@ -61,10 +87,16 @@ impl Http {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
+        if let Http::Remote(_, Some(token)) = self {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
         let body = body.map(Json::to_string).unwrap_or_default();
         let request = request.body(Full::from(body));
         let request = request.map_err(|error| NoAnswer::new(true, &error))?;
-        let sent = self.0.request(request).await;
+        let sent = match self {
+            Http::Plain(client) => client.request(request).await,
+            Http::Remote(client, _) => client.request(request).await,
+        };
         sent.map_err(|error| NoAnswer::new(error.is_connect(), &error))
     }
 
@@ -72,7 +104,7 @@ impl Http {
     /// is returned as null.
     pub(super) async fn call(
         &self,
-        node: SocketAddr,
+        node: impl Display,
         path_and_query: &str,
         header: Option<(&str, &str)>,
         body: Option<&Json>,

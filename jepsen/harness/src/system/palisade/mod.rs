@@ -3,9 +3,9 @@
 
 pub(crate) mod applied_log;
 mod http;
+mod remote;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -74,7 +74,9 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
 /// Returns the first line that `program --version` prints.
 fn version(program: &Path) -> Result<String, String> {
     let shown = program.display();
-    let output = Command::new(program).arg("--version").output();
+    let mut command = Command::new(program);
+    crate::children::bind_to_this_thread(&mut command);
+    let output = command.arg("--version").output();
     let output = output.map_err(|error| format!("{shown} cannot be started: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     match text.lines().next() {
@@ -235,7 +237,8 @@ pub(crate) struct Line {
     f: String,
     key: Option<String>,
     value: Json,
-    node: SocketAddr,
+    /// An address, or the URL of a cluster that already runs.
+    node: String,
     /// Includes the time that an acquire may wait.
     timeout_ms: u64,
     secret: Option<String>,
@@ -249,13 +252,13 @@ impl Palisade {
         let limit = Duration::from_millis(line.timeout_ms);
         if line.f == "watch" {
             let cursor = line.value["after"].as_str();
-            return json!(self.watch(line.node, cursor, limit).await);
+            return json!(self.watch(&line.node, cursor, limit).await);
         }
         let (path, body) = route(line);
         let timeout_ms = line.timeout_ms.to_string();
         let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
         let (http, limit) = (&self.http, limit + ANSWER_GRACE);
-        let sent = http.call(line.node, &path, header, body.as_ref(), limit);
+        let sent = http.call(&line.node, &path, header, body.as_ref(), limit);
         let (head, body) = match sent.await {
             Ok(answer) => answer,
             Err(error) if error.not_sent => {
@@ -271,7 +274,7 @@ impl Palisade {
     }
 
     /// Receives the events of all locks from one node for `duration`. Starts after `cursor`, or else with new events.
-    async fn watch(&self, node: SocketAddr, cursor: Option<&str>, duration: Duration) -> Watched {
+    async fn watch(&self, node: &str, cursor: Option<&str>, duration: Duration) -> Watched {
         let mut watched = Watched::nothing(WatchEnd::TimeUp);
         let receiving = self.receive_events(node, cursor, &mut watched);
         if let Ok(Err(end)) = tokio::time::timeout(duration, receiving).await {
@@ -282,7 +285,7 @@ impl Palisade {
 
     async fn receive_events(
         &self,
-        node: SocketAddr,
+        node: &str,
         cursor: Option<&str>,
         into: &mut Watched,
     ) -> Result<Infallible, WatchEnd> {
@@ -453,7 +456,7 @@ mod tests {
     #[test]
     fn route_follows_the_http_api() {
         let lease = Lease::random(&mut StdRng::seed_from_u64(1));
-        let node = SocketAddr::from(([127, 0, 0, 1], 1));
+        let node = "127.0.0.1:1";
         let sent = |request| {
             let more = [("secret", "s"), ("request_id", "r")];
             let line = request_line(&request, node, ANSWER_GRACE, more);

@@ -1,0 +1,226 @@
+//! Starts the clients of a run, lets them repeat their workloads, and stops them.
+
+use std::io::{self, IsTerminal, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jepsen_checker::{EventKind, Value};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use super::limits::{Limits, Phase};
+use super::{Plan, limit_start};
+use crate::history::{Invocation, Recorder};
+use crate::judge::Recorded;
+use crate::run_directory::{HISTORY, OUT_OF_TIME, RunDirectory};
+use crate::system::client_process::{ClientHandle, ClientProcess};
+use crate::workload::{Client, Shared, Workload};
+
+/// How long the first fault waits for a successful operation.
+pub(super) const SERVE_LIMIT: Duration = Duration::from_secs(20);
+/// The time limits for all attempts at `setup` together, and for a single attempt.
+const SETUP_LIMIT: Duration = Duration::from_secs(60);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(super) struct Clients {
+    pub(super) shared: Arc<Shared>,
+    stop: watch::Sender<bool>,
+    tasks: JoinSet<()>,
+    limits: Limits,
+}
+
+impl Clients {
+    /// Starts a process for each list of addresses, and begins the history. Clients use the nodes `members` at first.
+    pub(super) async fn start(
+        plan: &Plan,
+        directory: &RunDirectory,
+        addresses: &[Vec<impl ToString>],
+        members: Vec<usize>,
+    ) -> Result<Self, String> {
+        let starting = start_processes(plan, addresses, members.len());
+        let processes = limit_start(
+            &plan.limits,
+            "the start of the clients, or the adapter's `setup`,",
+            starting,
+        )
+        .await?;
+        let handles: Vec<ClientHandle> = processes.iter().map(ClientProcess::handle).collect();
+        let (stop, stopping) = watch::channel(false);
+        let features = plan.system.features.clone();
+        let history = std::fs::File::create(directory.path(HISTORY));
+        let history = history.map_err(|error| format!("{HISTORY}: {error}"))?;
+        let recorder = Recorder::new(history);
+        let shared = Shared::new(recorder, features, handles, members, stopping);
+        let shared = Arc::new(shared);
+        // The secrets of leases come from this seed. A cluster that already runs remembers those of earlier runs.
+        let seed = match plan.remote {
+            Some(_) => rand::random(),
+            None => plan.seed,
+        };
+        // One step of a workload makes about four requests.
+        let pause = Duration::from_secs_f64(4.0 * plan.clients as f64 / plan.rate);
+        let mut tasks = JoinSet::new();
+        for (number, process) in processes.into_iter().enumerate() {
+            let workload = plan.workloads[number % plan.workloads.len()];
+            let rng = StdRng::seed_from_u64(seed ^ (0xc11e_0000 + number as u64));
+            let handle = process.handle();
+            let client = Client::new(number, process, rng, shared.clone());
+            // With `--within`, there may be no time to finish a step.
+            let hurry = plan.limits.within.map(|_| (stop.subscribe(), handle));
+            tasks.spawn(run_client(workload, client, pause, hurry));
+        }
+        Ok(Clients {
+            shared,
+            stop,
+            tasks,
+            limits: plan.limits,
+        })
+    }
+
+    pub(super) fn are_all_running(&self) -> bool {
+        self.shared.failed_clients().is_none()
+    }
+
+    /// Waits until `count` more operations have succeeded, or a client has ended. Returns whether they succeeded.
+    pub(super) async fn wait_for_successes(&self, count: u64, deadline: Instant) -> bool {
+        let succeeded = || self.shared.recorder.counts().0;
+        let wanted = succeeded() + count;
+        while succeeded() < wanted && Instant::now() < deadline && self.are_all_running() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        succeeded() >= wanted
+    }
+
+    /// Stops the clients. If a client does not answer its last request, the run cannot be valid. `cut_short` has the
+    /// reasons that are already known.
+    pub(super) async fn stop(mut self, mut cut_short: Vec<String>) -> Recorded {
+        self.stop.send_replace(true);
+        let deadline = self.limits.deadline(Phase::StopClients, Instant::now());
+        let finished = timeout_at(deadline, async {
+            while let Some(ended) = self.tasks.join_next().await {
+                if let Err(error) = ended {
+                    cut_short.push(format!("a client failed: {error}"));
+                }
+            }
+        });
+        let shared = &self.shared;
+        if finished.await.is_err() {
+            let is_waiting = shared.processes.iter().any(ClientHandle::is_waiting);
+            let late =
+                is_waiting.then(|| format!("{OUT_OF_TIME} while clients waited for answers"));
+            cut_short.extend(shared.hanging_clients().or(late));
+            self.tasks.shutdown().await;
+        }
+        cut_short.extend(shared.failed_clients());
+        Recorded {
+            recorder: shared.recorder.clone(),
+            streams: shared.event_streams(),
+            faults: Vec::new(),
+            failures: Vec::new(),
+            exit_statuses: Vec::new(),
+            cut_short,
+            was_too_busy: None,
+            mistake: shared.mistake(),
+            doubt: shared.doubt(),
+        }
+    }
+
+    pub(super) fn show_progress(&self, elapsed: Duration, faults: &str) {
+        if io::stderr().is_terminal() {
+            let (ok, other) = self.shared.recorder.counts();
+            let faults = if faults.is_empty() {
+                "no fault"
+            } else {
+                faults
+            };
+            let _ = write!(
+                io::stderr(),
+                "\r\x1b[K{:>4} of {} s  {ok} ok, {other} failed or unknown  {faults}",
+                elapsed.as_secs(),
+                self.limits.time.as_secs()
+            );
+        }
+    }
+}
+
+pub(super) fn clear_progress() {
+    if io::stderr().is_terminal() {
+        let _ = write!(io::stderr(), "\r\x1b[K");
+    }
+}
+
+/// Starts the processes. The first client creates the tables or buckets, if the plan says so.
+async fn start_processes(
+    plan: &Plan,
+    addresses: &[Vec<impl ToString>],
+    members: usize,
+) -> Result<Vec<ClientProcess>, String> {
+    let mut processes = Vec::new();
+    for (number, nodes) in addresses.iter().enumerate() {
+        let failed = |error: io::Error| format!("client {number} does not start: {error}");
+        let mut process = ClientProcess::start(&plan.system, nodes)
+            .await
+            .map_err(failed)?;
+        if let Some(remote) = &plan.remote {
+            process.use_remote(remote.clone()).await.map_err(failed)?;
+        }
+        processes.push(process);
+    }
+    if plan.sends_setup {
+        set_up(&mut processes[0], members).await?;
+    }
+    Ok(processes)
+}
+
+/// Lets the adapter create what its clients need. Tries the nodes in turn until the request succeeds.
+async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<(), String> {
+    let request = Invocation::new("setup", None, Value::Nil);
+    let deadline = Instant::now() + SETUP_LIMIT;
+    for node in (0..nodes).cycle() {
+        let answer = client.call(node, &request, SETUP_TIMEOUT).await;
+        if answer.kind == EventKind::Ok {
+            break;
+        }
+        let error = answer.error.unwrap_or_default();
+        if client.handle().failure().is_some() || Instant::now() >= deadline {
+            return Err(format!("the adapter's `setup` fails: {error}"));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
+}
+
+/// Repeats the workload until the run stops. With `hurry`, the last step ends as soon as no request is open.
+async fn run_client(
+    workload: Workload,
+    mut client: Client,
+    pause: Duration,
+    hurry: Option<(watch::Receiver<bool>, ClientHandle)>,
+) {
+    let repeat = async {
+        while !client.should_stop() {
+            let pause = pause.mul_f64(client.rng.random_range(0.0..2.0));
+            tokio::time::sleep(pause).await;
+            workload.step(&mut client).await;
+        }
+    };
+    let is_idle_after_stop = async {
+        let Some((mut stop, process)) = hurry else {
+            return std::future::pending().await;
+        };
+        // If the sender is gone, the run is over too.
+        let _ = stop.wait_for(|stop| *stop).await;
+        while process.is_waiting() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = repeat => {}
+        () = is_idle_after_stop => {}
+    }
+    client.end().await;
+}

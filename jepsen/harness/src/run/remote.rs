@@ -1,0 +1,250 @@
+//! Runs the clients against a cluster that already runs, while the user's commands or hands cause faults.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use futures::StreamExt;
+use itertools::Itertools;
+use jepsen_checker::History;
+use tokio::time::{Instant, timeout_at};
+
+use super::Plan;
+use super::clients::{Clients, SERVE_LIMIT, clear_progress};
+use super::interrupt::Interrupt;
+use super::limits::{Phase, RECOVERY};
+use crate::arguments::RemoteArguments;
+use crate::command::message;
+use crate::judge::Recorded;
+use crate::nemesis::{HEALED, UserFaults};
+use crate::run_directory::{CLUSTER, OUT_OF_TIME, RunDirectory};
+use crate::system::palisade::Palisade;
+use crate::system::remote::Remote;
+use crate::system::{Feature, Kind, System};
+
+/// After the last fault, an adapter's system counts as healed when this many operations have succeeded.
+const SUCCESSES_AFTER_HEALING: u64 = 10;
+const PARALLEL_REVOCATIONS: usize = 8;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) async fn drive(
+    plan: &Plan,
+    arguments: &RemoteArguments,
+    remote: &Remote,
+    directory: &RunDirectory,
+) -> Result<Recorded, String> {
+    let file_error = |error: io::Error| format!("{}: {error}", directory.root().display());
+    // The nodes are not asked for their status.
+    directory.lines(CLUSTER).map_err(file_error)?;
+    let addresses = vec![remote.endpoints.clone(); plan.clients];
+    let members = (0..remote.endpoints.len()).collect();
+    let clients = Clients::start(plan, directory, &addresses, members).await?;
+    let shared = clients.shared.clone();
+    let mut interrupt = Interrupt::listen()?;
+    let mut faults = UserFaults::new(arguments, remote, &shared, directory).map_err(file_error)?;
+
+    // Nothing is broken unless the cluster works at first.
+    let serves_by = plan.start_deadline().min(Instant::now() + SERVE_LIMIT);
+    let served = tokio::select! {
+        serves = clients.wait_for_successes(1, serves_by) => Ok(serves),
+        why = interrupt.wait() => Err(why),
+    };
+    let cut_short = match served {
+        Ok(true) => disturb(plan, remote, &clients, &mut faults, &mut interrupt).await,
+        Ok(false) => Vec::new(),
+        Err(ref why) => vec![why.clone()],
+    };
+    clear_progress();
+    let mut recorded = clients.stop(cut_short).await;
+    recorded.faults = faults.into_records();
+    if let Kind::Palisade(palisade) = &plan.system.kind {
+        let deadline = plan.limits.deadline(Phase::CleanUp, Instant::now());
+        revoke_leases(remote, palisade, deadline).await;
+    }
+    if served == Ok(false) && recorded.cut_short.is_empty() {
+        return Err(describe_failed_start(plan, &recorded.recorder.history()?));
+    }
+    Ok(recorded)
+}
+
+/// Causes the faults, heals them, and lets the cluster recover. Returns why less happened than was planned.
+async fn disturb(
+    plan: &Plan,
+    remote: &Remote,
+    clients: &Clients,
+    faults: &mut UserFaults<'_>,
+    interrupt: &mut Interrupt,
+) -> Vec<String> {
+    let (limits, start) = (&plan.limits, Instant::now());
+    let end = limits.deadline(Phase::Faults, start);
+    let shows_progress = !faults.is_by_hand();
+    let watch_clients = async {
+        while clients.are_all_running() {
+            if shows_progress {
+                clients.show_progress(
+                    start.elapsed(),
+                    plan.expected_faults
+                        .first()
+                        .map_or("", |_| "faults by your commands"),
+                );
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let mut cut_short = Vec::new();
+    tokio::select! {
+        ran = faults.run(end, plan.seed) => cut_short.extend(ran.err()),
+        why = interrupt.wait() => cut_short.push(why),
+        () = watch_clients => {}
+    }
+    // Nothing cancels this, not even another Ctrl-C.
+    cut_short.extend(faults.heal().await.err());
+    if !cut_short.is_empty() || !clients.are_all_running() {
+        return cut_short;
+    }
+    let recover = async {
+        let deadline = limits.deadline(Phase::Healing, end);
+        wait_until_healed(&plan.system, remote, clients, deadline).await?;
+        clients.shared.recorder.nemesis(HEALED, "everything", None);
+        tokio::time::sleep(RECOVERY).await;
+        Ok::<(), String>(())
+    };
+    tokio::select! {
+        recovered = recover => Vec::from_iter(recovered.err()),
+        why = interrupt.wait() => vec![why],
+    }
+}
+
+/// A command that heals may end before the nodes are back. So the time for the recovery begins when they answer.
+async fn wait_until_healed(
+    system: &System,
+    remote: &Remote,
+    clients: &Clients,
+    deadline: Instant,
+) -> Result<(), String> {
+    let late = format!("{OUT_OF_TIME} before the cluster served again");
+    let Kind::Palisade(palisade) = &system.kind else {
+        let serves = clients.wait_for_successes(SUCCESSES_AFTER_HEALING, deadline);
+        return serves.await.then_some(()).ok_or(late);
+    };
+    // The last attempt begins a little earlier, so that its error can be reported.
+    let granting = remote.wait_for_grants(palisade, deadline - Duration::from_secs(1));
+    match timeout_at(deadline, granting).await {
+        Ok(granted) => granted.map_err(|why| format!("the cluster does not serve again: {why}")),
+        Err(_) => Err(late),
+    }
+}
+
+/// Revokes the leases that clients have left. Call this after all clients have stopped: the history does not record it.
+async fn revoke_leases(remote: &Remote, palisade: &Palisade, deadline: Instant) {
+    let secrets = remote.leases.secrets();
+    let revoke = async |secret: &String| {
+        for endpoint in &remote.endpoints {
+            if palisade.revoke(endpoint, secret).await.is_ok() {
+                return true;
+            }
+        }
+        false
+    };
+    let revoked: Vec<bool> = futures::stream::iter(&secrets)
+        .map(revoke)
+        .buffer_unordered(PARALLEL_REVOCATIONS)
+        .take_until(tokio::time::sleep_until(deadline))
+        .collect()
+        .await;
+    let left = secrets.len() - revoked.iter().filter(|is_revoked| **is_revoked).count();
+    if left > 0 {
+        message(&format!(
+            "{left} leases could not be revoked; they expire a few seconds after the cluster works again"
+        ));
+    }
+}
+
+fn describe_failed_start(plan: &Plan, history: &History) -> String {
+    let error = history
+        .operations()
+        .iter()
+        .rev()
+        .find_map(|operation| history.error(operation))
+        .map(|error| error.field("code").unwrap_or(error).to_plain_text())
+        .unwrap_or_else(|| "no answer".to_owned());
+    let lacks_setup = plan.system.features.contains(&Feature::Setup) && !plan.sends_setup;
+    let advice = if lacks_setup {
+        "; if the tables or buckets do not exist yet, add --setup"
+    } else {
+        ""
+    };
+    format!(
+        "no request to the cluster succeeded, so no fault was caused; the last error: {error}{advice}"
+    )
+}
+
+/// Says what a run cannot check without the nodes' processes and logs.
+pub(super) fn describe_unchecked(system: &System) -> String {
+    match system.kind {
+        Kind::Palisade(_) => {
+            "the checks nodes, specification, answers, terms and events, and the workload events: they need the nodes' \
+             processes and logs"
+        }
+        Kind::Adapter(_) => "the check nodes: it needs the nodes' processes",
+    }
+    .to_owned()
+}
+
+/// Names the endpoints at which no operation succeeded. The run says nothing about them.
+pub(super) fn describe_unused_endpoints(remote: &Remote, history: &History) -> Option<String> {
+    let used: BTreeSet<&str> = history
+        .operations()
+        .iter()
+        .filter(|operation| operation.answer().is_some())
+        .filter_map(|operation| history.event(operation.invocation).node.as_deref())
+        .collect();
+    let unused = (1..)
+        .zip(&remote.endpoints)
+        .filter(|(number, _)| !used.contains(&*format!("n{number}")))
+        .map(|(_, endpoint)| endpoint)
+        .join(", ");
+    (!unused.is_empty()).then(|| format!("{unused}: no request succeeded there"))
+}
+
+/// The options that repeat a run against this cluster.
+pub(super) fn repeat_options(arguments: &RemoteArguments, remote: &Remote) -> Vec<String> {
+    let duration = |duration| {
+        humantime::format_duration(duration)
+            .to_string()
+            .replace(' ', "")
+    };
+    let mut words = vec!["--endpoints".to_owned(), remote.endpoints.join(",")];
+    for (option, file) in [
+        ("--token-file", &arguments.token_file),
+        ("--ca", &arguments.ca),
+    ] {
+        words.extend(
+            file.iter()
+                .flat_map(|file| [option.to_owned(), file.display().to_string()]),
+        );
+    }
+    words.extend(
+        arguments
+            .prefix
+            .iter()
+            .map(|prefix| format!("--prefix={prefix}")),
+    );
+    for (fault, heal) in arguments.faults.iter().zip(&arguments.heals) {
+        words.extend(["--fault", fault, "--heal", heal].map(String::from));
+    }
+    if !arguments.faults.is_empty() {
+        words.extend(["--fault-time".to_owned(), duration(arguments.fault_time)]);
+        words.extend([
+            "--command-timeout".to_owned(),
+            duration(arguments.command_timeout),
+        ]);
+    }
+    for (option, is_set) in [
+        ("--by-hand", arguments.by_hand),
+        ("--setup", arguments.setup),
+    ] {
+        words.extend(is_set.then(|| option.to_owned()));
+    }
+    words.iter().map(|word| remote.hide_token(word)).collect()
+}

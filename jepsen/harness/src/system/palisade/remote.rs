@@ -1,0 +1,116 @@
+//! The requests to a Palisade cluster that already runs, besides those of the workloads. The role `lock` allows them all.
+
+use std::time::Duration;
+
+use hyper::StatusCode;
+use serde_json::{Value as Json, json};
+
+use super::Palisade;
+use super::http::Http;
+use crate::system::remote::Access;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The TTL that the workloads use.
+const TTL_MS: u64 = 2_000;
+
+pub(crate) struct Identity {
+    pub(crate) version: String,
+    pub(crate) cluster_id: String,
+}
+
+/// Why an endpoint granted no lock.
+pub(crate) struct Refusal {
+    pub(crate) reason: String,
+    /// Whether another attempt is useless.
+    pub(crate) is_final: bool,
+}
+
+impl Palisade {
+    pub(crate) fn with_access(access: &Access) -> Result<Self, String> {
+        let tls = access.tls_config();
+        let tls = tls.map_err(|error| format!("--ca cannot be used: {error}"))?;
+        Ok(Palisade {
+            http: Http::with_access(tls, access.token.clone()),
+            access: None,
+        })
+    }
+
+    pub(crate) async fn identify(&self, endpoint: &str) -> Result<Identity, String> {
+        let field = async |path: &str, name: &str| {
+            let asked = self.http.call(endpoint, path, None, None, TIMEOUT).await;
+            let (head, body) = asked.map_err(|error| format!("{path}: {}", error.reason))?;
+            let missing = || format!("the answer to {path} ({}) has no `{name}`", head.status);
+            body[name].as_str().map(String::from).ok_or_else(missing)
+        };
+        Ok(Identity {
+            version: format!("palisaded {}", field("/version", "version").await?),
+            cluster_id: field("/v1/cluster", "cluster_id").await?,
+        })
+    }
+
+    /// Acquires a free lock, and revokes its lease.
+    pub(crate) async fn probe(&self, endpoint: &str, lock: &str) -> Result<(), Refusal> {
+        let request = json!({"lock": lock, "ttl_ms": TTL_MS});
+        let (head, body) = self
+            .http
+            .call(endpoint, "/v1/acquire", None, Some(&request), TIMEOUT)
+            .await
+            .map_err(|error| {
+                let is_final = error.reason.contains("certificate");
+                let advice = if is_final { "; check --ca" } else { "" };
+                let reason = format!("{}{advice}", error.reason);
+                Refusal { reason, is_final }
+            })?;
+        match body["lease"].as_str() {
+            Some(secret) if head.status == StatusCode::OK => {
+                let revoked = self.revoke(endpoint, secret).await;
+                revoked.map_err(|reason| Refusal {
+                    reason,
+                    is_final: false,
+                })
+            }
+            _ => Err(Refusal {
+                reason: describe_refusal(head.status, &body),
+                is_final: !head.status.is_server_error(),
+            }),
+        }
+    }
+
+    /// Ends a lease by its secret. Succeeds also if the lease has already ended.
+    pub(crate) async fn revoke(&self, endpoint: &str, secret: &str) -> Result<(), String> {
+        let request = json!({"lease": secret});
+        let (head, body) = self
+            .http
+            .call(endpoint, "/v1/leases/revoke", None, Some(&request), TIMEOUT)
+            .await
+            .map_err(|error| error.reason)?;
+        let has_ended = matches!(
+            body["code"].as_str(),
+            Some("lease_ended" | "lease_not_found")
+        );
+        if head.status.is_success() || has_ended {
+            Ok(())
+        } else {
+            Err(describe_refusal(head.status, &body))
+        }
+    }
+}
+
+fn describe_refusal(status: StatusCode, problem: &Json) -> String {
+    let advice = match status {
+        StatusCode::UNAUTHORIZED => "; pass a valid access token with --token-file",
+        StatusCode::FORBIDDEN => {
+            "; the access token needs the role `lock`, and --prefix must begin with one of its prefixes"
+        }
+        _ if status.is_redirection() => {
+            "; redirects are not followed, so name the nodes themselves"
+        }
+        _ if problem["field"] == "ttl_ms" => {
+            "; a run needs leases of 2 s: see the setting `ttl_min_ms`"
+        }
+        _ => "",
+    };
+    let detail = problem["detail"].as_str();
+    let detail = detail.unwrap_or("this is no answer of Palisade");
+    format!("{status}: {detail}{advice}")
+}
