@@ -72,6 +72,8 @@ adapters! {
             "transactions" is "invalid";
     etcd_is_linearizable:
         ["etcd" "--workload cas-register --nemesis partition,kill"] "cas-register" is "valid";
+    etcd_is_linearizable_while_members_change:
+        ["etcd" "--workload cas-register --nemesis transfer,membership,snapshot"] "cas-register" is "valid";
     zookeeper_is_linearizable:
         ["zookeeper" "--workload cas-register --nemesis kill-one,partition-halves"] "cas-register" is "valid";
     nats_keeps_acknowledged_messages:
