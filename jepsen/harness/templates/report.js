@@ -23,9 +23,12 @@
       text.toggleAttribute("hidden", (x + room - from) * pixels < needs);
       text.setAttribute("x", from + 4 / pixels);
     }
+    let free = 0;
     for (const tick of ticks) {
       tick.setAttribute("x", +tick.dataset.x + 3 / pixels);
-      tick.toggleAttribute("hidden", (1000 - tick.dataset.x) * pixels < 45);
+      const isHidden = (1000 - tick.dataset.x) * pixels < 45 || tick.dataset.x * pixels < free;
+      tick.toggleAttribute("hidden", isHidden);
+      if (!isHidden) free = tick.dataset.x * pixels + 40;
     }
   };
   const go = (wanted, middle) => {

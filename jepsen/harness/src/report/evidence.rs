@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jepsen_checker::{Event, History, Process, Value};
+use jepsen_checker::{Event, EventKind, History, Process, Value};
 
 use super::{Sources, duration_text, seconds_text, shorten};
 use crate::history::locks_of;
@@ -73,7 +73,7 @@ impl<'r> Evidence<'r> {
         let after = after.filter(is_related);
         let mut shown: BTreeSet<usize> = own.iter().copied().take(EVENTS_BEFORE).collect();
         shown.extend(before.take(EVENTS_BEFORE).chain(after.take(EVENTS_AFTER)));
-        let row = |index: usize| EventRow::new(&events[index], own.contains(&index));
+        let row = |index: usize| EventRow::new(events, index, own.contains(&index));
         Some(Evidence {
             check,
             time_ns,
@@ -84,22 +84,44 @@ impl<'r> Evidence<'r> {
 }
 
 impl EventRow {
-    fn new(event: &Event, is_evidence: bool) -> Self {
+    /// The row of an answer repeats its request, so that each row can be read alone.
+    fn new(events: &[Event], index: usize, is_evidence: bool) -> Self {
+        let event = &events[index];
+        let is_answer = event.client().is_some() && event.kind != EventKind::Invoke;
+        let request = events[..index]
+            .iter()
+            .rev()
+            .take(SEARCHED_EVENTS)
+            .find(|earlier| is_answer && earlier.process == event.process)
+            .unwrap_or(event);
         let mut text = event.function.to_string();
-        for value in event.key.iter().chain([&event.value]).chain(&event.error) {
+        for value in request.key.iter().chain([&request.value]) {
             if *value != Value::Nil {
-                text = format!("{text} {}", value.to_plain_text());
+                text = format!(
+                    "{text} {}",
+                    shorten(&value.to_plain_text(), MAX_EVENT_CHARS)
+                );
             }
+        }
+        // Nil is an answer to a request without an argument, such as a read. Other requests, such as writes, have none.
+        let has_value =
+            event.kind == EventKind::Ok && (!event.value.is_nil() || request.value.is_nil());
+        if let Some(result) = event.error.as_ref().or(has_value.then_some(&event.value)) {
+            text = format!(
+                "{text} → {}",
+                shorten(&result.to_plain_text(), MAX_EVENT_CHARS)
+            );
         }
         EventRow {
             line: event.line,
             time: seconds_text(event.time_ns.unwrap_or(0)),
-            process: match &event.node {
+            process: match &request.node {
+                Some(node) if is_answer => format!("{node} to {}", event.process),
                 Some(node) => format!("{} asks {node}", event.process),
                 None => event.process.to_string(),
             },
             kind: event.client().map_or("nemesis", |_| event.kind.into_str()),
-            text: shorten(&text, MAX_EVENT_CHARS),
+            text,
             is_evidence,
         }
     }

@@ -1,6 +1,7 @@
 //! Writes the report of a run from the files in the run's folder. The report is one self-contained HTML page.
 
 mod evidence;
+mod headline;
 mod holds;
 mod junit;
 mod timeline;
@@ -22,12 +23,12 @@ use crate::run_directory::{
     REPORT, RESULTS, RUN, Results, RunDescription, RunDirectory, RunVerdict, VIOLATION,
 };
 use evidence::{Evidence, evidence};
+use headline::Headline;
 pub(crate) use junit::{check_junit, write_junit};
 use timeline::Timeline;
 
 /// The maximum length of each list of errors, findings or faults.
 const MOST_LISTED: usize = 25;
-const MAX_HEADLINE_CHARS: usize = 240;
 
 pub(crate) fn run(arguments: &ReportArguments) -> Result<u8, String> {
     let page = write(&RunDirectory::open(&arguments.dir))?;
@@ -106,7 +107,7 @@ impl Sources {
 struct Page<'r> {
     run: &'r RunDescription,
     verdict: RunVerdict,
-    meaning: String,
+    headline: Headline,
     results: Option<&'r Results>,
     problems: &'r [String],
     timeline: Timeline,
@@ -146,7 +147,7 @@ impl<'r> Page<'r> {
         Page {
             run,
             verdict,
-            meaning: explain_verdict(results),
+            headline: Headline::new(run, results),
             results,
             problems: &sources.problems,
             timeline: Timeline::new(sources, &holds, &lines),
@@ -168,36 +169,22 @@ impl<'r> Page<'r> {
     }
 }
 
-fn explain_verdict(results: Option<&Results>) -> String {
-    let Some(results) = results else {
-        return "This run was not judged.".to_owned();
-    };
-    match results.verdict {
-        RunVerdict::Valid => "No promise was broken, and everything that was planned happened.",
-        RunVerdict::Invalid => {
-            let mut checks = results.checks.iter();
-            let failed = checks.find(|check| check.invalidates_run());
-            let found = failed.map_or("", CheckResult::first_finding);
-            return shorten(found, MAX_HEADLINE_CHARS);
-        }
-        RunVerdict::Unknown => {
-            "No broken promise was found, but too little happened to conclude that there is none."
-        }
-    }
-    .to_owned()
-}
-
 fn facts(run: &RunDescription) -> Vec<(&'static str, String)> {
     let time = |unix_ms: u64| {
         let time = UNIX_EPOCH + Duration::from_millis(unix_ms);
         humantime::format_rfc3339_seconds(time).to_string()
     };
     let ended = run.ended_unix_ms.map(time);
+    let mut nodes = run.nodes.clone();
+    for (node, endpoint) in nodes.iter_mut().zip(&run.endpoints) {
+        *node += &format!(" ({endpoint})");
+    }
     let mut facts = vec![
         ("system", run.system_version.clone().unwrap_or_default()),
         ("program", run.binary.clone()),
         ("environment", run.environment.join(" ")),
-        ("nodes", run.nodes.join(", ")),
+        ("nodes", nodes.join(", ")),
+        ("keys", run.keys.join(", ")),
         ("clients", run.clients.to_string()),
         ("targeted rate", format!("{} operations/s", run.rate)),
         ("faults", run.nemeses.join(", ")),
@@ -206,7 +193,7 @@ fn facts(run: &RunDescription) -> Vec<(&'static str, String)> {
         ("started", time(run.started_unix_ms)),
         ("ended", ended.unwrap_or_else(|| "killed".to_owned())),
     ];
-    facts.retain(|(name, fact)| *name != "environment" || !fact.is_empty());
+    facts.retain(|(_, fact)| !fact.is_empty());
     facts
 }
 

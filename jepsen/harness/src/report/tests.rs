@@ -76,7 +76,11 @@ fn page_begins_with_the_verdict() {
         &page,
         &[
             "<span class=\"verdict invalid\">invalid</span>",
-            "class=\"headline\">found &#60;script&#62;",
+            "class=\"headline\">The check “fencing” failed: found &#60;script&#62;",
+            "Next:</b> Read the evidence",
+            "id=\"checks\"",
+            "the promise of fencing",
+            "the promise of nodes",
             "id=\"timeline\"",
             "class=\"fault installed\"",
             "class=\"fault skipped\"",
@@ -86,9 +90,6 @@ fn page_begins_with_the_verdict() {
             "id=\"evidence\"",
             "fencing, at 1.950 s",
             "Leader: n1.",
-            "id=\"checks\"",
-            "the promise of fencing",
-            "the promise of nodes",
             "--seed 4717",
         ],
     );
@@ -100,14 +101,41 @@ fn page_begins_with_the_verdict() {
 #[test]
 fn legend_names_only_what_the_run_has() {
     let folder = run_folder("valid", 20);
-    let legend = ["</i>leads", "</i>lock held", "until the lease expired"];
+    let legend = ["</i>leads", "</i>held, in", "until the lease expired"];
     let with = page(&folder);
     assert!(legend.iter().all(|words| with.contains(words)));
     fs::write(folder.path().join(HISTORY), "").unwrap();
     fs::write(folder.path().join(CLUSTER), "").unwrap();
     let without = page(&folder);
     assert!(!legend.iter().any(|words| without.contains(words)));
-    assert!(without.contains("</i>paused"));
+    assert!(without.contains("</i>skipped"));
+}
+
+#[test]
+fn evidence_shows_that_a_read_returned_nothing() {
+    let folder = run_folder("invalid", 1);
+    let event = |kind| json!({"process": 0, "type": kind, "f": "read", "key": "register/2", "value": null, "time": 1});
+    let history = format!("{}\n{}\n", event("invoke"), event("ok"));
+    fs::write(folder.path().join(HISTORY), history).unwrap();
+    assert!(page(&folder).contains("read register/2 → nil"));
+}
+
+#[test]
+fn headline_of_an_unknown_run_has_the_first_reason() {
+    let folder = run_folder("unknown", 1);
+    let directory = RunDirectory::open(folder.path());
+    let mut results: Results = directory.read(RESULTS).unwrap();
+    results.checks.push(CheckResult {
+        check: "coverage".to_owned(),
+        explanation: "the run was interrupted; the planned fault `kill` did not happen".to_owned(),
+        ..results.checks[1].clone()
+    });
+    directory.write(RESULTS, &results).unwrap();
+    let reason = ">There is no verdict, because the run was interrupted.</p>";
+    assert_order(
+        &page(&folder),
+        &[reason, "let it end by itself", "id=\"checks\""],
+    );
 }
 
 #[test]

@@ -25,6 +25,45 @@ const MAX_POINTS: usize = 6_000;
 /// The maximum number of rows into which a lane is split when its spans overlap.
 const MAX_ROWS: usize = 4;
 
+/// The meaning of each CSS class that has a colour, by kind of lane.
+const LEGEND: [(&str, &[(&str, &str)]); 5] = [
+    (
+        "faults",
+        &[
+            ("installed", "in effect"),
+            ("indeterminate", "perhaps in effect"),
+            ("skipped", "skipped"),
+        ],
+    ),
+    ("leader", &[("leader", "the colour changes with the term")]),
+    (
+        "nodes",
+        &[
+            ("leads", "leads"),
+            ("follows", "serves"),
+            ("silent", "no answer"),
+            ("paused", "paused"),
+            ("down", "down"),
+        ],
+    ),
+    (
+        "requests",
+        &[
+            ("ok", "succeeded"),
+            ("fail", "failed"),
+            ("info", "outcome unknown"),
+        ],
+    ),
+    (
+        "locks",
+        &[
+            ("hold", "held, in the colour of a client"),
+            ("expired", "held until the lease expired"),
+            ("evidence", "named in a finding"),
+        ],
+    ),
+];
+
 #[derive(Default)]
 pub(super) struct Timeline {
     pub(super) height: f64,
@@ -33,7 +72,7 @@ pub(super) struct Timeline {
     pub(super) lanes: Vec<Lane>,
     /// Notes that tell the reader what the timeline leaves out.
     pub(super) notes: Vec<String>,
-    pub(super) has_leaders: bool,
+    has_leaders: bool,
     pub(super) has_holds: bool,
     end_ns: u64,
 }
@@ -100,6 +139,28 @@ impl Timeline {
             timeline.add_locks(history, holds, evidence);
         }
         timeline
+    }
+
+    /// Returns the rows of the legend: a heading, and the CSS class and meaning of each colour that the picture has.
+    pub(super) fn legend(&self) -> Vec<(&'static str, Vec<(&'static str, &'static str)>)> {
+        let spans = self.lanes.iter().flat_map(|lane| &lane.spans);
+        let points = self.lanes.iter().flat_map(|lane| &lane.points);
+        let drawn: HashSet<&str> = spans
+            .flat_map(|span| span.class.split(' '))
+            .chain(
+                points
+                    .filter(|(_, path)| !path.is_empty())
+                    .map(|(class, _)| *class),
+            )
+            .collect();
+        LEGEND
+            .iter()
+            .map(|(heading, colours)| {
+                let used = colours.iter().filter(|(class, _)| drawn.contains(class));
+                (*heading, used.copied().collect::<Vec<_>>())
+            })
+            .filter(|(_, colours)| !colours.is_empty())
+            .collect()
     }
 
     /// Returns the width of a span. Very short spans get a minimum width, so that they are visible.

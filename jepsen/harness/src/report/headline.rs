@@ -1,0 +1,140 @@
+//! The first lines of a report: the reason for the verdict in one sentence, and what to do next.
+
+use super::shorten;
+use crate::run_directory::{
+    CheckResult, INTERRUPTED, OUT_OF_TIME, Results, RunDescription, RunVerdict,
+};
+
+const MAX_REASON_CHARS: usize = 240;
+
+pub(super) struct Headline {
+    pub(super) reason: String,
+    pub(super) next: &'static str,
+}
+
+/// Words in the reason for the verdict *unknown*, and what helps then. The first row that matches counts.
+const NEXT_IF_UNKNOWN: [(&str, &str); 10] = [
+    (
+        "may still be broken",
+        "Heal the cluster yourself now. Then repeat the run.",
+    ),
+    (
+        "--fault `",
+        "Correct the command: commands.log has its output. Then repeat the run.",
+    ),
+    (
+        "adapter's mistake",
+        "Correct the adapter, and repeat the run. This run says nothing about the system.",
+    ),
+    (INTERRUPTED, "Repeat the run, and let it end by itself."),
+    (
+        OUT_OF_TIME,
+        "Repeat the run on a less busy machine, or with a longer --within. If it happens again, look in the nodes' logs for what takes so long.",
+    ),
+    ("too busy", "Repeat the run on a less busy machine."),
+    (
+        "client ",
+        "Find out why the client ended or hung: the terminal shows what it printed. Then repeat the run.",
+    ),
+    (
+        "`by-hand`",
+        "Repeat the run. Type a name when you cause a fault, and an empty line when you have healed it.",
+    ),
+    (
+        "the planned fault",
+        "Repeat the run with a longer --time or fewer faults. If a fault was skipped, the check “coverage” says why.",
+    ),
+    (
+        "fewer than",
+        "See under “Details” why operations failed. If few failed, repeat the run with a longer --time or a higher --rate.",
+    ),
+];
+
+impl Headline {
+    pub(super) fn new(run: &RunDescription, results: Option<&Results>) -> Self {
+        let Some(results) = results else {
+            return Headline {
+                reason: "This run was not judged.".to_owned(),
+                next: "It was killed or has failed. See what it printed, and repeat it.",
+            };
+        };
+        let deciding = results
+            .checks
+            .iter()
+            .filter(|check| check.counts && check.verdict == results.verdict)
+            // The coverage says why a run was cut short, which is why other checks have seen too little.
+            .min_by_key(|check| check.check != "coverage");
+        match (results.verdict, deciding) {
+            (RunVerdict::Invalid, Some(check)) => Headline {
+                reason: sentence(&format!(
+                    "the check “{}” failed: {}",
+                    check.check,
+                    first_clause(check.first_finding())
+                )),
+                next: next_if_invalid(run, check),
+            },
+            (RunVerdict::Unknown, Some(check)) => Headline {
+                reason: sentence(&format!(
+                    "there is no verdict, because {}",
+                    reason_if_unknown(check)
+                )),
+                next: next_if_unknown(check),
+            },
+            _ => Headline {
+                reason: sentence(&results.why),
+                next: if results.faults.is_empty() {
+                    "This run had no faults. Repeat it with faults."
+                } else {
+                    "One run can miss a rare bug. Try other seeds, a longer --time, and what this run left out."
+                },
+            },
+        }
+    }
+}
+
+fn first_clause(text: &str) -> &str {
+    text.split("; ").next().unwrap_or(text)
+}
+
+fn reason_if_unknown(check: &CheckResult) -> String {
+    let why = first_clause(check.summary());
+    match &*check.check {
+        "coverage" | "adapter" => why.to_owned(),
+        name => format!("the check “{name}” could not decide: {why}"),
+    }
+}
+
+fn next_if_invalid(run: &RunDescription, check: &CheckResult) -> &'static str {
+    if check.check == "nodes" {
+        "Read the end of the node's log, under “Details”."
+    } else if run.system == crate::system::PALISADE {
+        "Read the evidence, and keep this folder: a repeated run may not find the violation again."
+    } else {
+        "Read the evidence, and make sure that the adapter's answers in it are true. If they are, the system has broken its promise."
+    }
+}
+
+fn next_if_unknown(check: &CheckResult) -> &'static str {
+    let why = first_clause(check.summary());
+    let known = NEXT_IF_UNKNOWN
+        .iter()
+        .find(|(words, _)| why.contains(words));
+    match known {
+        Some((_, next)) => next,
+        None if check.check == "recovery" || why.contains("serve again") => {
+            "Make sure that all faults are healed, and see under “Details” why operations failed. Then repeat the run."
+        }
+        None => {
+            "Repeat the run. If a search ran out of time or memory, use fewer --clients. Otherwise use a longer --time."
+        }
+    }
+}
+
+fn sentence(text: &str) -> String {
+    let mut letters = text.trim_end_matches('.').chars();
+    let first = letters.next().into_iter().flat_map(char::to_uppercase);
+    shorten(
+        &first.chain(letters).chain(['.']).collect::<String>(),
+        MAX_REASON_CHARS,
+    )
+}
