@@ -99,7 +99,7 @@ pub(crate) struct RunDescription {
     /// The endpoints of a cluster that already ran, in the order of `nodes`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) endpoints: Vec<String>,
-    /// For each workload, the names that its keys have in such a cluster: `set/3f9a01c277be-*`.
+    /// Patterns for the keys of the run in such a cluster: `set/3f9a01c277be-*`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) keys: Vec<String>,
 }

@@ -148,7 +148,12 @@ impl<'r> Nemesis<'r> {
         if self.queue.is_empty() {
             self.queue = shuffle_faults(&self.faults, &mut self.rng);
         }
+        let is_replacing = self.injector.cluster.unfinished_replacement.is_some();
         let is_compatible = |fault: &Fault| {
+            // Another fault may have kept the replacement from finishing, so it continues alone.
+            if is_replacing && *fault == Fault::ReplaceMember {
+                return self.active.is_empty();
+            }
             let mut active = self.active.iter().map(|active| active.fault.class());
             active.all(|class| fault.class().is_compatible_with(class))
         };
@@ -208,9 +213,13 @@ impl<'r> Nemesis<'r> {
             lost_bytes: None,
         };
         self.begun += 1;
+        let was_replacing = self.injector.cluster.unfinished_replacement.is_some();
         self.begin_change(&record);
         let injected = self.injector.inject(fault).await;
         self.end_change();
+        if !was_replacing && self.injector.cluster.unfinished_replacement.is_some() {
+            self.queue.push_front(fault);
+        }
         match injected {
             Ok(injected) => {
                 let nodes = injected.nodes.iter();

@@ -75,7 +75,7 @@ impl Headline {
             },
             (RunVerdict::Unknown, Some(check)) => Headline {
                 reason: sentence(&format!(
-                    "there is no verdict, because {}",
+                    "the verdict is unknown, because {}",
                     reason_if_unknown(check)
                 )),
                 next: next_if_unknown(check),

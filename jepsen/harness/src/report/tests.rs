@@ -131,7 +131,7 @@ fn headline_of_an_unknown_run_has_the_first_reason() {
         ..results.checks[1].clone()
     });
     directory.write(RESULTS, &results).unwrap();
-    let reason = ">There is no verdict, because the run was interrupted.</p>";
+    let reason = ">The verdict is unknown, because the run was interrupted.</p>";
     assert_order(
         &page(&folder),
         &[reason, "let it end by itself", "id=\"checks\""],

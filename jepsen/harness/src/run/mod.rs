@@ -382,9 +382,9 @@ impl Plan {
         };
         let describe = |workload: &Workload| match workload {
             Workload::Transactions => remote.names.describe_lists(),
-            _ => remote.names.key(&format!("{}/*", workload.into_str())),
+            _ => remote.names.describe_keys(workload.into_str()),
         };
-        self.workloads.iter().map(describe).collect()
+        self.workloads.iter().map(describe).dedup().collect()
     }
 
     /// Prepares the nodes, but does not start them.

@@ -97,8 +97,10 @@ async fn disturb(
         why = interrupt.wait() => cut_short.push(why),
         () = watch_clients => {}
     }
-    // Nothing cancels this, not even another Ctrl-C.
-    cut_short.extend(faults.heal().await.err());
+    // Nothing cancels this, not even another Ctrl-C. A cluster that is still broken is the most urgent news.
+    if let Err(why) = faults.heal().await {
+        cut_short.insert(0, why);
+    }
     if !cut_short.is_empty() || !clients.are_all_running() {
         return cut_short;
     }

@@ -22,8 +22,8 @@ fn run_for_at_most(seconds: u64, file: &str, pieces: &[(&str, &str)], arguments:
 #[test]
 fn within_holds_if_nodes_ignore_sigterm() {
     let stubborn = "import signal\nsignal.signal(signal.SIGTERM, signal.SIG_IGN)\nmain(";
-    let arguments = "--within 26s --nemesis restart-rolling";
-    let run = run_for_at_most(26, "kv_server.py", &[("\nmain(", stubborn)], arguments);
+    let arguments = "--within 34s --nemesis restart-rolling";
+    let run = run_for_at_most(34, "kv_server.py", &[("\nmain(", stubborn)], arguments);
     run.must_end(2, "time limit during `restart-rolling`");
     assert_eq!(run.json("results.json")["faults"][0]["indeterminate"], 1);
 }
@@ -32,7 +32,7 @@ fn within_holds_if_nodes_ignore_sigterm() {
 fn within_holds_if_clients_hang() {
     let hangs = "for number, line in enumerate(sys.stdin):\n            import time; time.sleep(300 * (number > 20))";
     let pieces = [("for line in sys.stdin:", hangs)];
-    run_for_at_most(26, "my-adapter", &pieces, "--within 26s --nemesis none").must_end(2, "hangs");
+    run_for_at_most(34, "my-adapter", &pieces, "--within 34s --nemesis none").must_end(2, "hangs");
 }
 
 #[test]

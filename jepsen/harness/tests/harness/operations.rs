@@ -21,7 +21,7 @@ def call(request):
 /// All nodes keep their data in one file, so any node can be removed.
 const SHARED_DATA: &str = r#"def answer(request, leader, log):
     import fcntl
-    with open(pathlib.Path(__file__).with_name("all"), "a+", encoding="utf-8") as log:
+    with open(pathlib.Path(sys.argv[0]).with_name("all"), "a+", encoding="utf-8") as log:
         fcntl.flock(log, fcntl.LOCK_EX)
         log.seek(0)
         data.update(json.loads(line) for line in log)

@@ -201,7 +201,7 @@ fn run_finds_a_broken_palisade_invalid() {
         .replace("/v", " /v")
         .split_whitespace()
     {
-        let is_own_read = path.starts_with("/v1/locks?name=palisade-jepsen%2F");
+        let is_own_read = path.starts_with("/v1/locks?&name=palisade-jepsen%2F");
         assert!(is_own_read || allowed.split(' ').contains(&path), "{path}");
     }
 }

@@ -39,6 +39,14 @@ impl Names {
         }
     }
 
+    /// Returns a pattern that matches the keys of a workload, for people.
+    pub(crate) fn describe_keys(&self, workload: &str) -> String {
+        match self.prefix {
+            Some(_) => self.key("*"),
+            None => self.key(&format!("{workload}/*")),
+        }
+    }
+
     /// Describes the numbers of the lists, for people.
     pub(crate) fn describe_lists(&self) -> String {
         let last = self.first_list + LISTS_OF_RUN - 1;
