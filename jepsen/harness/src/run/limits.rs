@@ -127,7 +127,6 @@ impl Limits {
                     "the run has no verdict after {} s, which is its limit; give it more time, or a lower --rate",
                     total.as_secs()
                 ));
-                #[expect(clippy::exit, reason = "the main thread does not return")]
                 std::process::exit(command::FAILED.into());
             }
         });

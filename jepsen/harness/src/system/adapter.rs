@@ -27,7 +27,7 @@ const LEADER_LIMIT: Duration = Duration::from_millis(500);
 /// How long a node may take to change the members, transfer the leadership or take a snapshot.
 const ADMIN_LIMIT: Duration = Duration::from_secs(5);
 /// The harness waits this much longer for an answer, because a client may have to start first.
-const ANSWER_GRACE: Duration = Duration::from_secs(5);
+const ANSWER_GRACE: Duration = Duration::from_secs(20);
 
 /// What `ADAPTER info` prints.
 #[derive(Debug, Deserialize)]

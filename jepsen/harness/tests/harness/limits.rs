@@ -45,20 +45,31 @@ fn within_holds_if_info_hangs() {
     run.must_end(3, "asking the system what it offers takes too long");
 }
 
+/// Writes a shell script that takes the place of `palisaded`, and returns the option that selects it.
+fn replace_palisaded(folder: &Path, script: &str) -> String {
+    let program = folder.join("palisaded");
+    std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    format!("--binary {}", program.display())
+}
+
+#[test]
+fn within_ends_a_run_that_blocks() {
+    let folder = temporary_folder();
+    let binary = replace_palisaded(folder.path(), "exec sleep 300");
+    let run = Run::within(folder.path(), &format!("--within 25s {binary}"));
+    run.must_end(3, "no verdict after 25 s");
+}
+
 #[test]
 fn time_holds_if_a_new_member_never_serves() {
     let folder = temporary_folder();
-    let program = folder.path().join("palisaded");
     let script = format!(
-        "#!/bin/sh\ncase \"$*\" in *--join*) exec sleep 300;; esac\nexec '{}' \"$@\"\n",
+        "case \"$*\" in *--join*) exec sleep 300;; esac; exec '{}' \"$@\"",
         palisaded().display()
     );
-    std::fs::write(&program, script).unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let arguments = format!(
-        "--nemesis membership --time 2s --seed 1 --binary {}",
-        program.display()
-    );
+    let binary = replace_palisaded(folder.path(), &script);
+    let arguments = format!("--nemesis membership --time 2s --seed 1 {binary}");
     let run = Run::within(folder.path(), &arguments);
     run.must_end(2, "n4 does not serve");
     let faults = std::fs::read_to_string(run.folder.path().join("nemesis.jsonl")).unwrap();

@@ -57,7 +57,13 @@ impl Palisade {
             .await
             .map_err(|error| {
                 let is_final = error.reason.contains("certificate");
-                let advice = if is_final { "; check --ca" } else { "" };
+                let advice = if is_final {
+                    "; check --ca"
+                } else if error.reason.contains("invalid HTTP") {
+                    "; does the endpoint need https://?"
+                } else {
+                    ""
+                };
                 let reason = format!("{}{advice}", error.reason);
                 Refusal { reason, is_final }
             })?;
