@@ -35,6 +35,7 @@ pub(crate) struct Node {
     pub(crate) preload: Preload,
     /// The current fault may make the node exit.
     pub(crate) may_exit: bool,
+    pub(crate) more_arguments: Vec<String>,
 }
 
 /// A new node that replaces a member of an adapter's system.
@@ -105,6 +106,7 @@ impl Cluster {
                 joins: Vec::new(),
                 preload: Preload::default(),
                 may_exit: false,
+                more_arguments: Vec::new(),
             });
         }
         Ok(Cluster {
@@ -164,6 +166,7 @@ impl Cluster {
         let mut command = self
             .system
             .start_command(&node.spec, &node.membership, &node.joins);
+        command.args(&node.more_arguments);
         node.preload.prepare(&mut command);
         bind_to_this_thread(&mut command);
         node.process.start(command.stdin(Stdio::null()))?;

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::Service;
 use super::attempts::{ATTEMPTS_PER_COMMAND, TIME_TO_RETURN};
+use crate::planted_bugs::{ServiceBug, is_planted};
 
 /// A member is silent when the leader has not heard from it for a second. After this further time, the member is lost.
 const LOST_AFTER: Duration = Duration::from_secs(1);
@@ -35,11 +36,15 @@ impl Service {
         let (mut lost_before, mut searched_at) = (BTreeSet::new(), Instant::now());
         loop {
             sleep(CHECK_INTERVAL).await;
-            // Only the leader knows which members are silent.
-            let members = self.node.status().members;
-            silent_since = members
+            // Only the leader knows which members are silent. If it hears no majority, it may be cut off itself. Its
+            // report would reach the next leader later, and would make the waiters at healthy nodes lose their turns.
+            let status = self.node.status();
+            let has_majority = status.progress.leader == Some(status.node)
+                || is_planted(ServiceBug::ReportOfCutOffLeader);
+            silent_since = status
+                .members
                 .iter()
-                .filter(|member| member.heard == Some(false))
+                .filter(|member| has_majority && member.heard == Some(false))
                 .map(|member| {
                     let since = silent_since.get(&member.node).copied();
                     (member.node, since.unwrap_or_else(Instant::now))
@@ -59,10 +64,10 @@ impl Service {
                 let attempts: Vec<Attempt> = table
                     .waiting_attempts()
                     .filter(|(attempt, node)| match node {
-                        Some(node) => is_lost(NodeId(node.0)),
-                        None => {
-                            has_new_loss && !self.waiters.contains(attempt.lease, attempt.request)
+                        Some(node) if !is_planted(ServiceBug::BrokenQueue) => {
+                            is_lost(NodeId(node.0))
                         }
+                        _ => has_new_loss && !self.waiters.contains(attempt.lease, attempt.request),
                     })
                     .map(|(attempt, _)| attempt)
                     .collect();
