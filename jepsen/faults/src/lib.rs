@@ -12,6 +12,7 @@
 )]
 
 mod dialers;
+mod gate;
 mod links;
 mod ports;
 mod preload;

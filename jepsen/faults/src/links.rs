@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum End {
@@ -18,13 +18,19 @@ pub enum Rule {
     Pass,
     /// Nothing passes until the rule changes; connections look alive.
     Blackhole,
-    /// Each piece is delayed by `least`, plus a random part of `jitter`.
+    /// Each piece, and the end of the stream, is delayed by `least`, plus a random part of `jitter`.
     Delay { least: Duration, jitter: Duration },
     /// Existing and new connections are reset.
     Reset,
     /// The end of the node that accepted the connection is closed. The dialler is not told, and its
     /// bytes are discarded. When the rule ends, the connection is reset.
     HalfOpen,
+    /// Each connection is a blackhole until a random moment of its own, between `from` and `from + within`. So
+    /// connections come back in any order, as they do when TCP resends after a partition.
+    OneByOne { from: Instant, within: Duration },
+    /// A piece of more than `max_bytes` stops its connection until the rule changes, as on a link that drops large
+    /// packets.
+    SmallOnly { max_bytes: usize },
 }
 
 /// The rule for each direction `(from, to)`. A direction without a rule lets all bytes pass.

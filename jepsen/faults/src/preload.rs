@@ -14,6 +14,9 @@ const FAKETIME_FOLDERS: [&str; 4] = [
     "/usr/local/lib/faketime",
 ];
 
+/// The folder beside the data directory in which the disk keeps what is durable.
+const KEPT: &str = "kept";
+
 pub fn find_faketime() -> Result<PathBuf, String> {
     let folders = FAKETIME_FOLDERS.iter();
     let mut libraries = folders.map(|folder| Path::new(folder).join("libfaketimeMT.so.1"));
@@ -25,6 +28,7 @@ pub fn find_faketime() -> Result<PathBuf, String> {
 #[derive(Debug, Default)]
 pub struct Preload {
     cut: Option<Cut>,
+    keeps_names: bool,
     /// The path of libfaketime, and the file from which it reads the offset of the wall clock.
     faketime: Option<(PathBuf, PathBuf)>,
     /// How fast the clocks run after the next start, compared with real time. `None` is real time.
@@ -37,7 +41,7 @@ impl Preload {
         let sibling = |name: &str| data.with_file_name(name);
         let mut preload = Preload::default();
         if with_disk {
-            let cut = Cut::begin(data, sibling("kept"));
+            let cut = Cut::begin(data, sibling(KEPT));
             preload.cut = Some(cut.map_err(|error| error.to_string())?);
         }
         if with_faketime {
@@ -51,8 +55,26 @@ impl Preload {
     pub fn keeping_names(self) -> Self {
         Preload {
             cut: self.cut.map(Cut::keeping_names),
+            keeps_names: true,
             ..self
         }
+    }
+
+    /// Counts the present content of the data directory as durable. Call this after the data of a stopped node was
+    /// replaced. Otherwise the next power cut would bring back the data from before.
+    pub fn accept_data(&mut self, data: &Path) -> Result<(), String> {
+        if self.cut.is_some() {
+            let kept = data.with_file_name(KEPT);
+            std::fs::remove_dir_all(&kept)
+                .map_err(|error| format!("{}: {error}", kept.display()))?;
+            let cut = Cut::begin(data, kept).map_err(|error| error.to_string())?;
+            self.cut = Some(if self.keeps_names {
+                cut.keeping_names()
+            } else {
+                cut
+            });
+        }
+        Ok(())
     }
 
     /// Sets the environment of the command that starts the node.
@@ -178,6 +200,20 @@ mod tests {
         ran_at(run(&preload), 0.5);
         preload.clock_rate = None;
         ran_at(run(&preload), 1.0);
+    }
+
+    #[test]
+    fn accept_data_makes_replaced_data_durable() {
+        let folder = tempfile::tempdir().unwrap();
+        let data = folder.path().join("data");
+        let mut preload = Preload::new(&data, true, false).unwrap();
+        std::fs::write(data.join("restored"), "x").unwrap();
+        preload.accept_data(&data).unwrap();
+        let mut node = Command::new("true");
+        preload.prepare(&mut node);
+        assert!(node.status().unwrap().success());
+        preload.disk().unwrap().apply().unwrap();
+        assert!(data.join("restored").exists());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -21,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::dialers::{Dialers, find_direct_connection};
+use crate::gate::Gate;
 use crate::links::{End, Layout, NodeAddresses, Rule, Rules};
 use crate::ports::Ports;
 
@@ -32,6 +34,8 @@ struct State {
     listening: HashSet<usize>,
     /// The process id of each node. The id stays here while the process is ending.
     pids: BTreeMap<usize, u32>,
+    /// How many pieces were too large for [`Rule::SmallOnly`].
+    large_pieces: Arc<AtomicU64>,
 }
 
 impl State {
@@ -125,6 +129,11 @@ impl Proxies {
     pub fn set(&self, rules: &Rules) {
         let replace = |state: &mut State| state.rules.clone_from(rules);
         self.state.send_modify(replace);
+    }
+
+    /// How many pieces [`Rule::SmallOnly`] has stopped so far.
+    pub fn large_pieces(&self) -> u64 {
+        self.state.borrow().large_pieces.load(Ordering::Relaxed)
     }
 
     /// Finds two nodes where the first is connected to the second without a proxy. No rule can affect that connection.
@@ -319,13 +328,13 @@ impl Pump {
         let (late, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(64);
         let (from, to) = (self.from, self.to);
         let mut state = self.state.clone();
+        let mut gate = Gate::new(self.rng.random(), state.borrow().large_pieces.clone());
         let reading = async move {
             let mut last = Instant::now();
             loop {
                 let mut piece = vec![0; PIECE];
-                let Ok(length @ 1..) = input.read(&mut piece).await else {
-                    return;
-                };
+                // An empty piece is the end of the stream, which an error also causes.
+                let length = input.read(&mut piece).await.unwrap_or(0);
                 piece.truncate(length);
                 let delay = match self.state.borrow().rule(from, to) {
                     Rule::Delay { least, jitter } => {
@@ -335,7 +344,7 @@ impl Pump {
                 };
                 // No piece overtakes an earlier one.
                 last = last.max(Instant::now() + delay);
-                if late.send((last, piece)).await.is_err() {
+                if late.send((last, piece)).await.is_err() || length == 0 {
                     return;
                 }
             }
@@ -345,17 +354,11 @@ impl Pump {
                 if at > Instant::now() {
                     tokio::time::sleep_until(at).await;
                 }
-                let passes = |state: &State| {
-                    !matches!(state.rule(from, to), Rule::Blackhole | Rule::HalfOpen)
-                };
-                if state.wait_for(passes).await.is_err() || output.write_all(&piece).await.is_err()
-                {
+                let passed = gate.pass(piece.len(), &mut state, |state| state.rule(from, to));
+                if passed.await.is_err() || output.write_all(&piece).await.is_err() {
                     return;
                 }
             }
-            // All bytes are delivered. Now pass on the end of the stream, but not during a blackhole.
-            let passes = |state: &State| state.rule(from, to) != Rule::Blackhole;
-            let _ = state.wait_for(passes).await;
             let _ = output.shutdown().await;
         };
         tokio::join!(reading, writing);
@@ -434,6 +437,54 @@ mod tests {
             network.set(&Rules::new());
             expect_word(&mut stream, b"two ").await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn one_by_one_delivers_connections_in_any_order() {
+        let (network, listen) = echo().await;
+        let mut streams = Vec::new();
+        for _ in 0..12 {
+            let mut stream = dial(listen).await;
+            send_word(&mut stream, b"one ").await.unwrap();
+            streams.push(stream);
+        }
+        let (from, within) = (std::time::Instant::now(), Duration::from_secs(1));
+        network.set(&Rules::from([(TO_CLIENT, Rule::OneByOne { from, within })]));
+        let mut echoes = JoinSet::new();
+        for (number, mut stream) in streams.into_iter().enumerate() {
+            echoes.spawn(async move {
+                send_word(&mut stream, b"two ").await.unwrap();
+                (number, from.elapsed())
+            });
+        }
+        let echoes = echoes.join_all().await;
+        assert!(!echoes.is_sorted_by_key(|(number, _)| number), "{echoes:?}");
+        assert!(echoes[11].1 > within / 3, "{echoes:?}");
+    }
+
+    #[tokio::test]
+    async fn small_only_stops_a_connection_at_a_large_piece() {
+        let (network, listen) = echo().await;
+        network.set(&Rules::from([(TO_NODE, Rule::SmallOnly { max_bytes: 4 })]));
+        let (mut large, mut small) = (dial(listen).await, dial(listen).await);
+        large.write_all(b"one two ").await.unwrap();
+        hears_nothing(&mut large).await;
+        send_word(&mut small, b"one ").await.unwrap();
+        assert_eq!(network.large_pieces(), 1);
+        network.set(&Rules::new());
+        expect_word(&mut large, b"one ").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn delay_applies_to_the_end_of_a_stream() {
+        let (network, listen) = echo().await;
+        let mut stream = dial(listen).await;
+        let (least, jitter) = (Duration::from_millis(300), Duration::ZERO);
+        network.set(&Rules::from([(TO_NODE, Rule::Delay { least, jitter })]));
+        let began = Instant::now();
+        stream.shutdown().await.unwrap();
+        assert_eq!(in_time(stream.read(&mut [0])).await.unwrap(), 0);
+        assert!(began.elapsed() >= least);
     }
 
     #[tokio::test]

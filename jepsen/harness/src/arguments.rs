@@ -87,7 +87,7 @@ pub(crate) struct RunArguments {
     #[arg(long, value_name = "S")]
     pub(crate) seed: Option<u64>,
 
-    /// The number of clients [default: 10; 27 for `mixed`]
+    /// The number of clients [default: 10; 36 for `mixed`]
     #[arg(long, value_name = "N", value_parser = parse_number_up_to(100))]
     pub(crate) clients: Option<usize>,
 

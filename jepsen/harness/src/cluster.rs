@@ -28,7 +28,7 @@ const TERMINATE_LIMIT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Node {
     pub(crate) spec: NodeSpec,
-    membership: Membership,
+    pub(crate) membership: Membership,
     pub(crate) process: Process,
     pub(crate) preload: Preload,
     /// The current fault may make the node exit.
@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) members: Vec<usize>,
     pub(crate) network: Proxies,
-    system: Arc<System>,
+    pub(crate) system: Arc<System>,
     /// For each client, the addresses that it dials to reach the nodes.
     pub(crate) client_addresses: Vec<Vec<SocketAddr>>,
     states: Arc<Mutex<Vec<ProcessState>>>,

@@ -42,6 +42,8 @@ pub(crate) struct Invocation {
     pub(crate) request_id: Option<String>,
     /// The secret of the lease, which is not recorded.
     pub(crate) secret: Option<String>,
+    /// Further fields of the request to Palisade's client process, which are not recorded.
+    pub(crate) options: Vec<(&'static str, String)>,
 }
 
 impl Invocation {
@@ -52,6 +54,7 @@ impl Invocation {
             value,
             request_id: None,
             secret: None,
+            options: Vec::new(),
         }
     }
 }
@@ -63,6 +66,16 @@ pub(crate) struct Completion {
     pub(crate) value: Value,
     pub(crate) error: Option<Value>,
     pub(crate) position: Option<Position>,
+    pub(crate) chosen_ids: Option<ChosenIds>,
+}
+
+/// The ids that a node has chosen for an acquire without ids, and has told its client.
+#[derive(Clone, Debug, serde::Deserialize)]
+pub(crate) struct ChosenIds {
+    /// The secret of the lease, which is not recorded.
+    pub(crate) lease: String,
+    pub(crate) lease_id: String,
+    pub(crate) request_id: String,
 }
 
 impl Completion {
@@ -72,6 +85,7 @@ impl Completion {
             value,
             error: None,
             position: None,
+            chosen_ids: None,
         }
     }
 
@@ -81,6 +95,7 @@ impl Completion {
             value: Value::Nil,
             error: Some(error),
             position: None,
+            chosen_ids: None,
         }
     }
 
@@ -95,6 +110,15 @@ impl Completion {
 pub(crate) fn map<'a>(fields: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
     let fields = fields.into_iter();
     Value::map(fields.map(|(name, value)| (Value::text(name), value)))
+}
+
+/// Returns a map with the fields of `value`, if it has any, and with a field that `value` does not have.
+pub(crate) fn with_field(value: &Value, name: &str, field: Value) -> Value {
+    let fields = match value {
+        Value::Map(fields) => fields.to_vec(),
+        _ => Vec::new(),
+    };
+    Value::map(fields.into_iter().chain([(Value::text(name), field)]))
 }
 
 pub(crate) fn number(number: u64) -> Value {
@@ -163,6 +187,10 @@ impl Recorder {
         event.key = invocation.key.as_deref().map(Value::text);
         event.error = completion.error;
         event.position = completion.position;
+        if let Some(ids) = completion.chosen_ids {
+            event.value = with_field(&event.value, "lease", Value::text(&ids.lease_id));
+            event.request = Some(ids.request_id.into());
+        }
         self.push(event);
     }
 

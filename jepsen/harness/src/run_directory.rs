@@ -159,6 +159,9 @@ pub(crate) struct Results {
     pub(crate) checks: Vec<CheckResult>,
     pub(crate) operations: Vec<OperationCount>,
     pub(crate) faults: Vec<FaultCount>,
+    /// How often the run reached each rare state. Empty for systems other than Palisade.
+    #[serde(default)]
+    pub(crate) states: std::collections::BTreeMap<String, u64>,
     pub(crate) judged_ms: u64,
 }
 

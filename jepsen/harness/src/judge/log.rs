@@ -121,10 +121,28 @@ fn is_explained(
             let lock = lock.and_then(|lock| LockName::new(lock).ok());
             lock.is_some_and(|lock| holders == Some(&holders_as_value(after, &lock)))
         }
+        (None, verdict) if &*operation.function == "fence" => {
+            let verdict = verdict.and_then(Value::as_str);
+            verdict.is_some() && verdict == fence_verdict(operation, after)
+        }
         // The remaining operations are updates of a lock's value.
         (None, Some(_)) => matches!(outcome.response, Response::Updated { .. }),
         (None, None) => matches!(outcome.response, Response::Refused(_)),
     }
+}
+
+/// Returns what a check of a fencing token must answer in this state.
+fn fence_verdict(check: &Operation, state: &Specification) -> Option<&'static str> {
+    let lock = LockName::new(check.key.as_ref()?.as_str()?).ok()?;
+    let token = check.input.field("token")?.as_count()?;
+    let holders = state.live_holders(&lock);
+    Some(if holders.iter().any(|hold| hold.token.0 == token) {
+        "current"
+    } else if token > state.last_token.0 {
+        "unknown"
+    } else {
+        "superseded"
+    })
 }
 
 /// Returns the holders of a lock in the form in which a read returns them.
@@ -147,9 +165,12 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
         Holder::Lease(lease) => lease.as_str(),
         _ => None,
     };
-    let is_lease = |lease: &LeaseId| holder == Some(&*lease.to_string());
-    let is_request = |request: &RequestId| operation.request.as_deref() == Some(request.as_str());
     let succeeded = matches!(operation.answer, LockAnswer::Ok { .. });
+    // The refusal of an acquire without ids does not tell which ids the node has chosen.
+    let is_any = holder.is_none() && !succeeded;
+    let is_lease = |lease: &LeaseId| is_any || holder == Some(&*lease.to_string());
+    let is_request =
+        |request: &RequestId| is_any || operation.request.as_deref() == Some(request.as_str());
     let found = |held| {
         let was_held = Some(held);
         operation.answer == LockAnswer::Ok { was_held }
@@ -219,7 +240,10 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
     }
 }
 
-fn position_of_known_answer(history: &History, operation: &Operation) -> Option<Position> {
+pub(super) fn position_of_known_answer(
+    history: &History,
+    operation: &Operation,
+) -> Option<Position> {
     match operation.outcome {
         OperationOutcome::Info => None,
         _ => history.position(operation),
@@ -352,7 +376,7 @@ mod tests {
         }
         let mut events = Vec::new();
         for (function, answer, position) in operations {
-            let input = map([("lease", Value::text(LEASE))]);
+            let input = map([("lease", Value::text(LEASE)), ("token", number(5))]);
             for (kind, value) in [(EventKind::Invoke, &input), (EventKind::Ok, answer)] {
                 let mut event = Event::new(Process::Client(1), kind, function, value.clone());
                 event.key = Some(Value::text("a"));
@@ -377,10 +401,14 @@ mod tests {
 
     #[test]
     fn judge_log_accepts_explained_answers() {
-        let answers = [("acquire", granted(5), "2.0"), ("read", holders(5), "2.1")];
+        let answers = [
+            ("acquire", granted(5), "2.0"),
+            ("read", holders(5), "2.1"),
+            ("fence", Value::text("current"), "2.1"),
+        ];
         let reports = judge(&[&record(&["a"]), &record(&["a"])], &answers);
         let passed = reports.map(|report| (report.conclusion, report.examined));
-        assert_eq!(passed, [(Conclusion::Pass, 4), (Conclusion::Pass, 2)]);
+        assert_eq!(passed, [(Conclusion::Pass, 4), (Conclusion::Pass, 3)]);
     }
 
     #[test]
@@ -388,6 +416,10 @@ mod tests {
         for (answers, words) in [
             (vec![("acquire", granted(6), "2.0")], "something else at 2"),
             (vec![("read", holders(5), "1.0")], "something else at 1"),
+            (
+                vec![("fence", Value::text("superseded"), "2.1")],
+                "something else at 2",
+            ),
             (
                 vec![("acquire", granted(5), "9.0")],
                 "9.0 is not in the log",

@@ -1,10 +1,16 @@
 //! Judges a run: decides which checks apply, and combines their conclusions. The checks themselves are in the crate
 //! `jepsen-checker` and, for Palisade's log, in [`log`]. A run is valid only if it also did what was planned.
 
+mod chosen_ids;
 mod data;
+mod fence;
 mod locks;
 mod log;
+mod queue_order;
+mod rare_states;
 mod search;
+#[cfg(test)]
+mod test_histories;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -84,7 +90,7 @@ pub(crate) struct Judged {
 
 pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     let started = Instant::now();
-    let (history, recorded) = (run.history, run.recorded);
+    let (history, recorded) = (&chosen_ids::fill_in(run.history)?, run.recorded);
     let faults = &recorded.faults;
     let mut checks = Vec::new();
     let mut violation = None;
@@ -133,6 +139,11 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         }
     }
     checks.push(check_coverage(run, cut_short));
+    let mut states = BTreeMap::new();
+    if let Some(applied) = run.applied {
+        states = rare_states::count(history, applied, run.samples, faults)?;
+        checks.push(rare_states::describe(&states));
+    }
     // Ignore checks that prove nothing: those based on time after a clock drift, and all after an adapter's mistake.
     if faults.iter().any(|fault| {
         fault.fault == Fault::ClockDrift.into_str() && fault.outcome != FaultOutcome::Skipped
@@ -155,6 +166,7 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
         checks,
         operations: count_operations(history),
         faults: count_faults(faults),
+        states,
         judged_ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
     };
     Ok(Judged {
@@ -176,8 +188,18 @@ fn judge_locks(
     let runs = |workload| run.workloads.contains(&workload);
     let mut reports = Vec::new();
     let (mut judged, mut violation) = (None, None);
-    if let Some(applied) = run.applied {
+    let faults = &run.recorded.faults;
+    let is_restored = faults.iter().any(|fault| {
+        fault.fault == Fault::Restore.into_str() && fault.outcome != FaultOutcome::Skipped
+    });
+    if is_restored {
+        // A restore begins a new log, and forgets leases and requests. So only what clients were told can be judged.
+        reports.push(fencing(&record, TokenScope::Cluster));
+    } else if let Some(applied) = run.applied {
         reports.extend(log::judge_log(history, applied)?);
+        let order = queue_order::check(history, faults, run.samples)?;
+        // Most workloads hardly wait, and most faults excuse the order.
+        reports.extend(Some(order).filter(|order| order.examined > 0));
         reports.push(log::check_terms(applied, run.samples));
         if runs(Workload::Events) {
             reports.push(log::check_events(applied, &run.recorded.streams));
@@ -197,7 +219,12 @@ fn judge_locks(
             reports.push(fencing(&record, TokenScope::Lock));
         }
     }
-    reports.extend([early_expiry(&record), holder_overlap(&record)]);
+    // After a restore, a lease can be made anew. `early_expiry` would take that for a renewal of its old locks.
+    reports.extend((!is_restored).then(|| early_expiry(&record)));
+    reports.push(holder_overlap(&record));
+    if runs(Workload::FenceChecks) {
+        reports.push(fence::check(&record));
+    }
     if has(Feature::Tokens) && (runs(Workload::FencedCounter) || runs(Workload::SeveralLocks)) {
         reports.push(guarded_resource(history)?);
     }

@@ -147,7 +147,11 @@ impl Injector<'_> {
 
     /// Says how many syncs were slow or failed since their count was `before`. Fails if there were none.
     pub(super) fn describe_disturbed_syncs(&self, nodes: &[usize], before: u64) -> Result<String> {
-        match self.sum(nodes, Cut::disturbed_syncs)? - before {
+        // A rollback gives a node a new disk, whose count begins at 0.
+        match self
+            .sum(nodes, Cut::disturbed_syncs)?
+            .saturating_sub(before)
+        {
             0 => Err("no sync was slow or failed meanwhile".to_owned()),
             count => Ok(format!("{count} syncs were slow or failed")),
         }
@@ -163,6 +167,13 @@ impl Injector<'_> {
         }
         let target = format!("{}, by {pause:?}", self.cluster.names(&nodes));
         Ok(Injected::new(target, nodes, Heal::SlowSyncs(before)))
+    }
+
+    pub(super) async fn hang_syncs(&mut self) -> Result<Injected> {
+        let node = self.leader_or_any(0.5).await?;
+        let before = self.sum(&[node], Cut::disturbed_syncs)?;
+        self.disk(node)?.set_fsync(Fsync::Hang);
+        Ok(self.injected(vec![node], Heal::SlowSyncs(before)))
     }
 
     pub(super) async fn fail_syncs(&mut self) -> Result<Injected> {

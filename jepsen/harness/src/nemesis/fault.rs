@@ -22,6 +22,9 @@ pub(super) enum Class {
     Clients,
     /// What an operator does, and other faults that leave the nodes running.
     Operations,
+    NetworkAndProcesses,
+    /// Replaces the whole cluster.
+    Everything,
 }
 
 impl Class {
@@ -29,7 +32,9 @@ impl Class {
     /// must be able to work. Otherwise the pause tests nothing.
     pub(super) fn is_compatible_with(self, other: Class) -> bool {
         match (self, other) {
-            (Class::Clients, other) | (other, Class::Clients) => other == Class::Operations,
+            (Class::Everything, _) | (_, Class::Everything) => false,
+            (Class::Clients | Class::NetworkAndProcesses, other)
+            | (other, Class::Clients | Class::NetworkAndProcesses) => other == Class::Operations,
             _ => self != other,
         }
     }
@@ -82,6 +87,9 @@ faults! {
     LinksReset "links" Network 300..2000 [] "resets connections to some nodes, and new ones too";
     LinksHalfOpen "links" Network 1500..5000 [] "some nodes lose connections without their peers and clients noticing";
     LinksClients "links" Network 1500..4000 [] "clients reach only some of the nodes";
+    LateReplies "late" Network 700..1000 [Peers] "cuts off a node, mostly the leader, while replies are on their way; connections come back one by one";
+    LateRequests "late" Network 1000..3000 [] "requests to some nodes arrive up to 6 s late, long after their clients gave up";
+    LateStop "late" NetworkAndProcesses 500..2500 [Peers] "SIGTERM to a node whose messages to the others take up to 2.5 s, then a restart";
     KillOne "kill" Processes 300..4000 [] "SIGKILL to one node";
     KillLeader "kill" Processes 300..4000 [Leader] "SIGKILL to the leader";
     KillMinority "kill" Processes 300..4000 [Peers] "SIGKILL to a minority of the nodes";
@@ -92,6 +100,8 @@ faults! {
     PauseClients "clients" Clients 3000..5500 [] "SIGSTOP to some clients, for longer than their leases live";
     RestartOne "restart" Processes 0..1000 [] "SIGTERM to one node, then a restart";
     RestartRolling "restart" Processes 0..0 [Peers] "restarts all nodes, one after the other";
+    TokensRemoved "tokens" Operations 300..2000 [AccessTokens] "removes the access tokens of some clients, and gives them new ones later";
+    TokensReplaced "tokens" Operations 0..0 [AccessTokens] "replaces the access tokens of some clients, without an overlap";
     Transfer "transfer" Operations 0..0 [Transfer] "transfers the leadership";
     ReplaceMember "membership" Processes 0..0 [Membership] "adds a new node and removes a member";
     SnapshotStorm "snapshot" Operations 1000..4000 [Snapshots] "takes snapshots on all nodes, again and again";
@@ -104,9 +114,21 @@ faults! {
     FsyncFails "disk" Processes 1000..3000 [Durable] "syncs fail on one node, which then loses power";
     DiskFull "disk" Processes 1000..4000 [Durable] "the disks of some nodes are full";
     BitFlip "disk" Processes 0..3000 [Durable] "flips a bit of a node's data while it is down, and restores it later";
+    FsyncHangs "stall" Processes 1500..5000 [Durable] "syncs do not return on one node, often the leader";
+    SmallMessages "stall" Network 1500..5000 [Peers] "the links of one node, often the leader, pass only small messages";
+    Restore "restore" Everything 6000..9000 [Backups] "makes a backup, destroys all nodes, and restores the backup: later writes are lost (not in `all`)";
+    DiskRollback "rollback" Processes 1000..4000 [Durable] "one node restarts from an older copy of its data, which Raft does not survive (not in `all`)";
 }
 
 impl Fault {
+    /// `all` leaves out the faults under which a correct system may break some of its usual promises.
+    fn is_in_all(self) -> bool {
+        !matches!(
+            self,
+            Fault::ClockDrift | Fault::Restore | Fault::DiskRollback
+        )
+    }
+
     pub(crate) fn library(self) -> Option<Library> {
         match self {
             Fault::ClockJump | Fault::ClockRate | Fault::ClockDrift => Some(Library::Faketime),
@@ -114,6 +136,7 @@ impl Fault {
             | Fault::PowerCutAll
             | Fault::FsyncSlow
             | Fault::FsyncFails
+            | Fault::FsyncHangs
             | Fault::DiskFull => Some(Library::Disk),
             _ => None,
         }
@@ -136,7 +159,7 @@ pub(crate) fn select(names: &[String]) -> Result<Vec<Fault>, String> {
     let mut selected: Vec<Fault> = Vec::new();
     for name in names {
         let is_chosen = |fault: &&Fault| match &**name {
-            "all" => **fault != Fault::ClockDrift,
+            "all" => fault.is_in_all(),
             name => fault.into_str() == name || fault.group() == name,
         };
         let before = selected.len();
@@ -168,11 +191,29 @@ mod tests {
         assert_eq!(two, [Fault::KillAll, Fault::Transfer]);
         assert_eq!(chosen(&["kill", "kill-one"]).unwrap().len(), 4);
         let all = chosen(&["all"]).unwrap();
-        assert_eq!(all.len(), Fault::ALL.len() - 1);
-        assert!(!all.contains(&Fault::ClockDrift));
+        assert_eq!(all.len(), Fault::ALL.len() - 3);
+        for fault in [Fault::ClockDrift, Fault::Restore, Fault::DiskRollback] {
+            assert!(!all.contains(&fault));
+        }
         assert_eq!(chosen(&["clock-drift"]).unwrap(), [Fault::ClockDrift]);
         assert_eq!(chosen(&["none"]).unwrap(), []);
         assert!(chosen(&["kil"]).unwrap_err().contains("partition"));
+    }
+
+    /// Adapters name groups as a promise, so a group that was released must not grow.
+    #[test]
+    fn select_keeps_the_groups_that_adapters_name() {
+        let sizes = [
+            "partition",
+            "links",
+            "kill",
+            "pause",
+            "restart",
+            "power",
+            "disk",
+        ]
+        .map(|group| chosen(&[group]).unwrap().len());
+        assert_eq!(sizes, [6, 4, 4, 3, 2, 2, 4]);
     }
 
     #[test]

@@ -1,10 +1,12 @@
-//! Injects a fault into the cluster, and heals it. `network`, `processes`, `clocks` and `disks` implement the faults.
+//! Injects a fault into the cluster, and heals it. The other modules of the nemesis implement the faults.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use faults::{ProcessState, Rules};
 use power_cut::Fsync;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
@@ -45,6 +47,13 @@ pub(super) enum Heal {
     /// The fault is already over.
     Nothing,
     Network,
+    /// Heal the network. The number is the count of large pieces before the fault.
+    SmallMessages(u64),
+    NetworkAndStart,
+    /// Give new access tokens to the clients that have none.
+    AccessTokens,
+    /// Restart the node from this copy of its data. The fault takes effect only now.
+    Rollback(PathBuf),
     Start,
     Resume,
     /// The clients with these numbers.
@@ -89,6 +98,14 @@ impl Injector<'_> {
             | Fault::LinksReset
             | Fault::LinksHalfOpen
             | Fault::LinksClients => self.break_links(fault),
+            Fault::LateReplies => self.hold_replies().await,
+            Fault::LateRequests => self.delay_requests(),
+            Fault::LateStop => self.stop_behind_slow_link().await,
+            Fault::SmallMessages => self.drop_large_messages().await,
+            Fault::TokensRemoved | Fault::TokensReplaced => self.change_access_tokens(fault).await,
+            Fault::FsyncHangs => self.hang_syncs().await,
+            Fault::Restore => self.restore().await,
+            Fault::DiskRollback => self.copy_disk().await,
             Fault::KillOne | Fault::KillLeader | Fault::KillMinority | Fault::KillAll => {
                 self.kill(fault).await
             }
@@ -118,13 +135,25 @@ impl Injector<'_> {
     pub(super) async fn heal(&mut self, nodes: &[usize], heal: Heal) -> Result<Option<String>> {
         if matches!(
             heal,
-            Heal::Start | Heal::FullDisks(_) | Heal::FailedSyncs(_) | Heal::BitFlip(_)
+            Heal::Start
+                | Heal::FullDisks(_)
+                | Heal::FailedSyncs(_)
+                | Heal::BitFlip(_)
+                | Heal::NetworkAndStart
+                | Heal::Rollback(_)
         ) {
             self.shared.begin_outage();
         }
         match heal {
             Heal::Nothing => {}
             Heal::Network => self.cluster.network.set(&Rules::new()),
+            Heal::SmallMessages(before) => return self.pass_large_messages(before).map(Some),
+            Heal::NetworkAndStart => {
+                self.cluster.network.set(&Rules::new());
+                self.cluster.start(nodes[0])?;
+            }
+            Heal::AccessTokens => self.issue_access_tokens().await?,
+            Heal::Rollback(copy) => self.roll_back(nodes[0], &copy)?,
             Heal::Start => nodes.iter().try_for_each(|it| self.cluster.start(*it))?,
             Heal::Resume => nodes.iter().try_for_each(|it| self.cluster.resume(*it))?,
             Heal::ResumeClients(clients) => self.resume_clients(&clients)?,
@@ -153,6 +182,7 @@ impl Injector<'_> {
 
     /// Heals everything that can be broken, and waits until all members serve.
     pub(super) async fn heal_all(&mut self, limit: Duration) -> Result<()> {
+        self.shared.end_faults();
         let clients: Vec<usize> = (0..self.shared.processes.len()).collect();
         self.resume_clients(&clients)?;
         self.cluster.network.set(&Rules::new());
@@ -169,7 +199,7 @@ impl Injector<'_> {
             let left = deadline.saturating_duration_since(Instant::now());
             self.cluster.wait_until_ready(node, left).await?;
         }
-        Ok(())
+        self.issue_access_tokens_until(deadline).await
     }
 
     /// Returns the members in random order. Fails if there are fewer than `least`.
@@ -186,6 +216,16 @@ impl Injector<'_> {
     pub(super) async fn leader(&self) -> Result<usize> {
         let leader = self.cluster.leader().await;
         leader.ok_or_else(|| "no node says that it leads".to_owned())
+    }
+
+    /// Returns the leader with this probability, if there is one. Otherwise returns any running member.
+    pub(super) async fn leader_or_any(&mut self, probability: f64) -> Result<usize> {
+        let any = self.running_members()?[0];
+        if self.rng.random_bool(probability) {
+            Ok(self.cluster.leader().await.unwrap_or(any))
+        } else {
+            Ok(any)
+        }
     }
 
     /// The largest number of nodes that can fail and still leave a majority, but at least 1.

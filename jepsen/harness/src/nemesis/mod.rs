@@ -1,12 +1,15 @@
 //! The nemesis: injects faults while clients use the cluster. The seed determines which faults run, where, when and
 //! for how long. Every fault is recorded with its outcome, and everything is healed in the end.
 
+mod access_tokens;
 mod bit_flip;
 mod clocks;
 mod disks;
 mod fault;
 mod injector;
+mod late;
 mod network;
+mod old_data;
 mod processes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -22,6 +22,45 @@ fn cut_both_ways(rules: &mut Rules, one: &[usize], other: &[usize]) {
 }
 
 impl Injector<'_> {
+    /// The links from a node to all other members, and those back to it.
+    pub(super) fn links_of(&self, node: usize) -> [Vec<(End, End)>; 2] {
+        let (outward, inward) = self
+            .cluster
+            .members
+            .iter()
+            .filter(|other| **other != node)
+            .map(|other| (End::Node(node), End::Node(*other)))
+            .map(|(node, other)| ((node, other), (other, node)))
+            .unzip();
+        [outward, inward]
+    }
+
+    /// Gives these links one rule, and lets all other links pass.
+    pub(super) fn set_links(&self, links: &[(End, End)], rule: Rule) {
+        let rules: Rules = links.iter().map(|link| (*link, rule)).collect();
+        self.cluster.network.set(&rules);
+    }
+
+    pub(super) async fn drop_large_messages(&mut self) -> Result<Injected> {
+        self.members(2)?;
+        let node = self.leader_or_any(0.5).await?;
+        // Far below a real packet, because the workloads write only small values. Heartbeats still pass.
+        let max_bytes = self.rng.random_range(100..300);
+        let heal = Heal::SmallMessages(self.cluster.network.large_pieces());
+        self.set_links(&self.links_of(node).concat(), Rule::SmallOnly { max_bytes });
+        let target = format!("{}, up to {max_bytes} bytes", self.cluster.name(node));
+        Ok(Injected::new(target, vec![node], heal))
+    }
+
+    /// Says how many connections were stopped since their count was `before`. Fails if there were none.
+    pub(super) fn pass_large_messages(&self, before: u64) -> Result<String> {
+        self.cluster.network.set(&Rules::new());
+        match self.cluster.network.large_pieces() - before {
+            0 => Err("no message was too large meanwhile".to_owned()),
+            count => Ok(format!("{count} connections stopped at a large message")),
+        }
+    }
+
     pub(super) async fn partition(&mut self, fault: Fault) -> Result<Injected> {
         let members = self.members(2)?;
         let isolated = match fault {

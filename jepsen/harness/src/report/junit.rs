@@ -110,6 +110,7 @@ mod tests {
             findings: Vec::new(),
         };
         let results = Results {
+            states: Default::default(),
             verdict: RunVerdict::Invalid,
             why: String::new(),
             checks: vec![

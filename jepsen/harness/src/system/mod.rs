@@ -74,6 +74,9 @@ features! {
     /// A lock can show a value, which its holder can change.
     Update "values that can be changed";
     Events "event streams";
+    Fence "checks of fencing tokens";
+    AccessTokens "access tokens";
+    Backups "backups";
     Transfer "leadership transfer";
     Membership "membership changes";
     Snapshots "snapshots on request";

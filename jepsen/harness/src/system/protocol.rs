@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use sha2::{Digest, Sha256};
 
-use crate::history::{Completion, Invocation, map, number};
+use crate::history::{ChosenIds, Completion, Invocation, map, number};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LockRequest {
@@ -77,6 +77,13 @@ impl Lease {
         Lease {
             secret: hex(&secret),
             id: hex(Sha256::digest(secret).get(..16).unwrap_or_default()),
+        }
+    }
+
+    pub(crate) fn chosen_by_node(ids: &ChosenIds) -> Self {
+        Lease {
+            secret: ids.lease.clone(),
+            id: ids.lease_id.clone(),
         }
     }
 
@@ -153,7 +160,7 @@ impl Lease {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).join("")
 }
 
@@ -175,6 +182,8 @@ pub(crate) fn request_line<'a>(
     ];
     let more = more.into_iter();
     let more = more.map(|(name, text)| (name, Value::text(text)));
+    let options = request.options.iter();
+    let more = more.chain(options.map(|(name, text)| (*name, Value::text(text))));
     let mut line = Vec::new();
     // Writing to memory cannot fail.
     let _ = write_json_value(&mut line, &map(fields.into_iter().chain(more)));
@@ -225,6 +234,10 @@ pub(crate) fn read_answer(
     };
     let position = answer.field("position").and_then(Value::as_str);
     completion.position = position.and_then(|position| position.parse().ok());
+    if function == "acquire" && request.secret.is_none() {
+        let as_written: Json = serde_json::from_str(line).unwrap_or_default();
+        completion.chosen_ids = ChosenIds::deserialize(&as_written["ids"]).ok();
+    }
     Ok((completion, doubt))
 }
 

@@ -113,8 +113,19 @@ impl Client {
         self.shared.set_using_resource(self.number, uses);
     }
 
+    /// Adds the access token that this client has now, if the cluster needs one.
+    fn with_access_token(&self, request: &Invocation) -> Invocation {
+        let mut request = request.clone();
+        let secret = self.shared.access_tokens.secret_of_client(self.number);
+        request
+            .options
+            .extend(secret.map(|secret| ("access_token", secret)));
+        request
+    }
+
     /// Makes one attempt, and records it.
     pub(super) async fn send(&mut self, request: &Invocation) -> Completion {
+        let request = &self.with_access_token(request);
         let recorder = self.shared.recorder.clone();
         recorder.invoke(self.process, Some(&self.node_name()), request);
         let answer = self.connection.call(self.node, request, self.timeout).await;
@@ -220,6 +231,7 @@ impl Client {
     pub(super) async fn watch(&mut self, cursor: Option<&str>, duration: Duration) -> Watched {
         let text = |text: Option<&str>| text.map_or(Value::Nil, Value::text);
         let request = Invocation::new("watch", None, map([("after", text(cursor))]));
+        let request = self.with_access_token(&request);
         let recorder = self.shared.recorder.clone();
         recorder.invoke(self.process, Some(&self.node_name()), &request);
         let watched = self.connection.watch(self.node, &request, duration).await;

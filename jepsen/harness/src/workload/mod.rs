@@ -1,15 +1,19 @@
 //! What clients do. A workload is a short sequence of requests, which every client repeats until the run ends.
 //!
-//! [`Workload`] lists the workloads, the features that they need, and how they are judged. `data`, `locks`, `resources`
-//! and `events` implement each workload as a function of a [`Client`]. The client sends requests, records them and
-//! makes random choices. All clients use [`Shared`]: the history, the lock names, and the protected [`Resources`].
+//! [`Workload`] lists the workloads, the features that they need, and how they are judged. `data`, `locks`,
+//! `resources`, `events`, `waiters` and `fence` implement each workload as a function of a [`Client`]. The client sends
+//! requests, records them and makes random choices.
+//! All clients use [`Shared`]: the history, the lock names, and the protected [`Resources`].
 
+mod access_tokens;
 mod client;
 mod data;
 mod events;
+mod fence;
 mod locks;
 mod resources;
 mod shared;
+mod waiters;
 
 use itertools::Itertools;
 use jepsen_checker::lock_operation::Mode;
@@ -18,8 +22,10 @@ use strum::IntoStaticStr;
 
 use crate::system::Feature;
 
+pub(crate) use access_tokens::{AccessToken, TEAMS};
 pub(crate) use client::Client;
 pub(crate) use shared::{Resources, Shared};
+pub(crate) use waiters::LONG_TTL_MS;
 
 pub(crate) enum DataCheck {
     /// The history must be linearizable for this data type.
@@ -69,6 +75,9 @@ workloads! {
     SeveralLocks [Lock, SeveralLocks, Tokens] ["acquire", "release", "guarded-write"] "read and write two resources that one request locks";
     BlindRetries [Lock, RequestIds] ["acquire", "release"] "repeat requests with the same id, after very short timeouts";
     Events [Lock, Events] ["acquire", "release", "watch"] "subscribe to events, fall behind, and continue at other nodes";
+    Failover [Lock, RequestIds, Wait, Renew] ["acquire", "release"] "wait for a lock, with or without ids; repeat the request at other nodes; hold the lock for a while";
+    LongWaits [Lock, RequestIds, Wait, Renew, Shared] ["acquire", "release"] "shared and exclusive requests wait for seconds, each at one node";
+    FenceChecks [Lock, Fence] ["acquire", "fence"] "locks change hands, and others ask any node whether a fencing token is current";
     Register [Register] ["read", "write"] "read and write registers";
     CasRegister [CasRegister] ["read", "write", "cas"] "read, write and compare-and-set registers";
     Set [Set] ["add", "read"] "add elements to sets, and read the sets";
@@ -112,6 +121,9 @@ impl Workload {
             Workload::SeveralLocks => resources::several_locks(client).await,
             Workload::BlindRetries => locks::blind_retries(client).await,
             Workload::Events => events::events(client).await,
+            Workload::Failover => waiters::failover(client).await,
+            Workload::LongWaits => waiters::long_waits(client).await,
+            Workload::FenceChecks => fence::fence_checks(client).await,
             _ => data::use_data(client, self).await,
         }
     }

@@ -10,6 +10,8 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
+use super::access_tokens::AccessTokens;
+use super::fence::NewestTokens;
 use crate::history::{Completion, Invocation, Recorder, map, number};
 use crate::system::client_process::ClientHandle;
 use crate::system::{Feature, LockEvent, Watched};
@@ -38,11 +40,14 @@ pub(crate) struct Shared {
     pub(crate) stop: watch::Receiver<bool>,
     pub(super) resources: Resources,
     pub(super) streams: Streams,
+    pub(super) newest_tokens: NewestTokens,
+    pub(crate) access_tokens: AccessTokens,
     /// For each workload and slot, how often the slot was used. A slot holds one lock or object at a time.
     uses: Mutex<BTreeMap<(&'static str, u64), u64>>,
     next_value: AtomicI64,
     next_request: AtomicUsize,
     outages: AtomicUsize,
+    is_healed: AtomicBool,
 }
 
 impl Shared {
@@ -62,10 +67,13 @@ impl Shared {
             stop,
             resources: Resources::default(),
             streams: Streams::default(),
+            newest_tokens: NewestTokens::default(),
+            access_tokens: AccessTokens::default(),
             uses: Mutex::default(),
             next_value: AtomicI64::new(1),
             next_request: AtomicUsize::new(0),
             outages: AtomicUsize::new(0),
+            is_healed: AtomicBool::new(false),
         }
     }
 
@@ -160,6 +168,15 @@ impl Shared {
     /// Tells clients that nodes go down or come back, perhaps without some of their data.
     pub(crate) fn begin_outage(&self) {
         self.outages.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Tells clients that the faults are over. They must now wait for their answers, to show whether the system recovers.
+    pub(crate) fn end_faults(&self) {
+        self.is_healed.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_healed(&self) -> bool {
+        self.is_healed.load(Ordering::SeqCst)
     }
 
     pub(super) fn outages(&self) -> usize {

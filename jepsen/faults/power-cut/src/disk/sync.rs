@@ -26,6 +26,8 @@ pub enum Fsync {
     FailAfter(u64),
     /// They work after a pause, as on a slow disk.
     Slow(Duration),
+    /// They do not return until something else is set, as on a disk that has stopped answering. Then they work.
+    Hang,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -138,6 +140,12 @@ impl Disk {
             Fsync::Honest => None,
             Fsync::Slow(pause) => {
                 std::thread::sleep(pause);
+                None
+            }
+            Fsync::Hang => {
+                while *self.fsync.lock() == Fsync::Hang {
+                    std::thread::sleep(Duration::from_millis(10));
+                }
                 None
             }
             Fsync::Lie => {

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::iter::successors;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
@@ -13,13 +14,17 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use itertools::Itertools;
+use parking_lot::Mutex;
 use serde_json::Value as Json;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps connections open for the next request.
 #[derive(Clone)]
-pub(super) struct Http(Client<HttpConnector, Full<Bytes>>);
+pub(super) struct Http {
+    client: Client<HttpConnector, Full<Bytes>>,
+    access_token: Arc<Mutex<Option<String>>>,
+}
 
 /// Why there is no complete answer.
 #[derive(Debug)]
@@ -30,7 +35,7 @@ pub(super) struct NoAnswer {
 }
 
 impl NoAnswer {
-    fn new(not_sent: bool, error: &dyn Error) -> Self {
+    pub(super) fn new(not_sent: bool, error: &dyn Error) -> Self {
         let reason = successors(Some(error), |error| (*error).source()).join(": ");
         Self { not_sent, reason }
     }
@@ -42,7 +47,15 @@ impl Http {
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let mut client = Client::builder(TokioExecutor::new());
-        Self(client.pool_timer(TokioTimer::new()).build(tcp))
+        Self {
+            client: client.pool_timer(TokioTimer::new()).build(tcp),
+            access_token: Arc::default(),
+        }
+    }
+
+    /// Sends this access token with all later requests, also with those of clones.
+    pub(super) fn use_access_token(&self, secret: &str) {
+        *self.access_token.lock() = Some(secret.to_owned());
     }
 
     /// Sends a POST if there is a body, otherwise a GET. Returns when the head of the answer has arrived.
@@ -61,10 +74,13 @@ impl Http {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
+        if let Some(secret) = &*self.access_token.lock() {
+            request = request.header("authorization", format!("Bearer {secret}"));
+        }
         let body = body.map(Json::to_string).unwrap_or_default();
         let request = request.body(Full::from(body));
         let request = request.map_err(|error| NoAnswer::new(true, &error))?;
-        let sent = self.0.request(request).await;
+        let sent = self.client.request(request).await;
         sent.map_err(|error| NoAnswer::new(error.is_connect(), &error))
     }
 

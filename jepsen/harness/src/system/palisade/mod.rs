@@ -3,6 +3,8 @@
 
 pub(crate) mod applied_log;
 mod http;
+mod operator;
+mod patience;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -20,6 +22,8 @@ use super::{
     Watched,
 };
 use http::{Http, NoAnswer, next_piece};
+pub(crate) use operator::{TokenChange, restore};
+pub(crate) use patience::Patience;
 
 const TIMEOUT_HEADER: &str = "palisade-timeout-ms";
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -240,6 +244,9 @@ pub(crate) struct Line {
     timeout_ms: u64,
     secret: Option<String>,
     request_id: Option<String>,
+    access_token: Option<String>,
+    /// A [`Patience`], as JSON.
+    patience: Option<String>,
 }
 
 /// These methods run in the client processes (see `client_process`).
@@ -247,16 +254,29 @@ impl Palisade {
     /// Sends the request to its node, and returns the JSON that the client process writes back to the harness.
     pub(crate) async fn handle_line(&self, line: &Line) -> Json {
         let limit = Duration::from_millis(line.timeout_ms);
+        if let Some(secret) = &line.access_token {
+            self.http.use_access_token(secret);
+        }
         if line.f == "watch" {
             let cursor = line.value["after"].as_str();
             return json!(self.watch(line.node, cursor, limit).await);
         }
         let (path, body) = route(line);
-        let timeout_ms = line.timeout_ms.to_string();
-        let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
-        let (http, limit) = (&self.http, limit + ANSWER_GRACE);
-        let sent = http.call(line.node, &path, header, body.as_ref(), limit);
-        let (head, body) = match sent.await {
+        let patience = match line.patience.as_deref().map(serde_json::from_str) {
+            None => Patience::Full,
+            Some(Ok(patience)) => patience,
+            Some(Err(error)) => {
+                return json!({"type": "info", "error": format!("`patience`: {error}")});
+            }
+        };
+        let (http, node, limit) = (self.http.clone(), line.node, patience.node_timeout(limit));
+        let sent = async move {
+            let timeout_ms = limit.as_millis().to_string();
+            let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
+            http.call(node, &path, header, body.as_ref(), limit + ANSWER_GRACE)
+                .await
+        };
+        let (head, body) = match patience.wait_for(sent).await {
             Ok(answer) => answer,
             Err(error) if error.not_sent => {
                 return json!({"type": "fail", "error": "connection_refused"});
@@ -267,6 +287,9 @@ impl Palisade {
         let header = head.headers.get("palisade-position");
         let header = header.and_then(|header| header.to_str().ok());
         answer["position"] = json!(body["position"].as_str().or(header));
+        if line.secret.is_none() && body["lease"].is_string() {
+            answer["ids"] = json!({"lease": body["lease"], "lease_id": body["lease_id"], "request_id": body["request_id"]});
+        }
         answer
     }
 
@@ -366,6 +389,12 @@ fn route(line: &Line) -> (String, Option<Json>) {
             query.append_pair("name", line.key.as_deref().unwrap_or_default());
             return (query.finish(), None);
         }
+        "fence" => {
+            let mut query = form_urlencoded::Serializer::new(String::new());
+            query.append_pair("lock", line.key.as_deref().unwrap_or_default());
+            query.append_pair("token", &body["token"].to_string());
+            return (format!("/v1/fence?{}", query.finish()), None);
+        }
         "acquire" => {
             body["request_id"] = json!(line.request_id);
             if let Some(lock) = &line.key {
@@ -392,6 +421,9 @@ fn route(line: &Line) -> (String, Option<Json>) {
 fn outcome_of_response(function: &str, status: StatusCode, body: &Json) -> Json {
     if function == "acquire" && body["granted"] == false {
         return json!({"type": "ok", "value": {"granted": false}});
+    }
+    if function == "fence" && body["verdict"].is_string() {
+        return json!({"type": "ok", "value": body["verdict"]});
     }
     if !status.is_success() {
         let code = body["code"].as_str().unwrap_or("no_code");
@@ -421,11 +453,12 @@ fn history_value(function: &str, body: &Json) -> Option<Json> {
             let Some(granted) = body["locks"].as_array() else {
                 return Some(json!({"token": body["token"].as_u64()?, "ttl_ms": ttl_ms}));
             };
+            let queued = body["queued_position"].as_str()?;
             let locks = granted.iter().map(|lock| {
                 let name = lock["lock"].as_str().or(lock["name"].as_str())?;
                 Some(json!({"name": name, "token": lock["token"].as_u64()?}))
             });
-            json!({"locks": locks.collect::<Option<Vec<_>>>()?, "ttl_ms": ttl_ms})
+            json!({"locks": locks.collect::<Option<Vec<_>>>()?, "ttl_ms": ttl_ms, "queued_position": queued})
         }
         "renew" => json!({"ttl_ms": body["ttl_ms"].as_u64()?}),
         "release" => json!({"was_held": body["was_held"].as_bool()?}),
@@ -437,6 +470,8 @@ fn history_value(function: &str, body: &Json) -> Option<Json> {
             });
             json!(holders.collect::<Option<Vec<_>>>()?)
         }
+        // An answer with a verdict does not get here.
+        "fence" => return None,
         _ => Json::Null,
     })
 }

@@ -1,0 +1,48 @@
+//! Builds small histories for the tests of the checks.
+
+use jepsen_checker::format::Format;
+use jepsen_checker::{FailMeaning, History};
+use serde_json::{Value as Json, json};
+
+use crate::run_directory::{FaultOutcome, FaultRecord};
+
+pub(super) const SECOND_NS: u64 = 1_000_000_000;
+
+/// Each operation has its first and last second, and the fields of its two events. By default, it is a successful
+/// acquire of the lock `a` at the node `n1`.
+pub(super) fn history(operations: &[(u64, u64, Json, Json)]) -> History {
+    let mut events = Vec::new();
+    for (process, (began, ended, request, answer)) in operations.iter().enumerate() {
+        let function = request.get("f").cloned().unwrap_or(json!("acquire"));
+        for (second, kind, fields) in [(began, "invoke", request), (ended, "ok", answer)] {
+            let mut event = json!({"process": process, "type": kind, "f": function, "key": "a", "node": "n1",
+                "time": second * SECOND_NS});
+            event
+                .as_object_mut()
+                .unwrap()
+                .extend(fields.as_object().unwrap().clone());
+            events.push((second, event.to_string() + "\n"));
+        }
+    }
+    events.sort_by_key(|(second, _)| **second);
+    let text: String = events.into_iter().map(|(_, line)| line).collect();
+    Format::JsonLines
+        .read(text.as_bytes(), FailMeaning::Observation)
+        .unwrap()
+}
+
+/// A fault of this group, from one second to another.
+pub(super) fn fault(group: &str, node: &str, began: u64, ended: u64) -> FaultRecord {
+    FaultRecord {
+        number: 0,
+        fault: format!("{group}-one"),
+        group: group.to_owned(),
+        target: node.to_owned(),
+        nodes: vec![node.to_owned()],
+        outcome: FaultOutcome::Installed,
+        begin_ns: began * SECOND_NS,
+        end_ns: ended * SECOND_NS,
+        reason: None,
+        lost_bytes: None,
+    }
+}

@@ -1,0 +1,131 @@
+//! Changes access tokens, and makes and restores backups, as an operator of Palisade does.
+
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use http_body_util::BodyExt;
+use hyper::StatusCode;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use super::{ANSWER_GRACE, Palisade, TIMEOUT_HEADER};
+use crate::system::NodeSpec;
+use crate::system::protocol::hex;
+
+/// The name of the harness's own access token.
+const ADMIN: &str = "harness";
+/// Short, because other faults wait meanwhile. A node takes a further second if another node does not confirm.
+const CHANGE_TIMEOUT: Duration = Duration::from_millis(1_500);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) enum TokenChange<'a> {
+    /// From now on, the cluster needs access tokens, and the harness sends this one.
+    AddAdmin {
+        secret: &'a str,
+    },
+    Add {
+        name: &'a str,
+        secret: &'a str,
+    },
+    Replace {
+        name: &'a str,
+        secret: &'a str,
+    },
+    Remove {
+        name: &'a str,
+    },
+}
+
+impl Palisade {
+    /// Sends the change once. After an error, its outcome is unknown.
+    pub(crate) async fn change_access_token(
+        &self,
+        node: &NodeSpec,
+        change: TokenChange<'_>,
+    ) -> Result<(), String> {
+        let hash = |secret: &str| hex(&Sha256::digest(secret));
+        let (path, body) = match change {
+            TokenChange::AddAdmin { secret } => {
+                self.http.use_access_token(secret);
+                (
+                    "/v1/tokens",
+                    json!({"name": ADMIN, "sha256": hash(secret), "role": "admin"}),
+                )
+            }
+            TokenChange::Add { name, secret } => (
+                "/v1/tokens",
+                json!({"name": name, "sha256": hash(secret), "role": "lock"}),
+            ),
+            TokenChange::Replace { name, secret } => (
+                "/v1/tokens/rotate",
+                json!({"name": name, "sha256": hash(secret), "overlap_ms": 0}),
+            ),
+            TokenChange::Remove { name } => ("/v1/tokens/remove", json!({"name": name})),
+        };
+        let timeout_ms = CHANGE_TIMEOUT.as_millis().to_string();
+        let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
+        let (address, limit) = (node.addresses.client, CHANGE_TIMEOUT + ANSWER_GRACE);
+        match self
+            .http
+            .call(address, path, header, Some(&body), limit)
+            .await
+        {
+            Ok((head, _)) if head.status == StatusCode::OK => Ok(()),
+            Ok((_, problem)) => Err(format!("{path} failed: {problem}")),
+            Err(error) => Err(format!("{path} got no answer: {}", error.reason)),
+        }
+    }
+
+    pub(crate) async fn back_up(&self, node: &NodeSpec, file: &Path) -> Result<(), String> {
+        let download = async {
+            let sent = self
+                .http
+                .send(node.addresses.client, "/v1/cluster/backup", None, None);
+            let response = sent.await.map_err(|error| error.reason)?;
+            if response.status() != StatusCode::OK {
+                return Err(format!("status {}", response.status()));
+            }
+            let body = response
+                .collect()
+                .await
+                .map_err(|error| error.to_string())?;
+            std::fs::write(file, body.to_bytes()).map_err(|error| error.to_string())
+        };
+        tokio::time::timeout(BACKUP_TIMEOUT, download)
+            .await
+            .unwrap_or_else(|late| Err(late.to_string()))
+            .map_err(|why| format!("{} made no backup: {why}", node.name))
+    }
+}
+
+/// Runs `palisaded restore` for a node without data. The new cluster grants nothing for `hold_ms`.
+pub(crate) async fn restore(
+    palisaded: &Path,
+    backup: &Path,
+    node: &NodeSpec,
+    hold_ms: u64,
+    has_access_tokens: bool,
+) -> Result<(), String> {
+    let mut command = tokio::process::Command::new(palisaded);
+    command
+        .args(["restore", "--hold-ms", &hold_ms.to_string(), "--backup"])
+        .arg(backup)
+        .arg("--data-dir")
+        .arg(&node.data)
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    if has_access_tokens {
+        command.args(["--keep-tokens", ADMIN]);
+    }
+    let output = tokio::time::timeout(RESTORE_TIMEOUT, command.output())
+        .await
+        .map_err(|_| format!("`palisaded restore` did not end within {RESTORE_TIMEOUT:?}"))?
+        .map_err(|error| format!("`palisaded restore` cannot be started: {error}"))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    Err(format!("`palisaded restore` failed: {}", said.trim()))
+}
