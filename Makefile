@@ -31,6 +31,7 @@ help:
 	@echo 'make soak    faults for $(SECONDS) s, $(CUTS) power cuts of a log, $(SIMULATIONS) simulations; SEED=N repeats'
 	@echo 'make bench-peers     compares Palisade with etcd on this machine, and writes docs/performance.md'
 	@echo 'make jepsen  the long matrix of the harness: hours of real clusters under real faults'
+	@echo 'make find-old-bugs   shows that the harness finds the bugs of a released build, and none in this one'
 	@echo 'make attack  what attackers can do to a cluster on this machine, with a healthy client beside each; a table'
 	@echo 'make stored-data    adds data of this commit to those that later builds must open'
 	@echo 'make test-upgrade FROM=COMMIT  upgrades a cluster under load, from that commit to this one'
@@ -138,6 +139,12 @@ stored-data: set-up-tests
 jepsen: set-up-tests
 	cargo build --release --workspace --bins --locked
 	JEPSEN_BIN='$(target_dir)/release' scripts/jepsen
+
+# Builds the released commit first. SEED=N repeats.
+.PHONY: find-old-bugs
+find-old-bugs: set-up-tests
+	cargo build --release --workspace --bins --locked
+	JEPSEN_BIN='$(target_dir)/release' $(if $(SEED),JEPSEN_SEED=$(SEED)) scripts/find-old-bugs
 
 .PHONY: fix
 fix: set-up

@@ -13,15 +13,18 @@ use crate::links::Rule;
 /// The gate of one direction of one connection.
 pub(crate) struct Gate {
     rng: StdRng,
+    /// Whether the bytes go to the end that dialled.
+    is_reply: bool,
     /// The last [`Rule::OneByOne`], and the moment at which this gate opens under it.
     opening: Option<(Rule, Instant)>,
     large_pieces: Arc<AtomicU64>,
 }
 
 impl Gate {
-    pub(crate) fn new(seed: u64, large_pieces: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(seed: u64, is_reply: bool, large_pieces: Arc<AtomicU64>) -> Self {
         Gate {
             rng: StdRng::seed_from_u64(seed),
+            is_reply,
             opening: None,
             large_pieces,
         }
@@ -47,7 +50,10 @@ impl Gate {
                 Rule::OneByOne { from, within } => {
                     let opens = match self.opening {
                         Some((known, opens)) if known == rule => opens,
-                        _ => from + within.mul_f64(self.rng.random()),
+                        _ if self.is_reply => {
+                            from + within.mul_f64(self.rng.random_range(0.0..0.5))
+                        }
+                        _ => from + within.mul_f64(self.rng.random_range(0.5..1.0)),
                     };
                     self.opening = Some((rule, opens));
                     match tokio::time::timeout_at(opens.into(), changed).await {

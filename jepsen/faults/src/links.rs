@@ -26,7 +26,8 @@ pub enum Rule {
     /// bytes are discarded. When the rule ends, the connection is reset.
     HalfOpen,
     /// Each connection is a blackhole until a random moment of its own, between `from` and `from + within`. So
-    /// connections come back in any order, as they do when TCP resends after a partition.
+    /// connections come back in any order, as they do when TCP resends after a partition. Replies, the bytes to the end
+    /// that dialled, come in the first half of this time: a new request would often make an old reply harmless.
     OneByOne { from: Instant, within: Duration },
     /// A piece of more than `max_bytes` stops its connection until the rule changes, as on a link that drops large
     /// packets.

@@ -261,7 +261,11 @@ impl Link {
         let seed = self.seed ^ number;
         let ((near_input, near_output), (far_input, far_output)) = (near.split(), far.split());
         let there = Pump::new(&self.state, dialler, node, seed).run(near_input, far_output);
-        let back = Pump::new(&self.state, node, dialler, !seed).run(far_input, near_output);
+        let back = Pump {
+            is_reply: true,
+            ..Pump::new(&self.state, node, dialler, !seed)
+        };
+        let back = back.run(far_input, near_output);
         let mut cut = self.state.subscribe();
         let is_cut = |state: &State| {
             let half_open = |from, to| state.rule(from, to) == Rule::HalfOpen;
@@ -309,6 +313,7 @@ struct Pump {
     state: watch::Receiver<State>,
     from: End,
     to: End,
+    is_reply: bool,
     rng: StdRng,
 }
 
@@ -318,6 +323,7 @@ impl Pump {
             state: state.subscribe(),
             from,
             to,
+            is_reply: false,
             rng: StdRng::seed_from_u64(seed),
         }
     }
@@ -328,7 +334,11 @@ impl Pump {
         let (late, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(64);
         let (from, to) = (self.from, self.to);
         let mut state = self.state.clone();
-        let mut gate = Gate::new(self.rng.random(), state.borrow().large_pieces.clone());
+        let mut gate = Gate::new(
+            self.rng.random(),
+            self.is_reply,
+            state.borrow().large_pieces.clone(),
+        );
         let reading = async move {
             let mut last = Instant::now();
             loop {
@@ -459,7 +469,7 @@ mod tests {
         }
         let echoes = echoes.join_all().await;
         assert!(!echoes.is_sorted_by_key(|(number, _)| number), "{echoes:?}");
-        assert!(echoes[11].1 > within / 3, "{echoes:?}");
+        assert!(echoes[11].1 > within / 8, "{echoes:?}");
     }
 
     #[tokio::test]

@@ -150,6 +150,38 @@ workloads! {
     two_resources_under_one_request_are_valid: "several-locks" under "power,pause", seed 67;
     blind_retries_are_valid: "blind-retries" under "disk,snapshot", seed 68;
     events_are_valid: "events" under "snapshot,kill", seed 69;
+    failovers_are_valid: "failover" under "late,tokens", seed 70;
+    fence_checks_are_valid: "fence-checks" under "late-replies,stall", seed 71;
+}
+
+#[test]
+fn run_judges_a_restore_without_the_log() {
+    let run = Run::of("--workload long-waits --nemesis restore --time 3s --seed 1");
+    assert!(matches!(run.status(), 0 | 2), "{}", run.words());
+    assert!(run.words().contains("faults: 1 restore"), "{}", run.words());
+    for check in ["fencing", "holder overlap"] {
+        assert_eq!(run.check(check)["verdict"], "valid", "{check}");
+    }
+}
+
+#[test]
+fn campaign_fails_if_a_rare_state_is_never_reached() {
+    let (programs, out) = (temporary_folder(), temporary_folder());
+    let harness = programs.path().join("palisade-jepsen");
+    std::os::unix::fs::symlink(jepsen().get_program(), harness).unwrap();
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/jepsen"))
+        .env("JEPSEN_BIN", programs.path())
+        .env("PALISADE_BIN_DIR", palisaded().parent().unwrap())
+        .env("JEPSEN_OUT", out.path())
+        .envs([("JEPSEN_WORKLOADS", "failover"), ("JEPSEN_GROUPS", "none")])
+        .envs([("JEPSEN_TIME", "5s"), ("JEPSEN_LONG_RUNS", "0")])
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    // Without faults no leader is deposed, but impatient clients repeat their requests.
+    assert!(errors.contains("read-at-deposed-leader"), "{output:?}");
+    assert!(!errors.contains("repeat-meets-old-attempt"), "{output:?}");
 }
 
 #[test]

@@ -107,7 +107,7 @@ impl Cut {
         self.disk.check_mappings(process);
     }
 
-    /// How many syncs so far were slow, failed or lied because the test asked for it.
+    /// How many syncs so far were slow, hung, failed or lied because the test asked for it.
     pub fn disturbed_syncs(&self) -> u64 {
         self.disk.disturbed_syncs.load(Ordering::Relaxed)
     }

@@ -6,13 +6,17 @@ use futures::future::join_all;
 use itertools::Itertools;
 use rand::RngExt;
 use rand::seq::SliceRandom;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Fault;
 use super::injector::{Heal, Injected, Injector, Result};
 use crate::system::Kind;
 use crate::system::palisade::{Palisade, TokenChange};
 use crate::workload::{AccessToken, TEAMS};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a change of access tokens waits for the end of an election.
+const LEADER_LIMIT: Duration = Duration::from_millis(1_500);
 
 impl Injector<'_> {
     pub(super) fn palisade(&self) -> Result<Palisade> {
@@ -22,12 +26,22 @@ impl Injector<'_> {
         }
     }
 
+    async fn wait_for_leader(&self) -> Result<usize> {
+        let deadline = Instant::now() + LEADER_LIMIT;
+        loop {
+            match self.leader().await {
+                Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                leader => return leader,
+            }
+        }
+    }
+
     fn new_secret(&mut self) -> String {
         format!("{:032x}", self.rng.random::<u128>())
     }
 
     pub(super) async fn change_access_tokens(&mut self, fault: Fault) -> Result<Injected> {
-        let node = self.leader().await?;
+        let node = self.wait_for_leader().await?;
         let mut teams = (0..TEAMS).collect_vec();
         teams.shuffle(&mut self.rng);
         teams.truncate(self.rng.random_range(1..TEAMS));
@@ -101,7 +115,7 @@ impl Injector<'_> {
                 )
             })
             .collect_vec();
-        let (palisade, node) = (self.palisade()?, self.leader().await?);
+        let (palisade, node) = (self.palisade()?, self.wait_for_leader().await?);
         let node = &self.cluster.nodes[node].spec;
         if teams.iter().all(Option::is_none) {
             palisade
@@ -125,9 +139,7 @@ impl Injector<'_> {
     pub(super) async fn issue_access_tokens_until(&mut self, deadline: Instant) -> Result<()> {
         loop {
             match self.issue_access_tokens().await {
-                Err(_) if Instant::now() < deadline => {
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
+                Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                 issued => return issued,
             }
         }

@@ -87,7 +87,7 @@ faults! {
     LinksReset "links" Network 300..2000 [] "resets connections to some nodes, and new ones too";
     LinksHalfOpen "links" Network 1500..5000 [] "some nodes lose connections without their peers and clients noticing";
     LinksClients "links" Network 1500..4000 [] "clients reach only some of the nodes";
-    LateReplies "late" Network 700..1000 [Peers] "cuts off a node, mostly the leader, while replies are on their way; connections come back one by one";
+    LateReplies "late" Network 300..600 [Peers] "cuts off a node, mostly the leader, while replies are on their way; connections come back one by one";
     LateRequests "late" Network 1000..3000 [] "requests to some nodes arrive up to 6 s late, long after their clients gave up";
     LateStop "late" NetworkAndProcesses 500..2500 [Peers] "SIGTERM to a node whose messages to the others take up to 2.5 s, then a restart";
     KillOne "kill" Processes 300..4000 [] "SIGKILL to one node";

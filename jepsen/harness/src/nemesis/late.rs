@@ -11,22 +11,36 @@ use tokio::time::sleep;
 use super::Fault;
 use super::injector::{Heal, Injected, Injector, Result};
 
+/// How long `late-replies` waits for the other nodes to elect a leader.
+const ELECTION_LIMIT: Duration = Duration::from_millis(1_500);
+
 impl Injector<'_> {
     fn random_ms(&mut self, least: u64, most: u64) -> Duration {
         Duration::from_millis(self.rng.random_range(least..most))
     }
 
-    /// First only the way to the node fails, so that replies pile up. Then the node is cut off, mostly long enough for
-    /// an election and not for a timeout. Then its connections come back in any order.
+    /// First only the way to the node fails, so that replies pile up. Then the node is cut off, until another node has
+    /// led for a moment. Then its connections come back in any order, mostly before their requests have timed out.
     pub(super) async fn hold_replies(&mut self) -> Result<Injected> {
         self.members(2)?;
         let node = self.leader_or_any(0.85).await?;
         let [outward, inward] = self.links_of(node);
         self.set_links(&inward, Rule::Blackhole);
-        sleep(self.random_ms(20, 300)).await;
+        sleep(self.random_ms(250, 500)).await;
         let all = [outward, inward].concat();
         self.set_links(&all, Rule::Blackhole);
-        sleep(self.random_ms(400, 1_400)).await;
+        let deadline = Instant::now() + ELECTION_LIMIT;
+        while self
+            .cluster
+            .leader()
+            .await
+            .is_none_or(|leader| leader == node)
+            && Instant::now() < deadline
+        {
+            sleep(Duration::from_millis(30)).await;
+        }
+        // Clients must first get answers from the new leader, and then ask the old one.
+        sleep(self.random_ms(500, 850)).await;
         let (shortest_ms, _) = Fault::LateReplies.duration_ms();
         let (from, within) = (Instant::now(), Duration::from_millis(shortest_ms));
         self.set_links(&all, Rule::OneByOne { from, within });
