@@ -294,6 +294,20 @@ fn new_adapter_finds_the_bug_of_its_server() {
 }
 
 #[test]
+fn run_finds_the_writes_that_a_rollback_loses() {
+    let folder = fixed_adapter();
+    edit(
+        &folder.path().join("my-adapter"),
+        &[("\"links\"]", "\"rollback\"]")],
+    );
+    let run = run_adapter(
+        folder.path(),
+        "--nemesis rollback --nodes 1 --time 5s --seed 1",
+    );
+    run.must_end(1, "no order explains");
+}
+
+#[test]
 fn new_adapter_is_valid_without_the_bug() {
     let folder = fixed_adapter();
     // On a busy machine, little may happen in a short run.

@@ -482,3 +482,24 @@ fn watch_ignores_files_outside_the_directory() {
     machine.run("printf AAAA > ../outside; sync ../outside");
     assert_eq!(machine.cut_power().lied_syncs, 0);
 }
+
+#[test]
+fn hanging_sync_returns_when_the_disk_works_again() {
+    let machine = Machine::boot_with(Fsync::Hang);
+    let mut command = machine.command("sh");
+    let mut program = command
+        .args(["-ec", "echo one >f; sync f ."])
+        .spawn()
+        .unwrap();
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while machine.cut.disturbed_syncs() == 0 {
+        assert!(Instant::now() < deadline, "no sync began");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    std::thread::sleep(Duration::from_millis(200));
+    assert!(program.try_wait().unwrap().is_none(), "the sync returned");
+    machine.cut.set_fsync(Fsync::Honest);
+    assert!(program.wait().unwrap().success());
+    machine.cut_power();
+    assert_eq!(machine.content("f"), "one\n");
+}

@@ -1,8 +1,8 @@
 //! Checks that connected waiters keep their order, by what clients were told.
 //!
 //! The log cannot show this: if a node wrongly reports that a client is gone, the specification skips that client, too.
-//! But each grant tells its client where the request joined the queue, and where it got the lock. A client that sent its
-//! request only once, and got the grant as the answer, was connected in between. Nobody may overtake it, unless the
+//! But each grant tells its client where the request joined the queue, and where it got the lock. A client that sent
+//! its request only once, and got the grant as the answer, was connected in between. Nobody may overtake it, unless the
 //! leader had a reason to count its node as lost.
 
 use std::ops::Range;

@@ -24,6 +24,7 @@ impl Injector<'_> {
     pub(super) async fn hold_replies(&mut self) -> Result<Injected> {
         self.members(2)?;
         let node = self.leader_or_any(0.85).await?;
+        let doubt = self.describe_direct_connection().await;
         let [outward, inward] = self.links_of(node);
         self.set_links(&inward, Rule::Blackhole);
         sleep(self.random_ms(250, 500)).await;
@@ -44,7 +45,10 @@ impl Injector<'_> {
         let (shortest_ms, _) = Fault::LateReplies.duration_ms();
         let (from, within) = (Instant::now(), Duration::from_millis(shortest_ms));
         self.set_links(&all, Rule::OneByOne { from, within });
-        Ok(self.injected(vec![node], Heal::Network))
+        Ok(Injected {
+            doubt,
+            ..self.injected(vec![node], Heal::Network)
+        })
     }
 
     /// The requests that are on their way when the fault ends still arrive late.
@@ -65,6 +69,7 @@ impl Injector<'_> {
     pub(super) async fn stop_behind_slow_link(&mut self) -> Result<Injected> {
         self.members(2)?;
         let node = self.running_members()?[0];
+        let doubt = self.describe_direct_connection().await;
         let [outward, _] = self.links_of(node);
         let (least, jitter) = (self.random_ms(300, 2_500), Duration::ZERO);
         self.set_links(&outward, Rule::Delay { least, jitter });
@@ -72,6 +77,7 @@ impl Injector<'_> {
         let stopped = self.cluster.terminate(node).await;
         let target = format!("{}, by {least:?}", self.cluster.name(node));
         Ok(Injected {
+            doubt,
             note: stopped.unwrap_or_else(Some),
             ..Injected::new(target, vec![node], Heal::NetworkAndStart)
         })

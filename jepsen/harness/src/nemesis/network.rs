@@ -49,7 +49,10 @@ impl Injector<'_> {
         let heal = Heal::SmallMessages(self.cluster.network.large_pieces());
         self.set_links(&self.links_of(node).concat(), Rule::SmallOnly { max_bytes });
         let target = format!("{}, up to {max_bytes} bytes", self.cluster.name(node));
-        Ok(Injected::new(target, vec![node], heal))
+        Ok(Injected {
+            doubt: self.describe_direct_connection().await,
+            ..Injected::new(target, vec![node], heal)
+        })
     }
 
     /// Says how many connections were stopped since their count was `before`. Fails if there were none.
@@ -126,16 +129,21 @@ impl Injector<'_> {
             }
         };
         self.cluster.network.set(&rules);
+        let doubt = self.describe_direct_connection().await;
+        Ok(Injected {
+            doubt,
+            ..Injected::new(target, nodes, Heal::Network)
+        })
+    }
+
+    /// Describes a connection between two nodes that no rule can affect, if there is one.
+    pub(super) async fn describe_direct_connection(&self) -> Option<String> {
         let direct = self.cluster.network.find_direct_connection().await;
-        let doubt = direct.map(|(one, other)| {
+        direct.map(|(one, other)| {
             let [one, other] = [one, other].map(|node| self.cluster.name(node));
             format!(
                 "{one} dials the port that {other} has bound, and not the one in `peers`, so their connection cannot be broken"
             )
-        });
-        Ok(Injected {
-            doubt,
-            ..Injected::new(target, nodes, Heal::Network)
         })
     }
 

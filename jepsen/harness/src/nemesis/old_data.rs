@@ -91,6 +91,8 @@ impl Injector<'_> {
             if *number != members[0] {
                 node.membership = join.clone();
             }
+        }
+        for number in members {
             self.cluster.start(*number)?;
             self.cluster.wait_until_ready(*number, SERVE_LIMIT).await?;
         }

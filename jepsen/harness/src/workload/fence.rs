@@ -1,41 +1,17 @@
 //! The workload `fence-checks`: locks change hands, while resources ask whether a fencing token is current.
 //!
-//! A stale read needs a write at the new leader, and then a read at the old one, both within a second or two of a fault.
+//! A stale read needs a write at the new leader, and then a read at the old one, both within two seconds of a fault.
 //! So these clients give up quickly, and ask all nodes in turn, also those that have just failed.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use rand::RngExt;
-use rand::rngs::StdRng;
 
 use super::Workload;
 use super::client::{Client, TIMEOUT};
 use super::shared::LOCKS;
 use crate::history::{Invocation, map, number};
 use crate::system::{Lease, LockRequest};
-
-const KEPT_TOKENS: usize = 6;
-
-/// The locks and fencing tokens of the last grants.
-#[derive(Debug, Default)]
-pub(super) struct NewestTokens(Mutex<VecDeque<(String, u64)>>);
-
-impl NewestTokens {
-    fn add(&self, lock: String, token: u64) {
-        let mut newest = self.0.lock();
-        newest.push_front((lock, token));
-        newest.truncate(KEPT_TOKENS);
-    }
-
-    fn choose(&self, rng: &mut StdRng) -> Option<(String, u64)> {
-        let newest = self.0.lock();
-        newest
-            .get(rng.random_range(0..newest.len().max(1)))
-            .cloned()
-    }
-}
 
 pub(super) async fn fence_checks(client: &mut Client) {
     if client.chance(0.5) {

@@ -11,6 +11,7 @@ mod data;
 mod events;
 mod fence;
 mod locks;
+mod newest_tokens;
 mod resources;
 mod shared;
 mod waiters;

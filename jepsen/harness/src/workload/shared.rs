@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use tokio::sync::watch;
 
 use super::access_tokens::AccessTokens;
-use super::fence::NewestTokens;
+use super::newest_tokens::NewestTokens;
 use crate::history::{Completion, Invocation, Recorder, map, number};
 use crate::system::client_process::ClientHandle;
 use crate::system::{Feature, LockEvent, Watched};
@@ -170,7 +170,7 @@ impl Shared {
         self.outages.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Tells clients that the faults are over. They must now wait for their answers, to show whether the system recovers.
+    /// Tells clients that the faults are over. They must now wait for answers, to show whether the system recovers.
     pub(crate) fn end_faults(&self) {
         self.is_healed.store(true, Ordering::SeqCst);
     }
