@@ -107,6 +107,7 @@ async fn disturb(
     let recover = async {
         let deadline = limits.deadline(Phase::Healing, end);
         wait_until_healed(&plan.system, remote, clients, deadline).await?;
+        clients.shared.end_faults();
         clients.shared.recorder.nemesis(HEALED, "everything", None);
         tokio::time::sleep(RECOVERY).await;
         Ok::<(), String>(())
@@ -185,8 +186,8 @@ fn describe_failed_start(plan: &Plan, history: &History) -> String {
 pub(super) fn describe_unchecked(system: &System) -> String {
     match system.kind {
         Kind::Palisade(_) => {
-            "the checks nodes, specification, answers, terms and events, and the workload events: they need the nodes' \
-             processes and logs"
+            "the checks nodes, specification, answers, terms, events, queue order and rare states, and the workloads \
+             events and fence-checks: they need nodes that the harness has started"
         }
         Kind::Adapter(_) => "the check nodes: it needs the nodes' processes",
     }

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt::Display;
 use std::iter::successors;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
@@ -14,6 +15,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use itertools::Itertools;
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use serde_json::Value as Json;
 
@@ -21,14 +23,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keeps connections open for the next request. Follows no redirect, and uses no proxy.
 #[derive(Clone)]
-pub(super) enum Http {
-    /// For the nodes that the harness starts.
+pub(super) struct Http {
+    client: Connections,
+    access_token: Arc<Mutex<Option<String>>>,
+}
+
+#[derive(Clone)]
+enum Connections {
+    /// For the nodes that the harness starts, which are named by their addresses.
     Plain(Client<HttpConnector, Full<Bytes>>),
-    /// For a cluster that already runs: `http` or `https`, and an access token that every request has.
-    Remote(
-        Box<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>,
-        Option<String>,
-    ),
+    /// For a cluster that already runs, whose nodes are named by URLs with `http` or `https`.
+    Remote(Box<Client<HttpsConnector<HttpConnector>, Full<Bytes>>>),
 }
 
 /// Why there is no complete answer.
@@ -40,7 +45,7 @@ pub(super) struct NoAnswer {
 }
 
 impl NoAnswer {
-    fn new(not_sent: bool, error: &dyn Error) -> Self {
+    pub(super) fn new(not_sent: bool, error: &dyn Error) -> Self {
         let reason = successors(Some(error), |error| (*error).source()).join(": ");
         Self { not_sent, reason }
     }
@@ -56,7 +61,10 @@ fn tcp() -> HttpConnector {
 impl Http {
     pub(super) fn new() -> Self {
         let mut client = Client::builder(TokioExecutor::new());
-        Self::Plain(client.pool_timer(TokioTimer::new()).build(tcp()))
+        Self {
+            client: Connections::Plain(client.pool_timer(TokioTimer::new()).build(tcp())),
+            access_token: Arc::default(),
+        }
     }
 
     pub(super) fn with_access(tls: ClientConfig, token: Option<String>) -> Self {
@@ -65,7 +73,15 @@ impl Http {
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .build(HttpsConnector::from((tcp, tls)));
-        Self::Remote(Box::new(client), token)
+        Self {
+            client: Connections::Remote(Box::new(client)),
+            access_token: Arc::new(Mutex::new(token)),
+        }
+    }
+
+    /// Sends this access token with all later requests, also with those of clones.
+    pub(super) fn use_access_token(&self, secret: &str) {
+        *self.access_token.lock() = Some(secret.to_owned());
     }
 
     /// Sends a POST if there is a body, otherwise a GET. Returns when the head of the answer has arrived.
@@ -76,9 +92,9 @@ impl Http {
         header: Option<(&str, &str)>,
         body: Option<&Json>,
     ) -> Result<Response<Incoming>, NoAnswer> {
-        let url = match self {
-            Http::Plain(_) => format!("http://{node}{path_and_query}"),
-            Http::Remote(..) => format!("{node}{path_and_query}"),
+        let url = match self.client {
+            Connections::Plain(_) => format!("http://{node}{path_and_query}"),
+            Connections::Remote(_) => format!("{node}{path_and_query}"),
         };
         let mut request = match body {
             None => Request::get(url),
@@ -87,15 +103,15 @@ impl Http {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        if let Http::Remote(_, Some(token)) = self {
-            request = request.header("authorization", format!("Bearer {token}"));
+        if let Some(secret) = &*self.access_token.lock() {
+            request = request.header("authorization", format!("Bearer {secret}"));
         }
         let body = body.map(Json::to_string).unwrap_or_default();
         let request = request.body(Full::from(body));
         let request = request.map_err(|error| NoAnswer::new(true, &error))?;
-        let sent = match self {
-            Http::Plain(client) => client.request(request).await,
-            Http::Remote(client, _) => client.request(request).await,
+        let sent = match &self.client {
+            Connections::Plain(client) => client.request(request).await,
+            Connections::Remote(client) => client.request(request).await,
         };
         sent.map_err(|error| NoAnswer::new(error.is_connect(), &error))
     }
