@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use faults::{Preload, Process, ProcessState, Proxies};
@@ -68,6 +69,7 @@ pub(crate) struct Cluster {
     /// While a fault is injected or healed: when it stops waiting for nodes, however busy the machine is.
     pub(crate) patience_ends: Option<tokio::time::Instant>,
     pub(crate) unfinished_replacement: Option<Replacement>,
+    has_taken_snapshot: Arc<AtomicBool>,
 }
 
 impl Cluster {
@@ -119,6 +121,7 @@ impl Cluster {
             unreported_exits: Vec::new(),
             patience_ends: None,
             unfinished_replacement: None,
+            has_taken_snapshot: Arc::default(),
         })
     }
 
@@ -411,18 +414,26 @@ impl Cluster {
     /// Takes snapshots on all running members, again and again, until the task is aborted.
     pub(crate) fn take_snapshots(&self) -> tokio::task::JoinHandle<()> {
         let system = self.system.clone();
+        let has_taken = self.has_taken_snapshot.clone();
+        has_taken.store(false, Ordering::Relaxed);
         let running = self.running_members().into_iter();
         let nodes: Vec<NodeSpec> = running.map(|node| self.nodes[node].spec.clone()).collect();
         tokio::spawn(async move {
             loop {
                 for node in &nodes {
                     let request = AdminRequest::TakeSnapshot;
-                    // Ignore errors: the node may be down.
-                    let _ = system.send_admin_request(node, &request).await;
+                    // Some requests may fail: the node may be down.
+                    let taken = system.send_admin_request(node, &request).await;
+                    has_taken.fetch_or(taken.is_ok(), Ordering::Relaxed);
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         })
+    }
+
+    /// Whether a node has confirmed a snapshot since the last call of [`Self::take_snapshots`].
+    pub(crate) fn has_taken_snapshot(&self) -> bool {
+        self.has_taken_snapshot.load(Ordering::Relaxed)
     }
 
     pub(crate) fn sampler(&self) -> Sampler {

@@ -149,7 +149,12 @@ impl Injector<'_> {
                 return self.describe_disturbed_syncs(nodes, before).map(Some);
             }
             Heal::BitFlip(flip) => self.restore_bit(nodes[0], &flip)?,
-            Heal::Snapshots(task) => task.abort(),
+            Heal::Snapshots(task) => {
+                task.abort();
+                if !self.cluster.has_taken_snapshot() {
+                    return Err("no node confirmed a snapshot".to_owned());
+                }
+            }
         }
         Ok(None)
     }
