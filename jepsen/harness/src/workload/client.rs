@@ -9,7 +9,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::Workload;
-use super::shared::{Shared, StaleToken, Subscription};
+use super::shared::{LOCKS_OF_LONG_HOLDS, Shared, StaleToken, Subscription};
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::client_process::ClientProcess;
 use crate::system::{Feature, HeldLock, Lease, LockRequest, WatchEnd, Watched, held_locks};
@@ -94,6 +94,13 @@ impl Client {
     pub(super) fn choose_lock(&mut self, workload: Workload, count: u64) -> String {
         let slot = self.rng.random_range(0..count);
         self.shared.use_lock(workload.into_str(), slot)
+    }
+
+    /// Chooses one of so many locks that about three clients compete for each. So more clients cause more grants, and
+    /// not only longer queues.
+    pub(super) fn choose_contended_lock(&mut self, workload: Workload) -> String {
+        let clients = self.shared.count_client(workload.into_str(), self.number);
+        self.choose_lock(workload, (clients / 3).clamp(1, LOCKS_OF_LONG_HOLDS))
     }
 
     pub(super) fn switch_node(&mut self) {

@@ -1,7 +1,7 @@
 //! What the clients of a run share: the locks that they use, the resources that locks protect, the events that
 //! subscriptions received, and the state of the run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use jepsen_checker::Value;
@@ -44,6 +44,8 @@ pub(crate) struct Shared {
     pub(crate) access_tokens: AccessTokens,
     /// For each workload and slot, how often the slot was used. A slot holds one lock or object at a time.
     uses: Mutex<BTreeMap<(&'static str, u64), u64>>,
+    /// The clients of each workload whose number of locks depends on them.
+    clients: Mutex<BTreeMap<&'static str, BTreeSet<usize>>>,
     next_value: AtomicI64,
     next_request: AtomicUsize,
     outages: AtomicUsize,
@@ -70,6 +72,7 @@ impl Shared {
             newest_tokens: NewestTokens::default(),
             access_tokens: AccessTokens::default(),
             uses: Mutex::default(),
+            clients: Mutex::default(),
             next_value: AtomicI64::new(1),
             next_request: AtomicUsize::new(0),
             outages: AtomicUsize::new(0),
@@ -146,6 +149,14 @@ impl Shared {
         let first = rng.random_range(0..LOCKS);
         let second = (first + rng.random_range(1..LOCKS)) % LOCKS;
         [first, second].map(|slot| self.use_lock(workload, slot))
+    }
+
+    /// Notes that a client runs this workload, and returns how many clients do.
+    pub(super) fn count_client(&self, workload: &'static str, client: usize) -> u64 {
+        let mut all = self.clients.lock();
+        let clients = all.entry(workload).or_default();
+        clients.insert(client);
+        clients.len() as u64
     }
 
     /// Counts a use of this slot, and returns the name of its lock. After [`USES`] uses, the slot gets a new lock.

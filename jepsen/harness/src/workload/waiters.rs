@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 use super::Workload;
 use super::client::{Client, Grant};
-use super::shared::LOCKS;
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::palisade::Patience;
 use crate::system::{Lease, LockRequest, held_locks};
@@ -30,7 +29,7 @@ const RELEASE_ATTEMPTS: usize = 4;
 type Ids = (Lease, String);
 
 pub(super) async fn failover(client: &mut Client) {
-    let lock = client.choose_lock(Workload::Failover, LOCKS);
+    let lock = client.choose_contended_lock(Workload::Failover);
     let ids = client.chance(0.6).then(|| new_ids(client));
     let hold = Duration::from_millis(client.rng.random_range(100..1_500));
     use_lock(
