@@ -9,7 +9,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::Workload;
-use super::shared::{Shared, StaleToken, Subscription};
+use super::shared::{LOCKS_OF_LONG_HOLDS, Shared, StaleToken, Subscription};
 use crate::history::{Completion, Invocation, map, number};
 use crate::system::client_process::ClientProcess;
 use crate::system::{Feature, HeldLock, Lease, LockRequest, WatchEnd, Watched, held_locks};
@@ -96,6 +96,13 @@ impl Client {
         self.shared.use_lock(workload.into_str(), slot)
     }
 
+    /// Chooses one of so many locks that about three clients compete for each. So more clients cause more grants, and
+    /// not only longer queues.
+    pub(super) fn choose_contended_lock(&mut self, workload: Workload) -> String {
+        let clients = self.shared.count_client(workload.into_str(), self.number);
+        self.choose_lock(workload, (clients / 3).clamp(1, LOCKS_OF_LONG_HOLDS))
+    }
+
     pub(super) fn switch_node(&mut self) {
         let mut others = self.shared.members();
         others.retain(|node| *node != self.node);
@@ -113,8 +120,19 @@ impl Client {
         self.shared.set_using_resource(self.number, uses);
     }
 
+    /// Adds the access token that this client has now, if the cluster needs one.
+    fn with_access_token(&self, request: &Invocation) -> Invocation {
+        let mut request = request.clone();
+        let secret = self.shared.access_tokens.secret_of_client(self.number);
+        request
+            .options
+            .extend(secret.map(|secret| ("access_token", secret)));
+        request
+    }
+
     /// Makes one attempt, and records it.
     pub(super) async fn send(&mut self, request: &Invocation) -> Completion {
+        let request = &self.with_access_token(request);
         let recorder = self.shared.recorder.clone();
         recorder.invoke(self.process, Some(&self.node_name()), request);
         let answer = self.connection.call(self.node, request, self.timeout).await;
@@ -220,6 +238,7 @@ impl Client {
     pub(super) async fn watch(&mut self, cursor: Option<&str>, duration: Duration) -> Watched {
         let text = |text: Option<&str>| text.map_or(Value::Nil, Value::text);
         let request = Invocation::new("watch", None, map([("after", text(cursor))]));
+        let request = self.with_access_token(&request);
         let recorder = self.shared.recorder.clone();
         recorder.invoke(self.process, Some(&self.node_name()), &request);
         let watched = self.connection.watch(self.node, &request, duration).await;

@@ -1,7 +1,7 @@
 //! What the clients of a run share: the locks that they use, the resources that locks protect, the events that
 //! subscriptions received, and the state of the run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 
 use jepsen_checker::Value;
@@ -10,6 +10,8 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 
+use super::access_tokens::AccessTokens;
+use super::newest_tokens::NewestTokens;
 use crate::history::{Completion, Invocation, Recorder, map, number};
 use crate::system::client_process::ClientHandle;
 use crate::system::{Feature, LockEvent, Watched};
@@ -38,11 +40,16 @@ pub(crate) struct Shared {
     pub(crate) stop: watch::Receiver<bool>,
     pub(super) resources: Resources,
     pub(super) streams: Streams,
+    pub(super) newest_tokens: NewestTokens,
+    pub(crate) access_tokens: AccessTokens,
     /// For each workload and slot, how often the slot was used. A slot holds one lock or object at a time.
     uses: Mutex<BTreeMap<(&'static str, u64), u64>>,
+    /// The clients of each workload whose number of locks depends on them.
+    clients: Mutex<BTreeMap<&'static str, BTreeSet<usize>>>,
     next_value: AtomicI64,
     next_request: AtomicUsize,
     outages: AtomicUsize,
+    is_healed: AtomicBool,
 }
 
 impl Shared {
@@ -62,10 +69,14 @@ impl Shared {
             stop,
             resources: Resources::default(),
             streams: Streams::default(),
+            newest_tokens: NewestTokens::default(),
+            access_tokens: AccessTokens::default(),
             uses: Mutex::default(),
+            clients: Mutex::default(),
             next_value: AtomicI64::new(1),
             next_request: AtomicUsize::new(0),
             outages: AtomicUsize::new(0),
+            is_healed: AtomicBool::new(false),
         }
     }
 
@@ -140,6 +151,14 @@ impl Shared {
         [first, second].map(|slot| self.use_lock(workload, slot))
     }
 
+    /// Notes that a client runs this workload, and returns how many clients do.
+    pub(super) fn count_client(&self, workload: &'static str, client: usize) -> u64 {
+        let mut all = self.clients.lock();
+        let clients = all.entry(workload).or_default();
+        clients.insert(client);
+        clients.len() as u64
+    }
+
     /// Counts a use of this slot, and returns the name of its lock. After [`USES`] uses, the slot gets a new lock.
     pub(super) fn use_lock(&self, workload: &'static str, slot: u64) -> String {
         let number = self.object_number(workload, slot, USES);
@@ -160,6 +179,15 @@ impl Shared {
     /// Tells clients that nodes go down or come back, perhaps without some of their data.
     pub(crate) fn begin_outage(&self) {
         self.outages.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Tells clients that the faults are over. They must now wait for answers, to show whether the system recovers.
+    pub(crate) fn end_faults(&self) {
+        self.is_healed.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_healed(&self) -> bool {
+        self.is_healed.load(Ordering::SeqCst)
     }
 
     pub(super) fn outages(&self) -> usize {

@@ -3,9 +3,11 @@
 
 pub(crate) mod applied_log;
 mod http;
+mod operator;
+mod patience;
+mod remote;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -20,6 +22,8 @@ use super::{
     Watched,
 };
 use http::{Http, NoAnswer, next_piece};
+pub(crate) use operator::{TokenChange, restore};
+pub(crate) use patience::Patience;
 
 const TIMEOUT_HEADER: &str = "palisade-timeout-ms";
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -74,7 +78,9 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
 /// Returns the first line that `program --version` prints.
 fn version(program: &Path) -> Result<String, String> {
     let shown = program.display();
-    let output = Command::new(program).arg("--version").output();
+    let mut command = Command::new(program);
+    crate::children::bind_to_this_thread(&mut command);
+    let output = command.arg("--version").output();
     let output = output.map_err(|error| format!("{shown} cannot be started: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     match text.lines().next() {
@@ -235,11 +241,15 @@ pub(crate) struct Line {
     f: String,
     key: Option<String>,
     value: Json,
-    node: SocketAddr,
+    /// An address, or the URL of a cluster that already runs.
+    node: String,
     /// Includes the time that an acquire may wait.
     timeout_ms: u64,
     secret: Option<String>,
     request_id: Option<String>,
+    access_token: Option<String>,
+    /// A [`Patience`], as JSON.
+    patience: Option<String>,
 }
 
 /// These methods run in the client processes (see `client_process`).
@@ -247,16 +257,33 @@ impl Palisade {
     /// Sends the request to its node, and returns the JSON that the client process writes back to the harness.
     pub(crate) async fn handle_line(&self, line: &Line) -> Json {
         let limit = Duration::from_millis(line.timeout_ms);
+        if let Some(secret) = &line.access_token {
+            self.http.use_access_token(secret);
+        }
         if line.f == "watch" {
             let cursor = line.value["after"].as_str();
-            return json!(self.watch(line.node, cursor, limit).await);
+            return json!(self.watch(&line.node, cursor, limit).await);
         }
         let (path, body) = route(line);
-        let timeout_ms = line.timeout_ms.to_string();
-        let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
-        let (http, limit) = (&self.http, limit + ANSWER_GRACE);
-        let sent = http.call(line.node, &path, header, body.as_ref(), limit);
-        let (head, body) = match sent.await {
+        let patience = match line.patience.as_deref().map(serde_json::from_str) {
+            None => Patience::Full,
+            Some(Ok(patience)) => patience,
+            Some(Err(error)) => {
+                return json!({"type": "info", "error": format!("`patience`: {error}")});
+            }
+        };
+        let (http, node, limit) = (
+            self.http.clone(),
+            line.node.clone(),
+            patience.node_timeout(limit),
+        );
+        let sent = async move {
+            let timeout_ms = limit.as_millis().to_string();
+            let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
+            http.call(node, &path, header, body.as_ref(), limit + ANSWER_GRACE)
+                .await
+        };
+        let (head, body) = match patience.wait_for(sent).await {
             Ok(answer) => answer,
             Err(error) if error.not_sent => {
                 return json!({"type": "fail", "error": "connection_refused"});
@@ -267,11 +294,14 @@ impl Palisade {
         let header = head.headers.get("palisade-position");
         let header = header.and_then(|header| header.to_str().ok());
         answer["position"] = json!(body["position"].as_str().or(header));
+        if line.secret.is_none() && body["lease"].is_string() {
+            answer["ids"] = json!({"lease": body["lease"], "lease_id": body["lease_id"], "request_id": body["request_id"]});
+        }
         answer
     }
 
     /// Receives the events of all locks from one node for `duration`. Starts after `cursor`, or else with new events.
-    async fn watch(&self, node: SocketAddr, cursor: Option<&str>, duration: Duration) -> Watched {
+    async fn watch(&self, node: &str, cursor: Option<&str>, duration: Duration) -> Watched {
         let mut watched = Watched::nothing(WatchEnd::TimeUp);
         let receiving = self.receive_events(node, cursor, &mut watched);
         if let Ok(Err(end)) = tokio::time::timeout(duration, receiving).await {
@@ -282,7 +312,7 @@ impl Palisade {
 
     async fn receive_events(
         &self,
-        node: SocketAddr,
+        node: &str,
         cursor: Option<&str>,
         into: &mut Watched,
     ) -> Result<Infallible, WatchEnd> {
@@ -366,6 +396,12 @@ fn route(line: &Line) -> (String, Option<Json>) {
             query.append_pair("name", line.key.as_deref().unwrap_or_default());
             return (query.finish(), None);
         }
+        "fence" => {
+            let mut query = form_urlencoded::Serializer::new(String::new());
+            query.append_pair("lock", line.key.as_deref().unwrap_or_default());
+            query.append_pair("token", &body["token"].to_string());
+            return (format!("/v1/fence?{}", query.finish()), None);
+        }
         "acquire" => {
             body["request_id"] = json!(line.request_id);
             if let Some(lock) = &line.key {
@@ -392,6 +428,9 @@ fn route(line: &Line) -> (String, Option<Json>) {
 fn outcome_of_response(function: &str, status: StatusCode, body: &Json) -> Json {
     if function == "acquire" && body["granted"] == false {
         return json!({"type": "ok", "value": {"granted": false}});
+    }
+    if function == "fence" && body["verdict"].is_string() {
+        return json!({"type": "ok", "value": body["verdict"]});
     }
     if !status.is_success() {
         let code = body["code"].as_str().unwrap_or("no_code");
@@ -421,11 +460,12 @@ fn history_value(function: &str, body: &Json) -> Option<Json> {
             let Some(granted) = body["locks"].as_array() else {
                 return Some(json!({"token": body["token"].as_u64()?, "ttl_ms": ttl_ms}));
             };
+            let queued = body["queued_position"].as_str()?;
             let locks = granted.iter().map(|lock| {
                 let name = lock["lock"].as_str().or(lock["name"].as_str())?;
                 Some(json!({"name": name, "token": lock["token"].as_u64()?}))
             });
-            json!({"locks": locks.collect::<Option<Vec<_>>>()?, "ttl_ms": ttl_ms})
+            json!({"locks": locks.collect::<Option<Vec<_>>>()?, "ttl_ms": ttl_ms, "queued_position": queued})
         }
         "renew" => json!({"ttl_ms": body["ttl_ms"].as_u64()?}),
         "release" => json!({"was_held": body["was_held"].as_bool()?}),
@@ -437,6 +477,8 @@ fn history_value(function: &str, body: &Json) -> Option<Json> {
             });
             json!(holders.collect::<Option<Vec<_>>>()?)
         }
+        // An answer with a verdict does not get here.
+        "fence" => return None,
         _ => Json::Null,
     })
 }
@@ -453,7 +495,7 @@ mod tests {
     #[test]
     fn route_follows_the_http_api() {
         let lease = Lease::random(&mut StdRng::seed_from_u64(1));
-        let node = SocketAddr::from(([127, 0, 0, 1], 1));
+        let node = "127.0.0.1:1";
         let sent = |request| {
             let more = [("secret", "s"), ("request_id", "r")];
             let line = request_line(&request, node, ANSWER_GRACE, more);
