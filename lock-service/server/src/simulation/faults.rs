@@ -171,7 +171,7 @@ impl Nemesis {
             }
             Fault::Stop => self.signal(node, Wanted::Stopped, duration).await,
             Fault::StopBehindSlowLinks => {
-                let delay = Disturbance::Delays(random::millis(300..3_000));
+                let delay = Disturbance::Delays(random::millis(300..5_000));
                 let stop = async {
                     sleep(random::millis(0..300)).await;
                     self.signal(node, Wanted::Stopped, duration).await;

@@ -1,4 +1,4 @@
-//! How long the clients of one run keep their locks, and how long they rest.
+//! What the clients of one run prefer. Runs with different habits reach different states.
 
 use std::time::Duration;
 
@@ -8,6 +8,8 @@ use super::random;
 pub struct Habits {
     longest_hold_ms: u64,
     longest_rest_ms: u64,
+    /// The probability that a client chooses the lease of a request itself.
+    pub chooses_ids: f64,
     /// Whether a client that has left a request unanswered keeps its next lock for long. Then the late effects of that
     /// request can meet the hold.
     waits_for_late_effects: bool,
@@ -18,6 +20,7 @@ impl Habits {
         Self {
             longest_hold_ms: random::one_of(&[20, 200, 1_000, 3_000]),
             longest_rest_ms: random::one_of(&[20, 500]),
+            chooses_ids: random::one_of(&[0.3, 0.9]),
             waits_for_late_effects: random::chance(0.5),
         }
     }

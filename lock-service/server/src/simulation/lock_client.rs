@@ -44,7 +44,7 @@ struct Acquire {
 }
 
 impl Acquire {
-    fn random() -> Self {
+    fn random(habits: Habits) -> Self {
         let (lock, is_shared) = (random::one_of(&LOCKS), chance(0.15));
         let mut body = json!({
             "lock": lock,
@@ -52,7 +52,7 @@ impl Acquire {
             "ttl_ms": rand::random_range(2_000..8_000),
             "wait_ms": random::one_of(&[0, 1_000, 10_000, 10_000, 10_000]),
         });
-        if chance(0.7) {
+        if chance(habits.chooses_ids) {
             body["lease"] = random::hex().into();
             if chance(0.9) {
                 body["request_id"] = random::hex().into();
@@ -99,7 +99,7 @@ impl LockClient {
         loop {
             sleep(self.habits.rest_time()).await;
             self.http.node = random::one_of(&NODES);
-            let mut acquire = Acquire::random();
+            let mut acquire = Acquire::random(self.habits);
             let patience = if chance(0.15) {
                 random::millis_of_any_scale(2..2_000)
             } else {
