@@ -69,6 +69,11 @@ pub fn constant_total(
         }
     }
     let sum = |balances: &[i64]| balances.iter().copied().map(i128::from).sum::<i128>();
+    // Without a `total`, a read can only be compared with another one.
+    let has_comparison = banks.values().any(|reads| {
+        let with_accounts = reads.iter().filter(|(_, balances)| !balances.is_empty());
+        with_accounts.count() > usize::from(total.is_none())
+    });
     for reads in banks.values() {
         let counts = reads.iter().map(|(_, balances)| sum(balances)).counts();
         let Some((_, usual)) = reads.iter().min_by_key(|(_, it)| counts[&sum(it)] < 2) else {
@@ -99,6 +104,12 @@ pub fn constant_total(
                 );
             }
         }
+    }
+    if report.examined > 0 && report.findings_in_all == 0 && !has_comparison {
+        return Ok(report.unknown(match total {
+            Some(_) => "no read shows an account",
+            None => "fewer than two reads show accounts, so no totals were compared; name the total: --model bank:TOTAL",
+        }));
     }
     Ok(report.conclude("no read of a bank succeeded"))
 }

@@ -141,6 +141,7 @@ const SAID: &str = "
     skew --model transactions:read-committed  | 0 | Not seen: whether the last appends to 2 of the lists were kept
     skew --model rw-register                  | 3 | Elle can check this
     skew --model bank                         | 3 | line 1: a bank has `read` and `transfer`, not `txn`
+    skew --model bank:100 --log log           | 3 | --log does not check
     invalid                                   | 1 | the model register is only guessed
     claims --log log                          | 0 | valid: proven by the log
     refuted --log log                         | 1 | at position 4.0 the state is
@@ -447,6 +448,22 @@ const FILES: &str = r#"
     --format csv         | process,type,f,value / 0,invoke,write,1.10 / 0,ok,write, / 0,invoke,read, / 0,ok,read,1.1 | 3 | line 5: `value` has 1.1
     --format csv         | process,type,f,value / 0,invoke,write,1 / 0,ok,write, / 0,invoke,read,\N / 0,ok,read,1.0  | 0 | valid
     --format csv         | process,type,f,value / 0,invoke,read, / 0,ok,read,[1]                        | 3 | do not tell the model
+    --format edn         | {:process 0 :type :invoke :f :read} / {:process 0 :type :ok :f :read :value {:term 1}} | 3 | do not tell the model
+    --model kv           | process,type,f,key,value / 0,invoke,append,k,SAND / 0,ok,append,k, / 0,invoke,append,k,X / 0,ok,append,k, / 0,invoke,get,k, / 0,ok,get,k,SANDX | 0 | valid
+    --model set          | process,type,f,value / 0,invoke,add,NA / 0,ok,add,NA / 0,invoke,read, / 0,ok,read,"[""NA""]" | 0 | valid
+    --format csv         | process,type,f,value / 0,invoke,write,VERO / 0,ok,write, / 0,invoke,write,WAAR / 0,ok,write, / 0,invoke,read, / 0,ok,read,VERO | 1 | invalid
+    --format csv         | process,type,f,value / 0,invoke,write,NaN / 0,ok,write, / 0,invoke,read, / 0,ok,read,     | 1 | invalid
+    --format csv         | process,type,f,value / 0,invoke,read,NA / 0,ok,read,NA / 0,invoke,write,a / 0,ok,write,NA | 0 | valid
+    --format csv         | process,type,f,value / 0,invoke,write,NA / 0,ok,write,NA / 0,invoke,read,NA / 0,ok,read,NA | 3 | line 4: `value` has NA
+    --format csv         | process,type,f,value / 0,invoke,write,1 / 0,ok,write, / 0,invoke,read, / 0,ok,read,#N/A   | 3 | an error of a spreadsheet
+    --format csv         | process,type,f,value / 0,invoke,write,1e+20 / 0,ok,write, / 0,invoke,read, / 0,ok,read,1e+20 | 0 | valid
+    --format csv         | process,type,f,value / 0,invoke,write,1.88244e+15 / 0,ok,write,                           | 3 | rounded
+    --format csv         | process,type,f,value,time / 0,invoke,write,1,1.7e+18 / 0,ok,write,1,1.8e+18               | 0 | valid
+    --format csv         | process,type,f,value,time / 0,invoke,write,1,1.7E+18 / 0,ok,write,1,1.7E+18               | 3 | line 3: `time` has 1.7E+18
+    --model mutex        | process,type,f,time / 0,invoke,acquire,1.7981234567890124e+18 / 0,ok,acquire,1.7981234568e+18 | 0 | valid
+    --format edn         | {:process 0 :type :invoke :key :a :value [[:append 1 1]]} / {:process 0 :type :ok :key :a :value [[:append 1 1]]} / {:process 0 :type :invoke :key :b :value [[:r 1 []]]} / {:process 0 :type :ok :key :b :value [[:r 1 []]]} | 3 | line 3: an earlier `txn` uses list 1
+    --ignore key         | {:process 0 :type :invoke :key :a :value [[:append 1 1]]} / {:process 0 :type :ok :key :a :value [[:append 1 1]]} / {:process 0 :type :invoke :key :b :value [[:r 1 []]]} / {:process 0 :type :ok :key :b :value [[:r 1 []]]} | 1 | invalid
+    --model transactions:serializable | {:process 0 :type :invoke :key :a :value [[:append 1 1]]} / {:process 0 :type :ok :key :a :value [[:append 1 1]]} / {:process 0 :type :invoke :key :a :value [[:append 1 2] [:r 1 [2]]]} / {:process 0 :type :ok :key :a :value [[:append 1 2] [:r 1 [2]]]} | 0 | valid
 "#;
 
 #[test]
@@ -468,6 +485,18 @@ const CELLS: &str = r"
     mutex        | key      | 1 1.0                                 | 3 | `key` has 1.0
     mutex        | key      | 1.23457E+11 1.23457E+11               | 3 | rounded
     mutex        | key      | #REF! #REF!                           | 3 | an error of a spreadsheet
+    mutex        | key      | nan NaN                               | 0 | valid
+    mutex        | key      | #BEZUG! #BEZUG!                       | 3 | an error of a spreadsheet
+    mutex        | value    | WAHR falsch                           | 0 | valid
+    mutex        | value    | 真 假                                 | 0 | valid
+    mutex        | value    | TRUE #ZAHL!                           | 3 | an error of a spreadsheet
+    mutex        | value    | TRUE Err:502                          | 3 | an error of a spreadsheet
+    mutex        | value    | TRUE nein                             | 3 | line 5: the `acquire` answers nein
+    mutex        | value    | TRUE OK                               | 1 | invalid
+    mutex        | acquired | Wahr Falsch                           | 0 | valid
+    mutex        | acquired | TRUE #NAME?                           | 3 | an error of a spreadsheet
+    mutex        | lease    | 7 NaN                                 | 3 | may be a text or mean nothing
+    mutex        | shard    | NA EU                                 | 3 | `shard` may name the lock
     mutex        | shard    | 1.10 1.1                              | 3 | `shard` may name the lock
     mutex        | acquired | WAHR FALSCH                           | 0 | valid
     mutex        | acquired | VRAI VRAI                             | 1 | invalid
@@ -509,13 +538,19 @@ const BANKS: &str = "
     --model bank              | {0 30, 1 0} / {0 31, 1 -1}               | 1 | below zero
     --allow-negative-balances | {0 30, 1 0} / {0 31, 1 -1}               | 0 | valid
     --model bank              | {0 10} / {0 10, 1 10}                    | 3 | --model bank:TOTAL
+    --model bank              | {0 30, 1 0}                              | 2 | no totals were compared
+    --model bank              | {} / {}                                  | 2 | no totals were compared
+    --model bank:0            | {}                                       | 2 | no read shows an account
+    --model bank:30           | {0 30, 1 0}                              | 0 | valid
 ";
 
 #[test]
 fn check_judges_the_total_of_a_bank() {
     for cells in rows(BANKS) {
         let read = |answer| edn(0, "invoke", "read", "nil") + &edn(0, "ok", "read", answer);
-        let text: String = cells[1].split(" / ").map(read).collect();
+        let transfer = ["invoke", "ok"].map(|kind| edn(0, kind, "transfer", "nil"));
+        let reads = cells[1].split(" / ").map(read);
+        let text: String = transfer.into_iter().chain(reads).collect();
         assert_said(
             &check_text(&text, cells[0]),
             cells[2].parse().unwrap(),
@@ -528,22 +563,50 @@ fn check_judges_the_total_of_a_bank() {
 fn check_refuses_input_beyond_the_memory_limit() {
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(&vec![b' '; 1 << 20]).unwrap();
+    let commas = format!("process,type,f\n{}", ",".repeat(5_000_000));
     let dense = edn(
         0,
         "invoke",
         "write",
         format!("[{}]", "0 ".repeat(4_000_000)),
     );
-    let folder = folder(&[("dense", &dense)]);
+    let folder = folder(&[("dense", &dense), ("commas", &commas)]);
     std::fs::write(
         folder.path().join("bomb"),
         gzip.finish().unwrap().repeat(700),
     )
     .unwrap();
-    for input in ["bomb", "- < bomb", "valid --log bomb", "dense"] {
+    for input in ["bomb", "- < bomb", "valid --log bomb", "dense", "commas"] {
         let output = check(&folder, &format!("--memory-mib 100 {input}"));
         assert_said(&output, 3, &["raise --memory-mib"]);
     }
+}
+
+#[test]
+fn check_accepts_input_within_the_memory_limit() {
+    // It takes about 42 MiB.
+    let event = |index: usize| {
+        let (kind, time) = (["invoke", "ok"][index % 2], 1_000_000_000 + index);
+        format!(
+            "{{:index {index}, :time {time}, :type :{kind}, :process 0, :f :write, :value 1}}\n"
+        )
+    };
+    let text: String = (0..60_000).map(event).collect();
+    assert_said(&check_text(&text, "--memory-mib 64"), 0, &["valid"]);
+}
+
+#[test]
+fn check_decides_many_reads_before_many_unread_appends() {
+    let txn = |steps: &str| edn(0, "invoke", "txn", steps) + &edn(0, "ok", "txn", steps);
+    let read = txn("[[:r :x []]]");
+    let appends = (0..1_500).map(|element| txn(&format!("[[:append :x {element}]]")));
+    let text = read.repeat(1_500) + &appends.collect::<String>();
+    assert_said(&check_text(&text, ""), 0, &["valid"]);
+    assert_said(
+        &check_text(&(text + &read), ""),
+        1,
+        &["it read list :x without"],
+    );
 }
 
 #[test]

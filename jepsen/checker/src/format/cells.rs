@@ -1,46 +1,97 @@
-//! Reads the cells of a table. A cell has no type: `1.10` may be a number or a name. So all cells of a column are
-//! examined first, and then they are all read in the same way.
+//! Reads the cells of a table. A cell has no type: `1.10` may be a number or a name, and `NA` may be nil or a text. So
+//! all cells of a column are examined first, and only then are they read.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use super::{json, names};
-use crate::Value;
-use crate::lock_operation::{LOCK_NAMES, OTHER_NAMES};
+use super::cell_words::{
+    NIL, NIL_MARKS, NIL_WORDS, count_digits_of_short_form, is_error, may_be_nil, read_truth,
+};
+use super::{json, lock_events, names};
+use crate::lock_operation::{LOCK_NAMES, LockFunction, OTHER_NAMES, find_no};
 use crate::value::is_same_name;
+use crate::{Malformed, Value};
 
-/// How databases, data frames and programs write that a cell has no value.
-const NOTHING: [&str; 13] = [
-    "null", "nil", "NULL", "None", "\\N", "NaN", "nan", "<NA>", "#N/A", "#NV", "(null)", "[NULL]",
-    "<nil>",
-];
-/// What spreadsheets write instead of a value that they have lost.
-const ERRORS: [&str; 7] = [
-    "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!", "#WERT!", "#####",
-];
-/// How spreadsheets write true and false in their languages.
-const TRUE: &str = "TRUE WAHR VRAI VERDADERO VERDADEIRO VERO WAAR SANT SAND SANN TOSI IGAZ PRAWDA PRAVDA DOĞRU ИСТИНА";
-const FALSE: &str =
-    "FALSE FALSCH FAUX FALSO ONWAAR FALSKT FALSK USANN EPÄTOSI HAMIS FAŁSZ NEPRAVDA YANLIŞ ЛОЖЬ";
+/// A float with so many digits was written in full.
+const DIGITS_OF_FLOAT: usize = 15;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Keys, locks, holders and processes.
+    /// Keys, locks and processes.
     Name,
+    /// Leases and owners.
+    Holder,
     Text,
     /// `value`, which may have numbers or text.
     Value,
-    /// Fencing tokens, times and indexes.
+    /// Fencing tokens, TTLs and indexes.
     Number,
+    Time,
+    /// Says yes or no about a lock operation.
+    Flag,
     Other,
+}
+
+/// What a row does, as far as the meaning of its cells depends on it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    WriteRequest,
+    ReadRequest,
+    ReadAnswer,
+    LockRequest,
+    /// The `ok` of an `acquire`.
+    Grant,
+    LockAnswer,
+    OtherRequest,
+    OtherAnswer,
+}
+
+impl Role {
+    /// The role of a row with these cells as `type` and `f`.
+    pub(super) fn new(kind: &str, function: &str) -> Self {
+        let plain = |cell| names::strip_colon(cell).to_ascii_lowercase();
+        let is_lock = plain(function).parse::<LockFunction>().is_ok();
+        match (&*plain(kind), &*plain(function)) {
+            ("invoke", "write" | "put" | "append" | "add" | "enqueue") => Role::WriteRequest,
+            ("invoke", "read" | "get" | "dequeue") => Role::ReadRequest,
+            ("invoke", _) if is_lock => Role::LockRequest,
+            ("invoke", _) => Role::OtherRequest,
+            (_, "read" | "get" | "dequeue") => Role::ReadAnswer,
+            ("ok", "acquire") => Role::Grant,
+            _ if is_lock => Role::LockAnswer,
+            _ => Role::OtherAnswer,
+        }
+    }
+
+    fn is_of_lock(self) -> bool {
+        matches!(self, Role::LockRequest | Role::Grant | Role::LockAnswer)
+    }
 }
 
 pub(super) struct Column<'t> {
     pub(super) name: &'t str,
     kind: Kind,
+    /// Whether the name is that of a field of events or of lock operations.
+    is_known: bool,
     /// Whether the column has a number that would be changed by reading it as a number, such as `1.10` or `007`.
     is_text: bool,
     /// The first spelling of each number.
     spellings: HashMap<Value, String>,
+    /// The words for nil, true or false that requests use as data.
+    data_words: HashSet<String>,
+    /// The words for nil that stand where no value can be: in the request of a read.
+    nil_words: HashSet<String>,
+    /// Whether some cell has text that is no word for nil, true or false.
+    has_prose: bool,
+    /// Whether some `acquire` answers a word for true.
+    has_true_grant: bool,
+    /// The first answer of an `acquire` that is an unknown word, and its line.
+    unknown_grant: Option<(u64, String)>,
+    /// The times in a short form.
+    short_times: HashSet<String>,
+    /// The first short time whose lost digits may change the verdict, and its line.
+    unclear_time: Option<(u64, String)>,
+    /// Whether some time is a float with all its digits. Then the shorter times only lack zeros.
+    has_full_time: bool,
 }
 
 impl<'t> Column<'t> {
@@ -56,54 +107,149 @@ impl<'t> Column<'t> {
             Kind::Text
         } else if is_one_of(&["value"]) {
             Kind::Value
-        } else if is_one_of(&["token", "index", "ttl_ms"]) || is_one_of(&names::TIMES) {
+        } else if is_one_of(&["token", "index", "ttl_ms"]) {
             Kind::Number
-        } else if is_one_of(&["process", "lease", "owner"])
-            || is_one_of(&LOCK_NAMES)
-            || is_one_of(&names::OTHER_KEYS)
+        } else if is_one_of(&names::TIMES) {
+            Kind::Time
+        } else if is_one_of(&["lease", "owner"]) {
+            Kind::Holder
+        } else if is_one_of(&["process"]) || is_one_of(&LOCK_NAMES) || is_one_of(&names::OTHER_KEYS)
         {
             Kind::Name
+        } else if lock_events::is_flag(name) {
+            Kind::Flag
         } else {
             Kind::Other
         };
         Column {
             name,
             kind,
+            is_known: names::is_known(name) || lock_events::is_known(name),
             is_text: kind == Kind::Text,
             spellings: HashMap::new(),
+            data_words: HashSet::new(),
+            nil_words: HashSet::new(),
+            has_prose: false,
+            has_true_grant: false,
+            unknown_grant: None,
+            short_times: HashSet::new(),
+            unclear_time: None,
+            has_full_time: false,
         }
     }
 
-    /// Takes note of a cell. Fails if the cell has lost digits, or if it may or may not mean the same as another cell.
-    pub(super) fn examine(&mut self, cell: &str) -> Result<(), String> {
+    /// Takes note of a cell. Fails if the cell has lost its value, or if it may mean two things.
+    pub(super) fn examine(&mut self, cell: &str, role: Role, line: u64) -> Result<(), Malformed> {
+        if cell.is_empty() {
+            return Ok(());
+        }
+        self.examine_loss(cell, role, line)
+            .and_then(|()| self.examine_word(cell, role, line))
+            .and_then(|()| self.examine_number(cell))
+            .map_err(|problem| Malformed::new(line, problem))
+    }
+
+    /// Fails if the cells are unclear together. Call it after all cells were examined.
+    pub(super) fn conclude(&self) -> Result<(), Malformed> {
+        match (&self.unclear_time, &self.unknown_grant) {
+            (Some((line, cell)), _) if !self.has_full_time => {
+                Err(Malformed::new(*line, self.describe_rounding(cell)))
+            }
+            (_, Some((line, cell))) if self.has_true_grant => {
+                let problem = format!(
+                    "the `acquire` answers {cell}, and another one answers true. Write true or false in both"
+                );
+                Err(Malformed::new(*line, problem))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn examine_loss(&mut self, cell: &str, role: Role, line: u64) -> Result<(), String> {
+        if self.kind != Kind::Other && is_error(cell) {
+            return Err(format!(
+                "`{}` has {cell}, an error of a spreadsheet. Use the original file",
+                self.name
+            ));
+        }
+        let Some(digits) = count_digits_of_short_form(cell) else {
+            return Ok(());
+        };
+        match self.kind {
+            Kind::Other => {}
+            Kind::Time if digits >= DIGITS_OF_FLOAT => self.has_full_time = true,
+            // Rounding keeps the order of times that still differ. But leases also depend on durations.
+            Kind::Time if self.short_times.insert(cell.to_owned()) && !role.is_of_lock() => {}
+            Kind::Time => {
+                self.unclear_time.get_or_insert((line, cell.to_owned()));
+            }
+            // Programs write floats with a small `e`. Those that round them keep 6 or 7 digits.
+            Kind::Value if !role.is_of_lock() && cell.contains('e') && !matches!(digits, 6 | 7) => {
+            }
+            _ => return Err(self.describe_rounding(cell)),
+        }
+        Ok(())
+    }
+
+    fn describe_rounding(&self, cell: &str) -> String {
+        format!(
+            "`{}` has {cell}, a number that a spreadsheet has rounded. Use the original file, or import the column as text",
+            self.name
+        )
+    }
+
+    fn examine_word(&mut self, cell: &str, role: Role, line: u64) -> Result<(), String> {
+        let truth = read_truth(cell);
+        let is_grant = self.kind == Kind::Value && role == Role::Grant;
+        self.has_true_grant |= is_grant && truth == Some(true);
+        if truth.is_none() && !may_be_nil(cell) {
+            self.has_prose |=
+                !NIL.contains(&cell) && !is_error(cell) && Value::number(cell).is_none();
+            if is_grant && is_unknown_word(cell) {
+                self.unknown_grant.get_or_insert((line, cell.to_owned()));
+            }
+            return Ok(());
+        }
+        match (self.kind, role) {
+            (Kind::Value, Role::ReadRequest) if truth.is_none() => {
+                self.nil_words.insert(cell.to_owned())
+            }
+            (Kind::Value, Role::WriteRequest)
+            | (Kind::Other, Role::WriteRequest | Role::LockRequest | Role::OtherRequest) => {
+                self.data_words.insert(cell.to_owned())
+            }
+            _ => false,
+        };
+        let is_unclear_holder =
+            self.kind == Kind::Holder && role.is_of_lock() && NIL_WORDS.contains(&cell);
+        if is_unclear_holder || self.nil_words.contains(cell) && self.data_words.contains(cell) {
+            return Err(format!(
+                "`{}` has {cell}, which may be a text or mean nothing. Leave cells without a value empty, or write the \
+                 history as JSON",
+                self.name
+            ));
+        }
+        Ok(())
+    }
+
+    fn examine_number(&mut self, cell: &str) -> Result<(), String> {
         let name = self.name;
-        if self.kind != Kind::Other && is_rounded(cell) {
-            return Err(format!(
-                "`{name}` has {cell}, a number that a spreadsheet has rounded. Use the original file, or import the column as \
-                 text"
-            ));
-        }
-        if self.kind != Kind::Other && ERRORS.iter().any(|error| cell.starts_with(error)) {
-            return Err(format!(
-                "`{name}` has {cell}, an error of a spreadsheet. Use the original file"
-            ));
-        }
         let Some(number) = Value::number(cell) else {
             return Ok(());
         };
         // Data frames write whole numbers as `7.0` if their column has gaps.
         let whole = |cell: &str| cell.strip_suffix(".0").unwrap_or(cell).to_owned();
-        if matches!(self.kind, Kind::Name | Kind::Other) {
+        if matches!(self.kind, Kind::Name | Kind::Holder | Kind::Other) {
             self.is_text |= whole(cell) != number.to_string();
         }
-        if matches!(self.kind, Kind::Name | Kind::Value) {
+        if matches!(self.kind, Kind::Name | Kind::Holder | Kind::Value) {
             let first = self
                 .spellings
                 .entry(number)
                 .or_insert_with(|| cell.to_owned());
             let is_unclear = match self.kind {
-                Kind::Name => first != cell && whole(first) == whole(cell),
-                _ => whole(first) != whole(cell),
+                Kind::Value => whole(first) != whole(cell),
+                _ => first != cell && whole(first) == whole(cell),
             };
             if is_unclear {
                 return Err(format!(
@@ -116,35 +262,51 @@ impl<'t> Column<'t> {
     }
 
     /// Reads a cell as a JSON value, such as `3` or `[1, 2]`, or else as text.
-    pub(super) fn value(&self, cell: &str) -> Value {
-        let is_name = matches!(self.kind, Kind::Name | Kind::Text);
-        // `NA` is how R writes nothing, but it is also a common name.
-        if NOTHING.contains(&cell) || cell == "NA" && !is_name {
+    pub(super) fn value(&self, cell: &str, role: Role) -> Value {
+        let is_name = matches!(self.kind, Kind::Name | Kind::Holder | Kind::Text);
+        if self.is_nil(cell, role) {
             return Value::Nil;
         }
         match json::read_value(cell) {
             Ok(Value::Integer(_) | Value::Decimal(_)) if self.is_text => Value::text(cell),
             Ok(Value::Bool(_)) | Err(_) if is_name => Value::text(cell),
             Ok(value) => value,
-            Err(_) if cell == "True" || TRUE.split(' ').any(|word| word == cell) => {
-                Value::Bool(true)
-            }
-            Err(_) if cell == "False" || FALSE.split(' ').any(|word| word == cell) => {
-                Value::Bool(false)
-            }
-            Err(_) => Value::text(cell),
+            Err(_) => read_truth(cell)
+                .filter(|_| self.may_be_truth(cell, role))
+                .map_or_else(|| Value::text(cell), Value::Bool),
         }
+    }
+
+    fn is_nil(&self, cell: &str, role: Role) -> bool {
+        let is_mark = NIL_MARKS.contains(&cell);
+        match self.kind {
+            _ if NIL.contains(&cell) => true,
+            Kind::Other if is_error(cell) => !self.is_known,
+            _ if !may_be_nil(cell) => false,
+            Kind::Name => false,
+            Kind::Holder | Kind::Text => is_mark,
+            Kind::Value if self.data_words.contains(cell) => false,
+            Kind::Value => is_mark || role.is_of_lock() || self.nil_words.contains(cell),
+            Kind::Other => is_mark || self.is_known || !self.has_prose,
+            Kind::Number | Kind::Time | Kind::Flag => true,
+        }
+    }
+
+    /// Whether a word such as `SAND`, which is Danish for true, has this meaning here.
+    fn may_be_truth(&self, cell: &str, role: Role) -> bool {
+        let says_outcome = matches!(role, Role::Grant | Role::LockAnswer | Role::OtherAnswer);
+        ["TRUE", "True", "FALSE", "False"].contains(&cell)
+            || self.kind == Kind::Flag
+            || self.kind == Kind::Other && !self.has_prose
+            || says_outcome && !self.data_words.contains(cell)
     }
 }
 
-/// Whether a cell is a large number in the short form of spreadsheets, without its last digits: `1.88244E+15`.
-fn is_rounded(cell: &str) -> bool {
-    let Some((mantissa, exponent)) = cell.split_once("E+").or_else(|| cell.split_once("e+")) else {
-        return false;
-    };
-    let digits = mantissa.bytes().filter(u8::is_ascii_digit).count();
-    Value::number(&mantissa.replace(',', ".")).is_some()
-        && exponent
-            .parse()
-            .is_ok_and(|exponent: usize| exponent >= 11 && digits <= exponent)
+/// Whether the answer of an `acquire` is one word that is not known to say yes or no.
+fn is_unknown_word(cell: &str) -> bool {
+    let is_yes = ["yes", "y", "t"].iter().any(|yes| is_same_name(yes, cell));
+    cell.chars().all(char::is_alphabetic)
+        && !is_yes
+        && !lock_events::is_flag(cell)
+        && find_no(cell).is_none()
 }

@@ -1,10 +1,13 @@
 //! Reads CSV as spreadsheets write it: a header with the names of the fields, then one row for each event.
 
-use super::cells::Column;
+use super::cells::{Column, Role};
 use super::fields::{self, Recorded};
+use crate::value::is_same_name;
 use crate::{Malformed, Value};
 
-const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
+pub(super) const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
+/// As many as spreadsheets allow.
+const MOST_COLUMNS: usize = 16_384;
 
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
     // Excel may name the delimiter in an extra first line: `sep=;`.
@@ -27,6 +30,12 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
         Malformed::new(line, format!("this is no table: {error}"))
     };
     let names = table.headers().map_err(malformed)?.clone();
+    if names.len() > MOST_COLUMNS {
+        let problem = format!("the header has more than {MOST_COLUMNS} columns");
+        return Err(Malformed::new(1, problem));
+    }
+    let find = |field| names.iter().position(|name| is_same_name(name, field));
+    let (kind, function) = (find("type"), find("f"));
     let mut columns: Vec<Column<'_>> = names.iter().map(Column::new).collect();
     let mut rows = Vec::new();
     for row in table.records() {
@@ -40,19 +49,20 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
             let problem = format!("the row has {cells} cells, and the header {columns}");
             return Err(Malformed::new(line, problem));
         }
+        let cell = |at: Option<usize>| at.and_then(|at| row.get(at)).unwrap_or_default();
+        let role = Role::new(cell(kind), cell(function));
         for (column, cell) in columns.iter_mut().zip(&row) {
-            column
-                .examine(cell)
-                .map_err(|problem| Malformed::new(line, problem))?;
+            column.examine(cell, role, line)?;
         }
-        rows.push((line, row));
+        rows.push((line, role, row));
     }
-    let event = |(line, row): (u64, csv::StringRecord)| {
+    columns.iter().try_for_each(Column::conclude)?;
+    let event = |(line, role, row): (u64, Role, csv::StringRecord)| {
         let fields = columns
             .iter()
             .zip(&row)
             .filter(|(_, cell)| !cell.is_empty())
-            .map(|(column, cell)| (Value::text(column.name), column.value(cell)));
+            .map(|(column, cell)| (Value::text(column.name), column.value(cell, role)));
         let fields = Value::unique_map(fields.collect())
             .map_err(|name| Malformed::new(line, format!("two columns are called {name}")))?;
         fields::event(&fields, line)

@@ -46,6 +46,13 @@ pub(super) fn is_known(name: &str) -> bool {
     known.any(|known| is_same_name(known, name))
 }
 
+/// Whether a field says yes or no.
+pub(super) fn is_flag(name: &str) -> bool {
+    let of_success = SUCCESS.iter().map(|(field, _)| field);
+    let mut flags = of_success.chain(&["granted", "was_held"]);
+    flags.any(|flag| is_same_name(flag, name))
+}
+
 /// Lists the parts of an answer that may show success or failure: its value, its remarks, and its result fields.
 pub(super) fn answers(answer: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let results = answer.entries().iter().filter_map(|(name, value)| {

@@ -19,6 +19,7 @@
 //! Events that are out of order are sorted by `index`, or else by `time`, if all events have that field. If all values
 //! are `[key value]` tuples, as Jepsen's `independent` makes them, the keys are moved to `key`.
 
+mod cell_words;
 mod cells;
 mod conventions;
 mod csv;
@@ -80,8 +81,11 @@ impl Format {
 
     /// Estimates how many bytes of memory it takes to read this input, without reading it.
     pub fn memory_bytes_for(self, input: &[u8]) -> u64 {
-        const FOR_EVENT: usize = 600;
         const FOR_VALUE: usize = 40;
+        const FOR_LIST: usize = 100;
+        // The cost of an event includes the names and values of its own fields. The rows of a table are held twice.
+        let is_table = self == Format::Csv;
+        let (for_event, values_of_event) = if is_table { (800, 6) } else { (550, 12) };
         let events = match self {
             Format::Edn | Format::JsonLines => input
                 .windows(7)
@@ -94,10 +98,15 @@ impl Format {
         let values = input
             .windows(2)
             .filter(|pair| {
-                is_gap(pair[0]) && !is_gap(pair[1]) || b"[(".contains(&pair[0]) || *pair == b"\"\""
+                is_gap(pair[0]) && !is_gap(pair[1])
+                    || b"[(".contains(&pair[0])
+                    || *pair == b"\"\""
+                    || is_table && csv::DELIMITERS.contains(&pair[0])
             })
             .count();
-        (2 * input.len() + FOR_EVENT * events + FOR_VALUE * values) as u64
+        let inner_values = values.saturating_sub(values_of_event * events);
+        let lists = input.iter().filter(|byte| b"[(".contains(byte)).count();
+        (2 * input.len() + for_event * events + FOR_VALUE * inner_values + FOR_LIST * lists) as u64
     }
 
     /// Reads a history that this crate wrote: with times in nanoseconds, and the answers as the system gave them.

@@ -3,15 +3,15 @@
 use std::collections::VecDeque;
 
 use itertools::Itertools;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::lists::{List, Lists, Read, anomaly};
 use super::snapshots::{Answer, Conflict, OutOfSteps, Schedules};
 use super::{Anomaly, AnomalyKind, MOST_ANOMALIES};
 use crate::History;
 
-/// How many `Missed` edges may lead to the unread appends of one list. Their number grows with the square of the
-/// history.
+/// How many `Missed` edges may lead straight to the unread appends of one list, or be part of one search for schedules.
+/// Their number grows with the square of the history.
 const MOST_EDGES_TO_UNREAD: usize = 2_000_000;
 /// The limit of all searches for schedules together. It takes a few seconds to reach.
 const MOST_SCHEDULE_STEPS: u64 = 500_000_000;
@@ -69,6 +69,8 @@ pub(super) fn cycles(history: &History, lists: &Lists<'_>) -> (Vec<Anomaly>, Opt
 
 struct Graph<'l, 'h> {
     lists: &'l Lists<'h>,
+    /// The edges from each transaction, and then from the hub of each list. A hub has a `Missed` edge to each unread
+    /// append of its list, so a reader that missed them all needs only one edge, to the hub.
     edges: Vec<Vec<Edge>>,
     reached_limit: Option<String>,
 }
@@ -81,7 +83,7 @@ impl<'l, 'h> Graph<'l, 'h> {
     fn of_appends(lists: &'l Lists<'h>) -> Self {
         let mut graph = Graph {
             lists,
-            edges: vec![Vec::new(); lists.transactions.len()],
+            edges: vec![Vec::new(); lists.transactions.len() + lists.lists.len()],
             reached_limit: None,
         };
         for (number, list) in lists.lists.iter().enumerate() {
@@ -99,8 +101,32 @@ impl<'l, 'h> Graph<'l, 'h> {
     fn add_reads(&mut self) {
         let lists = self.lists;
         for (number, list) in lists.lists.iter().enumerate() {
-            let is_longest = |read: &&Read<'_>| read.seen == Some(list.read_until);
-            let most = MOST_EDGES_TO_UNREAD / list.reads.iter().filter(is_longest).count().max(1);
+            let hub = lists.transactions.len() + number;
+            let mut unread_writers = FxHashSet::default();
+            for (at, writer) in following(lists, list, list.read_until) {
+                self.add(hub, writer, Why::Missed, number, at);
+                unread_writers.insert(writer);
+            }
+            let last_writer = |seen: usize| {
+                let writers = list.order[..seen].iter().map(|(_, writer)| *writer);
+                writers
+                    .enumerate()
+                    .rfind(|(_, writer)| lists.transactions[*writer].took_effect)
+            };
+            // The hub would lead such a reader to itself, or to a writer that it has seen.
+            let avoids_hub = |read: &Read<'_>| {
+                let last = read.seen.and_then(last_writer);
+                unread_writers.contains(&read.transaction)
+                    || last.is_some_and(|(_, writer)| unread_writers.contains(&writer))
+            };
+            let has_own_edges = |read: &&Read<'_>| {
+                let next = read
+                    .seen
+                    .and_then(|seen| following(lists, list, seen).next());
+                next.is_some_and(|(at, _)| at >= list.read_until) && avoids_hub(read)
+            };
+            let most =
+                MOST_EDGES_TO_UNREAD / list.reads.iter().filter(has_own_edges).count().max(1);
             let unread = list.order.len() - list.read_until;
             if unread > most {
                 self.reached_limit = Some(format!(
@@ -113,21 +139,37 @@ impl<'l, 'h> Graph<'l, 'h> {
                 let Some(seen) = read.seen else {
                     continue;
                 };
-                let last = list.order[..seen]
-                    .iter()
-                    .enumerate()
-                    .rfind(|(_, (_, writer))| lists.transactions[*writer].took_effect);
-                if let Some((at, (_, writer))) = last {
-                    self.add(*writer, read.transaction, Why::Seen, number, at);
+                let last = last_writer(seen);
+                if let Some((at, writer)) = last {
+                    self.add(writer, read.transaction, Why::Seen, number, at);
                 }
                 for (next, to) in following(lists, list, seen).take(most.max(1)) {
+                    if next >= list.read_until && !avoids_hub(read) {
+                        self.add(read.transaction, hub, Why::Missed, number, next);
+                        break;
+                    }
                     // Having seen an earlier append of `to` is an intermediate read, which is reported elsewhere.
-                    if last.is_none_or(|(_, (_, writer))| *writer != to) {
+                    if last.is_none_or(|(_, writer)| writer != to) {
                         self.add(read.transaction, to, Why::Missed, number, next);
                     }
                 }
             }
         }
+    }
+
+    fn is_hub(&self, node: usize) -> bool {
+        node >= self.lists.transactions.len()
+    }
+
+    /// The edges from a transaction to other transactions, also those that lead through a hub.
+    fn dependencies(&self, from: usize) -> impl Iterator<Item = &Edge> {
+        self.edges[from].iter().flat_map(|edge| {
+            if self.is_hub(edge.to) {
+                &self.edges[edge.to][..]
+            } else {
+                std::slice::from_ref(edge)
+            }
+        })
     }
 
     /// Finds the cycles of one kind, and removes their transactions from the graph.
@@ -169,8 +211,15 @@ impl<'l, 'h> Graph<'l, 'h> {
                 let members = group
                     .iter()
                     .map(|(member, _)| *member)
+                    .filter(|member| !self.is_hub(*member))
                     .sorted()
                     .collect_vec();
+                let dependencies = || members.iter().flat_map(|it| self.dependencies(*it));
+                let has_hub = members.len() < group.len();
+                if has_hub && dependencies().nth(MOST_EDGES_TO_UNREAD).is_some() {
+                    self.reached_limit = Some(describe_large_group(members.len()));
+                    return anomalies;
+                }
                 let mut schedules = self.schedules(&members, &unread);
                 let (involved, words) = match schedules.search(&mut steps) {
                     Ok(Answer::Possible) => continue,
@@ -182,10 +231,7 @@ impl<'l, 'h> Graph<'l, 'h> {
                         (members, words.to_owned())
                     }
                     Err(OutOfSteps) => {
-                        let count = members.len();
-                        self.reached_limit = Some(format!(
-                            "{count} transactions depend on each other, and their unread appends have too many possible orders"
-                        ));
+                        self.reached_limit = Some(describe_large_group(members.len()));
                         return anomalies;
                     }
                 };
@@ -206,7 +252,7 @@ impl<'l, 'h> Graph<'l, 'h> {
     fn schedules(&self, members: &[usize], unread: &[Vec<usize>]) -> Schedules {
         let mut schedules = Schedules::new(members.iter().map(|it| unread[*it].clone()).collect());
         for (from, member) in members.iter().enumerate() {
-            for edge in &self.edges[*member] {
+            for edge in self.dependencies(*member) {
                 match (edge.why, members.binary_search(&edge.to)) {
                     (Why::Overwritten | Why::Seen, Ok(to)) => schedules.add_visible(from, to),
                     (Why::Missed, Ok(to)) => schedules.add_missed(from, to),
@@ -239,7 +285,7 @@ impl<'l, 'h> Graph<'l, 'h> {
             .collect_vec();
         let name = |transaction| 1 + involved.iter().take_while(|it| **it != transaction).count();
         let reasons = path.iter().filter_map(|(from, to, is_missed)| {
-            let edge = self.edges[*from].iter().find(|edge| {
+            let edge = self.dependencies(*from).find(|edge| {
                 edge.to == *to && edge.why <= Why::Missed && (edge.why == Why::Missed) == *is_missed
             })?;
             let because = self.reason(*from, edge);
@@ -294,6 +340,8 @@ impl<'l, 'h> Graph<'l, 'h> {
         (edges, adjacent): Search,
         (from, missed): Place,
     ) -> impl Iterator<Item = (&Edge, Place)> {
+        // The edges to and from a hub count as one.
+        let missed = missed && !self.is_hub(from);
         let edges = self.edges[from]
             .iter()
             .filter(move |edge| edge.why <= edges && !(missed && edge.why == Why::Missed));
@@ -366,6 +414,13 @@ impl<'l, 'h> Graph<'l, 'h> {
         }
         let first = (0..shortest.len()).min_by_key(|at| shortest[*at].0);
         shortest.rotate_left(first.unwrap_or(0));
+        // A reader takes over the edge of its hub.
+        shortest.dedup_by(|((from, _), onward), (_, edge)| {
+            if self.is_hub(*from) {
+                *edge = *onward;
+            }
+            self.is_hub(*from)
+        });
         shortest
     }
 
@@ -439,6 +494,12 @@ impl<'l, 'h> Graph<'l, 'h> {
             }
         }
     }
+}
+
+fn describe_large_group(count: usize) -> String {
+    format!(
+        "{count} transactions depend on each other, and their unread appends have too many possible orders"
+    )
 }
 
 /// The appends that may be the first from index `from` on, each with its index and its transaction: the next append

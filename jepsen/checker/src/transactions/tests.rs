@@ -306,13 +306,14 @@ fn check_transactions_sees_the_last_of_many_unread_appends() {
 
 #[test]
 fn conclusion_is_unknown_at_a_limit() {
-    let pairs = (0..1_500).map(|it| format!("a ok [[:append 7 {it}]] / b ok [[:r 7 []]]"));
+    let pairs = (0..1_500)
+        .map(|it| format!("a ok [[:r 8 []] [:append 7 {it}]] / b ok [[:r 7 []] [:append 8 {it}]]"));
     let report = report_of(&pairs.format(" / ").to_string());
     assert_eq!(
         report.conclusion(Isolation::ReadCommitted),
         Conclusion::Pass
     );
-    let conclusion = report.conclusion(Isolation::Serializable);
+    let conclusion = report.conclusion(Isolation::SnapshotIsolation);
     assert!(
         matches!(conclusion, Conclusion::Unknown(_)),
         "{conclusion:?}"

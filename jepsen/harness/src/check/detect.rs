@@ -66,16 +66,8 @@ pub(crate) fn model(history: &History) -> Result<Model, String> {
 /// Many models have `read`, so only the answers can tell the model of a history without other functions.
 fn find_model_of_reads(history: &History) -> Option<&'static str> {
     let answers = || history.operations().iter().filter_map(Operation::answer);
-    let has_balances = |answer: &Value| match answer {
-        Value::Map(accounts) => accounts.iter().all(|(_, it)| it.as_integer().is_some()),
-        _ => false,
-    };
     let is_plain = |answer: &Value| answer.is_nil() || answer.as_integer().is_some();
-    if answers().all(is_plain) && answers().all_equal() {
-        Some("register")
-    } else {
-        answers().all(has_balances).then_some("bank")
-    }
+    (answers().all(is_plain) && answers().all_equal()).then_some("register")
 }
 
 /// The models that can be recognised by the functions in a history. The first model that has all functions is chosen.

@@ -23,6 +23,30 @@ pub(super) fn refuse_empty(history: &History) -> Result<(), String> {
     }
 }
 
+/// Refuses transactions that use the same list under different keys: each key may or may not have its own lists.
+pub(super) fn refuse_lists_of_several_keys(
+    history: &History,
+    ignored: &[String],
+) -> Result<(), String> {
+    if ignored.iter().any(|name| name == "key") {
+        return Ok(());
+    }
+    let mut keys: HashMap<&Value, &Option<Value>> = HashMap::new();
+    for operation in history.operations() {
+        let steps = operation.input.as_list().unwrap_or_default();
+        for list in steps.iter().filter_map(|step| step.as_list()?.get(1)) {
+            if *keys.entry(list).or_insert(&operation.key) != &operation.key {
+                return Err(format!(
+                    "line {}: an earlier `txn` uses list {list} with another `key`. If each key has its own lists, give \
+                     them different names. Otherwise, add --ignore key",
+                    history.event(operation.invocation).line
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a history whose violation is a fencing token that was granted twice, if all fencing tokens look rounded.
 pub(super) fn refuse_rounded_tokens(
     history: &History,

@@ -135,8 +135,12 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
         Some(model) => model.clone(),
         None => detect::model(&history)?,
     };
+    if arguments.log.is_some() && !matches!(model, Model::Objects(_)) {
+        return Err("--log does not check transactions or banks: leave it out".to_owned());
+    }
     let (decision, model_name) = match &model {
         Model::Transactions(isolation) => {
+            doubts::refuse_lists_of_several_keys(&history, &arguments.ignore)?;
             let report = check_transactions(&history).map_err(|error| error.to_string())?;
             let name = format!("transactions:{isolation}");
             (Decision::Transactions(report, *isolation), name)
