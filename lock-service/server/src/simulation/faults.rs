@@ -62,6 +62,8 @@ impl Fault {
 
 pub struct Nemesis {
     world: Arc<World>,
+    /// The nodes that faults choose from.
+    targets: Vec<usize>,
     administrator: HttpClient,
     /// The name of the clients' access token.
     user: String,
@@ -88,21 +90,21 @@ fn in_any_direction(links: Vec<Link>) -> Vec<Link> {
 }
 
 impl Nemesis {
-    pub fn new(world: Arc<World>) -> Self {
+    pub fn new(world: Arc<World>, targets: Vec<usize>) -> Self {
         Self {
             administrator: HttpClient::new(world.clone(), "admin".to_owned(), Some(ADMIN_TOKEN)),
             world,
+            targets,
             user: String::new(),
         }
     }
 
     /// Injects a fault, and returns when it is over.
     pub async fn inject(&mut self, fault: Fault) {
-        let leader = self
-            .world
-            .leader()
-            .filter(|_| fault == Fault::HoldRepliesToLeader || chance(0.3));
-        let node = leader.unwrap_or_else(|| random::one_of(&NODES));
+        let leader = self.world.leader().filter(|leader| {
+            fault == Fault::HoldRepliesToLeader || (self.targets.contains(leader) && chance(0.3))
+        });
+        let node = leader.unwrap_or_else(|| random::one_of(&self.targets));
         let duration = if chance(0.5) {
             random::millis(300..2_000)
         } else {

@@ -90,8 +90,10 @@ async fn drive_within_limit(world: Arc<World>, faults: Vec<Fault>) {
 
 async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
     let habits = Habits::random();
-    note(format_args!("{faults:?}, {habits:?}"));
-    let mut administrator = Nemesis::new(world.clone());
+    // If the faults hit only one node, the clients of the other nodes are promised more.
+    let targets = random::one_of(&[NODES.to_vec(), vec![random::one_of(&NODES)]]);
+    note(format_args!("{faults:?} at {targets:?}, {habits:?}"));
+    let mut administrator = Nemesis::new(world.clone(), targets.clone());
     administrator.add_access_token().await;
 
     for number in 0..LOCK_CLIENTS {
@@ -121,7 +123,7 @@ async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
     } else {
         &[]
     };
-    let [mut one, mut other] = [(); 2].map(|()| Nemesis::new(world.clone()));
+    let [mut one, mut other] = [(); 2].map(|()| Nemesis::new(world.clone(), targets.clone()));
     tokio::join!(
         inject_in_turn(&mut administrator, &administrative),
         inject_in_turn(&mut one, &others),
