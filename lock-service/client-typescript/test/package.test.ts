@@ -32,8 +32,12 @@ void test("three consumers of the installed package do the jobs of each customer
 
   const jobs = Array.from({ length: 60 }, (_, job) => `${"abc"[job % 3] ?? ""}-${String(job).padStart(3, "0")}.json`);
   for (const job of jobs) writeFileSync(path.join(queue, job), "{}");
-  const options = [path.join(program, "consumer.js"), cluster.urls.join(), queue];
-  const consumers = [1, 2, 3].map(() => spawn(process.execPath, options, { stdio: "inherit" }));
+  // One consumer can empty the queue while another still starts. So each says when it handles SIGTERM.
+  const hook = 'data:text/javascript,process.on("newListener", (name) => name === "SIGTERM" && console.log("ready"))';
+  const options = ["--import", hook, path.join(program, "consumer.js"), cluster.urls.join(), queue];
+  const consumers = [1, 2, 3].map(() => spawn(process.execPath, options, { stdio: ["ignore", "pipe", "inherit"] }));
+  const signal = AbortSignal.timeout(60_000);
+  await Promise.all(consumers.map((consumer) => once(consumer.stdout, "data", { signal })));
   await eventually("the queue is empty", () => readdirSync(queue).every((file) => file === "done.txt"));
   for (const consumer of consumers) {
     consumer.kill("SIGTERM");
