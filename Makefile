@@ -122,7 +122,7 @@ simulate: set-up-tests
 find-bugs: set-up-tests
 	PALISADE_SIMULATION_FAULTS=any $(if $(SEED),PALISADE_SIMULATION_SEED=$(SEED)) \
 	    cargo test --release --locked --workspace --lib simulation::tests::search_finds_the_$(subst -,_,$(BUG)) -- \
-	    --include-ignored --nocapture --test-threads 1
+	    --nocapture --test-threads 1
 
 # Its nodes need a disk, which /tmp may not be.
 .PHONY: bench-peers

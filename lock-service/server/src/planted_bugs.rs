@@ -32,8 +32,6 @@ pub(crate) enum ServiceBug {
     CancelAtStop,
     /// If a node is lost, the leader also reports the attempts at the other followers as lost.
     BrokenQueue,
-    /// A leader that is cut off reports the other nodes as lost.
-    ReportOfCutOffLeader,
     /// A Redis command runs although its client has closed the connection.
     LateRedisCommand,
 }

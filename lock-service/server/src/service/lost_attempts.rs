@@ -109,8 +109,7 @@ fn silent_members(status: &Status) -> impl Iterator<Item = NodeId> {
     };
     let is_majority_heard =
         |voters: &BTreeSet<NodeId>| 2 * voters.iter().filter(is_heard).count() > voters.len();
-    let leads_majority = status.membership.voters.iter().all(is_majority_heard)
-        || is_planted(ServiceBug::ReportOfCutOffLeader);
+    let leads_majority = status.membership.voters.iter().all(is_majority_heard);
     status
         .members
         .iter()

@@ -122,14 +122,3 @@ async fn search_finds_the_broken_queue() {
 async fn search_finds_the_late_redis_command() {
     find("late-redis-command", "pause", ONLY_ONE_HOLDER).await;
 }
-
-#[tokio::test]
-#[ignore = "it needs many runs: `make find-bugs`"]
-async fn search_finds_the_report_of_cut_off_leader() {
-    find(
-        "report-of-cut-off-leader",
-        "isolate",
-        &["waiter is overtaken"],
-    )
-    .await;
-}
