@@ -148,3 +148,12 @@ fires() {
     curl --silent http://127.0.0.1:9090/api/v1/alerts |
         jq --exit-status --arg name "$1" 'any(.data.alerts[]; .labels.alertname == $name and .state == "firing")' >/dev/null
 }
+
+# has_scraped NODE
+has_scraped() {
+    curl --silent http://127.0.0.1:9090/api/v1/query --data-urlencode "query=up{instance='${ADDRESS[$1]}:7101'} == 1" |
+        jq --exit-status '.data.result[0]' >/dev/null
+}
+
+quietly() { "$@" >/dev/null 2>&1; }
+not() { ! "$@"; }

@@ -91,3 +91,15 @@ pub enum ReadError {
     #[error("this node did not catch up with the cluster before the deadline")]
     Behind,
 }
+
+/// Why the states of the members were not compared.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CompareError {
+    /// [`StateMachine::freeze_for_comparison`](crate::StateMachine::freeze_for_comparison) returned `None`.
+    #[error("the state machine does not offer its state for comparisons")]
+    Unsupported,
+    /// No leader committed the entry at which the members hash their states.
+    #[error("no leader committed an entry before the deadline")]
+    NoLeader,
+}

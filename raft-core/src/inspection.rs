@@ -10,7 +10,7 @@ use openraft::EntryPayload;
 use crate::error::{StartError, with_context};
 use crate::machine::{StateMachine, decode_command, for_each_command};
 use crate::membership::Membership;
-use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS};
+use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS, divergence_message};
 use crate::storage::log::{Examined, check_snapshot, examine};
 use crate::storage::snapshots::SnapshotStore;
 use crate::types::{ClusterId, Entry, LogId, NodeId, StoredMembership};
@@ -109,7 +109,12 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
     };
     let mut state = |_, body: &mut dyn Read| machine.restore(body).map(drop);
-    inspect(directory, &mut state, &mut command)
+    let mut seen = inspect(directory, &mut state, &mut command)?;
+    // `inspect` does not list this, because a backup can still be made from such a directory.
+    let (_, identity) = Identity::peek(directory)?;
+    let diverged = identity.diverged.as_deref().map(divergence_message);
+    seen.problems.extend(diverged);
+    Ok(seen)
 }
 
 /// A callback that gets the last entry that the newest snapshot covers, and a reader for the snapshot's state.

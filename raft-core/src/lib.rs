@@ -53,10 +53,11 @@ mod types;
 
 pub use cluster::backup::{BackupInfo, Restored, restore, verify_backup};
 pub use cluster::bootstrap::{Bootstrapped, bootstrap_alone, check_start};
+pub use cluster::divergence::state_check::StateComparison;
 pub use cluster::survivor::back_up_directory;
 pub use config::{Config, MutualTls, PeerSecurity, Pem, Start, SyncPolicy};
 pub use consensus::pending::Applied;
-pub use error::{BackupError, ProposeError, ReadError, StartError};
+pub use error::{BackupError, CompareError, ProposeError, ReadError, StartError};
 pub use inspection::{Inspection, LogPosition, SnapshotRecord, SyncedMark, VoteRecord, verify};
 pub use machine::{EntryContext, MachineError, Priority, SnapshotWriter, Stamper, StateMachine};
 pub use membership::{
@@ -70,4 +71,4 @@ pub use network::{
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
 pub use status::{MemberStatus, NodeProgress, Role, Status};
 pub use trace::{TraceContext, TracedStep, Tracer};
-pub use types::{ClusterId, Member, NodeId, ParseIdError};
+pub use types::{ClusterId, Member, NodeId, ParseIdError, StateHash};

@@ -84,6 +84,21 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
         None
     }
 
+    /// Returns a command that a new leader puts before the first proposal of its term. Only the leader calls this, so
+    /// it may read a clock. The command may be applied more than once in a term. `None` by default.
+    fn after_election(&self) -> Option<Self::Command> {
+        None
+    }
+
+    /// Captures the current state, so that the members can compare hashes of it: 10 s after an election, every five
+    /// minutes, and in [`compare_states`](crate::RaftNode::compare_states). A node whose hash differs stops for good.
+    ///
+    /// So equal states must give equal bytes on every node, and in every build that can be a member. If the snapshots
+    /// of your machine are like that, return `Some(self.freeze())`. With the default, `None`, nothing is compared.
+    fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
+        None
+    }
+
     /// Captures the current state for a snapshot. This must be fast, because no command is applied meanwhile: use
     /// persistent data structures, or keep the state small. The returned writer runs later, on another thread.
     fn freeze(&self) -> SnapshotWriter;
@@ -163,7 +178,9 @@ pub(crate) type Replacement = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
 pub(crate) trait ErasedMachine: Send + Sync {
     fn apply(&self, entry: EntryContext, command: &[u8]) -> io::Result<ErasedResponse>;
     fn before_handover(&self) -> postcard::Result<Option<Vec<u8>>>;
+    fn after_election(&self) -> postcard::Result<Option<Vec<u8>>>;
     fn freeze(&self) -> SnapshotWriter;
+    fn freeze_for_comparison(&self) -> Option<SnapshotWriter>;
     /// Reads a snapshot. Reads of the current machine continue until the replacement is called.
     fn restore(self: Arc<Self>, snapshot: &mut dyn Read) -> io::Result<Replacement>;
 }
@@ -180,8 +197,17 @@ impl<M: StateMachine> ErasedMachine for RwLock<M> {
         command.as_ref().map(postcard::to_allocvec).transpose()
     }
 
+    fn after_election(&self) -> postcard::Result<Option<Vec<u8>>> {
+        let command = self.read().after_election();
+        command.as_ref().map(postcard::to_allocvec).transpose()
+    }
+
     fn freeze(&self) -> SnapshotWriter {
         self.read().freeze()
+    }
+
+    fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
+        self.read().freeze_for_comparison()
     }
 
     fn restore(self: Arc<Self>, snapshot: &mut dyn Read) -> io::Result<Replacement> {

@@ -95,6 +95,10 @@ declare! {
     describe_gauge PEER_ACKNOWLEDGED_SECONDS = "raft_peer_acknowledged_seconds", Seconds:
         "On the leader: time since this peer acknowledged anything, or since the node leads. NaN when not \
          leading.";
+    describe_counter ROLLED_BACK_FOLLOWERS = "raft_rolled_back_followers_total", Count:
+        "How often this node, as the leader, found that a follower had lost entries that it had stored.";
+    describe_gauge DIVERGED_MEMBERS = "raft_diverged_members", Count:
+        "Members that have told this node that they stop, because their data contradicts the cluster's.";
     describe_gauge CERTIFICATE_EXPIRY = "raft_certificate_expiry_timestamp_seconds", Seconds:
         "When this node's certificate for peers expires, in Unix time; absent without one.";
     describe_counter CONNECTION_FAILURES = "raft_connection_failures_total", Count:

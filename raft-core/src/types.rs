@@ -92,6 +92,11 @@ impl Member {
     }
 }
 
+/// A hash of a member's state: the first half of its SHA-256.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{:032x}", u128::from_be_bytes(*_0))]
+pub struct StateHash(pub [u8; 16]);
+
 /// Which node this is, and of which cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeIdentity {
@@ -154,6 +159,15 @@ impl Proposal {
             stamp,
             command: packed.into(),
         }
+    }
+
+    /// An entry without commands, at which every node hashes its state.
+    pub fn checkpoint() -> Self {
+        Self::new(0, Vec::new())
+    }
+
+    pub fn is_checkpoint(&self) -> bool {
+        self.id.node == SEVERAL && self.id.sequence == 0
     }
 
     /// Calls `each` for every command, in order.

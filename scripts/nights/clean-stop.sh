@@ -1,8 +1,21 @@
 # shellcheck shell=bash
-# The leader is stopped for maintenance, and does not come back.
+# Nodes are stopped for maintenance, one too many. The logs tell the story, without an error.
 cluster
 stop a
 within 10 "locks are granted" grants
 eventually "an alert says that a node is lost" fires PalisadeNodeLost
-! grep --quiet ERROR a.log b.log c.log || fail "a clean stop logs an error"
+(($(grep --count "a leader was elected" b.log) > 1)) || fail "the election is not logged"
+stop b
+eventually "the log says that the majority is lost" logs c "is not part of a majority"
+eventually "an alert says so" fires PalisadeNoQuorum
+start b
+eventually "the log says that it is back" logs c "is part of a majority again"
+palisade members remove a --yes >/dev/null
+eventually "the log names a removed member" logs c '"a member was removed"'
+for _ in 1 2 3; do curl --silent --cacert "$PALISADE_CA" --header 'authorization: Bearer wrong' https://10.0.0.3:7101/v1/locks; done >/dev/null
+eventually "the log names who has sent a wrong access token" logs c '"source":"10.0.0.100"'
+(($(grep --count "refused a caller" c.log) == 1)) || fail "each refusal is logged"
+stop b
+stop c
+! grep ERROR a.log b.log c.log || fail "a clean stop logs an error"
 step "no node has logged an error"

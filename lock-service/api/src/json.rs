@@ -55,14 +55,14 @@ request_bodies! {
     FenceBatchRequest, FinishChangeRequest, ForceReleaseRequest, MemberRequest, ModelVersionRequest,
     EndRestoreHoldRequest, ReleaseRequest, RemoveTokenRequest, RenewRequest, ReplaceRequest, RevokeLeaseRequest,
     RotateTokenRequest, SnapshotRequest,
-    TransferRequest, UpdateRequest,
+    CompareRequest, TransferRequest, UpdateRequest,
 }
 
 response_bodies! {
     CancelResponse, ClusterResponse, EndDelayResponse, QuotaResponse, FenceBatchResponse, FenceResponse,
     GrantedResponse, HeartbeatEvent, LeaseCreatedResponse, LeasePage, LeaseResponse, LockEvent,
     LockPage, LockResponse, MembershipResponse, ModelVersionResponse, NodeResponse, Problem,
-    ReadyResponse, ReleaseResponse, RenewManyResponse, RenewResponse, RevokeLeaseResponse,
+    CompareResponse, ReadyResponse, ReleaseResponse, RenewManyResponse, RenewResponse, RevokeLeaseResponse,
     SettingsResponse, SnapshotResponse, TokensChangedResponse, TokensResponse, TransferResponse, UpdateResponse, VersionResponse,
 }
 

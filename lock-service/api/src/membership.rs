@@ -111,3 +111,28 @@ pub struct TransferResponse {
     /// The new leader.
     pub leader: LeaderView,
 }
+
+/// Body of `POST /v1/cluster/compare`: an empty object.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CompareRequest {}
+
+/// 200 response of `POST /v1/cluster/compare`. In a healthy cluster, all members have the same hash.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CompareResponse {
+    /// The log index at which the members have hashed their lock tables.
+    pub index: u64,
+    /// The members.
+    pub members: Vec<MemberHash>,
+}
+
+/// A member, and the hash of its lock table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MemberHash {
+    /// The member's id.
+    pub node_id: NodeId,
+    /// The member's name.
+    pub name: String,
+    /// 32 hexadecimal digits; `null` if the member has not answered in time.
+    pub hash: Option<String>,
+}

@@ -42,6 +42,8 @@ pub mod path {
     pub const ADDRESS: &str = "/v1/cluster/address";
     /// `POST`: make another voter the leader.
     pub const TRANSFER: &str = "/v1/cluster/transfer";
+    /// `POST`: compare the lock tables of all members.
+    pub const COMPARE: &str = "/v1/cluster/compare";
     /// `POST`: finish a change of voters that was interrupted.
     pub const FINISH_CHANGE: &str = "/v1/cluster/finish-change";
     /// `POST`: take a snapshot on the node that receives the request.

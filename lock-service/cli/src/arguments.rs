@@ -437,6 +437,8 @@ pub(crate) enum MembersCommand {
     },
     /// Enable new features after all members have been upgraded. This cannot be undone
     FinishUpgrade,
+    /// Check that all members have the same lock table. Exits with 1 if they differ, and 69 if one does not answer
+    Compare,
     /// Make a node take a snapshot
     #[command(hide = true)]
     Snapshot,

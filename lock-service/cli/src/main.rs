@@ -6,6 +6,7 @@ mod arguments;
 mod backup;
 mod bench;
 mod blocked_connections;
+mod comparison;
 mod connection;
 mod details;
 mod duration;

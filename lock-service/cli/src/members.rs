@@ -15,7 +15,7 @@ use crate::arguments::{Condition, MembersCommand};
 use crate::connection::Connection;
 use crate::exit::{self, Failure, Outcome};
 use crate::output::{self, Output, or_dash};
-use crate::{duration, status};
+use crate::{comparison, duration, status};
 
 /// A change has to reach every member, and a new voter may have to catch up first.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,6 +53,7 @@ async fn change(
                 format!("membership version {version}\n\n{members}")
             });
         }
+        MembersCommand::Compare => return comparison::compare(client, output).await,
         MembersCommand::Snapshot => {
             let answer = client.snapshot().await?;
             return output.show(&answer, |answer| {

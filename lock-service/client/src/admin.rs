@@ -4,12 +4,12 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
 use lock_api::{
     AddTokenRequest, AddressRequest, ChangeQuotaRequest, ChangeSettingsRequest, ClusterResponse,
-    EndDelayRequest, EndDelayResponse, EndRestoreHoldRequest, FinishChangeRequest,
-    ForceReleaseRequest, LeaseId, MemberRequest, MembershipResponse, ModelVersionRequest,
-    ModelVersionResponse, NodeResponse, QuotaResponse, RemoveTokenRequest, ReplaceRequest,
-    RevokeLeaseRequest, RevokeLeaseResponse, RotateTokenRequest, SettingsResponse, SnapshotRequest,
-    SnapshotResponse, TokensChangedResponse, TokensResponse, TransferRequest, TransferResponse,
-    path,
+    CompareRequest, CompareResponse, EndDelayRequest, EndDelayResponse, EndRestoreHoldRequest,
+    FinishChangeRequest, ForceReleaseRequest, LeaseId, MemberRequest, MembershipResponse,
+    ModelVersionRequest, ModelVersionResponse, NodeResponse, QuotaResponse, RemoveTokenRequest,
+    ReplaceRequest, RevokeLeaseRequest, RevokeLeaseResponse, RotateTokenRequest, SettingsResponse,
+    SnapshotRequest, SnapshotResponse, TokensChangedResponse, TokensResponse, TransferRequest,
+    TransferResponse, path,
 };
 
 use crate::transport::WireRequest;
@@ -54,6 +54,12 @@ impl Client {
     /// Makes a node take a snapshot. Repeating is harmless.
     pub async fn snapshot(&self) -> Result<SnapshotResponse, Error> {
         self.write(path::SNAPSHOT, &SnapshotRequest {}).await
+    }
+
+    /// Lets all members hash their lock tables at the same log index. A member whose table is wrong stops. Repeating is
+    /// harmless.
+    pub async fn compare_members(&self) -> Result<CompareResponse, Error> {
+        self.write(path::COMPARE, &CompareRequest {}).await
     }
 
     /// Finishes an interrupted change of voters. Repeating is harmless.

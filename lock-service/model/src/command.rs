@@ -38,8 +38,8 @@ pub enum ModelVersion {
     V6 = 6,
     /// A waiting request is passed over (skipped in its queues) while its client is away (not connected).
     V7 = 7,
-    /// Attempts have a node, a node can withdraw a request without cancelling a known grant, and the state remembers
-    /// what a restore needs.
+    /// Attempts have a node, a node can withdraw a request without cancelling a known grant, the state remembers what
+    /// a restore needs, and a new leader raises the fencing tokens.
     V8 = 8,
 }
 
@@ -334,6 +334,11 @@ pub enum Command {
     SetTokenLead {
         lead: u64,
     },
+    /// Makes all later fencing tokens larger than `floor` plus the [lead](Command::SetTokenLead), even those that this
+    /// entry gives to waiting requests. Never raises them beyond half of [`Token::MAX`]. Since model version 8.
+    RaiseTokens {
+        floor: Token,
+    },
 }
 
 impl Command {
@@ -348,7 +353,8 @@ impl Command {
                 ..
             }
             | Self::AcquireAt { .. }
-            | Self::SetTokenLead { .. } => ModelVersion::V8,
+            | Self::SetTokenLead { .. }
+            | Self::RaiseTokens { .. } => ModelVersion::V8,
             Self::ReportAttempts { .. } => ModelVersion::V7,
             _ => ModelVersion::V1,
         }

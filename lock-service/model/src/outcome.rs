@@ -88,6 +88,7 @@ pub enum Response {
     },
     AttemptsNoted,
     TokenLeadSet,
+    TokensRaised,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

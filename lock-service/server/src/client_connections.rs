@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -122,8 +123,8 @@ impl Listener for ClientListener {
                 }
                 () = stop.cancelled() => break,
             };
-            let stream = match accepted {
-                Ok((stream, _)) => stream,
+            let (stream, source) = match accepted {
+                Ok((stream, address)) => (stream, address.ip().to_canonical()),
                 Err(error) => {
                     log("cannot accept connections of clients", &error);
                     sleep(ACCEPT_FAILED_PAUSE).await;
@@ -137,7 +138,7 @@ impl Listener for ClientListener {
                 continue;
             }
             // Do the TLS handshake and serve the connection in a separate task.
-            let activity = Arc::new(Activity::new());
+            let activity = Arc::new(Activity::new(source));
             let certificate = self.certificate.clone();
             let (serve, active) = (serve.clone(), activity.clone());
             let task = connections.tasks.spawn(async move {
@@ -265,6 +266,8 @@ pub struct Activity {
     state: Mutex<State>,
     /// A hash of the user's name; 0 while nobody has authenticated.
     user: AtomicU64,
+    /// The client's address.
+    pub source: IpAddr,
 }
 
 /// What a connection does, and since when.
@@ -280,10 +283,11 @@ enum State {
 }
 
 impl Activity {
-    pub fn new() -> Self {
+    pub fn new(source: IpAddr) -> Self {
         Self {
             state: Mutex::new(State::New(Instant::now())),
             user: AtomicU64::new(0),
+            source,
         }
     }
 
@@ -360,7 +364,7 @@ mod tests {
         let mut connections = Connections::default();
         let mut open = |age: Duration, state: fn(Instant) -> State| {
             let opened = Instant::now().checked_sub(age).unwrap();
-            let activity = Activity::new();
+            let activity = Activity::new([127, 0, 0, 1].into());
             *activity.state.lock() = state(opened);
             let task = connections.tasks.spawn(std::future::pending());
             let id = task.id();

@@ -2,13 +2,13 @@
 //!
 //! Cluster time is a logical clock in milliseconds. A new leader starts from the cluster time that it has applied. It
 //! stamps each entry with this time plus the monotonic time since its leadership began. Cluster time stops while
-//! nothing can be committed. The wall clock gives the first fencing token of a new cluster (see [`token_floor`]) and
-//! the dates of backups.
+//! nothing can be committed. The wall clock gives a lower limit for fencing tokens (see [`token_floor`]) and the dates
+//! of backups.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use lock_model::{Timestamp, Token};
+use lock_model::{LockTable, Timestamp, Token};
 use parking_lot::Mutex;
 use raft_core::Stamper;
 
@@ -91,7 +91,7 @@ pub fn unix_ms() -> u64 {
 
 #[allow(
     clippy::disallowed_methods,
-    reason = "for the token floor of a new cluster, and for the dates of backups"
+    reason = "for the token floor, and for the dates of backups"
 )]
 fn since_1970() -> Duration {
     SystemTime::now()
@@ -103,9 +103,9 @@ pub fn whole_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the lower limit for the fencing tokens of a new or restored cluster. The limit grows by 2^20 for each second
-/// since 1970, so it is above all earlier fencing tokens. It is computed from microseconds, so that it also rises if a
-/// cluster is created and restored within the same second.
+/// Returns the lower limit for the fencing tokens of a new or restored cluster, and of a new leader. The limit grows by
+/// 2^20 for each second since 1970, so it is above all earlier fencing tokens. It is computed from microseconds, so that
+/// it also rises if a cluster is created and restored within the same second.
 pub fn token_floor() -> Token {
     token_floor_at(since_1970())
 }
@@ -114,6 +114,12 @@ pub fn token_floor() -> Token {
 pub fn token_floor_at(time: Duration) -> Token {
     let floor = u64::try_from((time.as_micros() << 20) / 1_000_000).unwrap_or(u64::MAX);
     Token(floor.min(Token::MAX.0 / 2))
+}
+
+/// Returns how long it takes until a new leader would raise the fencing tokens of `table` again.
+pub fn tokens_ahead(table: &LockTable) -> Duration {
+    let floor = token_floor().0.saturating_add(table.token_lead());
+    Duration::from_secs(table.token_counter().0.saturating_sub(floor) >> 20)
 }
 
 #[cfg(test)]

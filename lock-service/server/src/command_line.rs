@@ -10,6 +10,7 @@ use crate::auth::{self, FileRole};
 use crate::config::ServeArgs;
 use crate::dev::{self, DevArgs};
 use crate::file_owner::{self, FileOwner};
+use crate::log_queue::{LogQueue, count_dropped_lines};
 use crate::metrics::Exposition;
 use crate::new_files::write_file;
 use crate::offline::{self, VerifyArgs};
@@ -23,7 +24,9 @@ use crate::traces::{self, SpanRecorder};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::level_filters::LevelFilter;
+use tracing_appender::non_blocking::ErrorCounter;
 use tracing_subscriber::filter::{FilterExt, Targets, filter_fn};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::prelude::*;
 use user_input::{printable_except, unquote};
 
@@ -33,8 +36,9 @@ const USAGE: u8 = 2;
 const FAILED: u8 = 1;
 /// Tasks that still run after the node has stopped have this long to end.
 const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-/// openraft warns about every failed heartbeat, so its warnings are off by default.
-const DEFAULT_LOG: &str = "info,openraft=error";
+/// openraft warns about every failed heartbeat, and logs errors during a clean stop. The node itself logs openraft's
+/// real failures.
+const DEFAULT_LOG: &str = "info,openraft=off";
 /// The log target for messages that every filter lets through, such as the reason why the process ends.
 const ALWAYS: &str = "palisaded";
 
@@ -135,7 +139,18 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.format(&mut Cli::command()).exit(),
     };
-    let recorder = init_logging();
+    // Only a node has a queue for its log. Other commands keep their log lines and their output in order.
+    let queue = matches!(cli.command, Command::Serve(_)).then(|| LogQueue::start(log_output()));
+    let recorder = init_logging(queue.as_ref());
+    let dropped_lines = queue.as_ref().map(|queue| queue.writer.error_counter());
+    let status = run(cli.command, recorder, dropped_lines);
+    if let Some(queue) = queue {
+        queue.flush();
+    }
+    status
+}
+
+fn run(command: Command, recorder: SpanRecorder, dropped_lines: Option<ErrorCounter>) -> ExitCode {
     #[cfg(feature = "planted-bugs")]
     match planted_bugs::plant() {
         Ok(bug) => {
@@ -148,8 +163,8 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return fail(USAGE, &error),
     }
-    match cli.command {
-        Command::Serve(args) => block_on(serve(*args, recorder)),
+    match command {
+        Command::Serve(args) => block_on(serve(*args, recorder, dropped_lines)),
         Command::Init(args) => block_on(init(*args)),
         Command::Dev(args) => block_on(async {
             let _owner = FileOwner::of(&args.data);
@@ -244,7 +259,11 @@ fn create_token(args: &TokenArgs) -> Result<String, String> {
     Ok(format!("{entry}\n"))
 }
 
-async fn serve(args: ServeArgs, recorder: SpanRecorder) -> ExitCode {
+async fn serve(
+    args: ServeArgs,
+    recorder: SpanRecorder,
+    dropped_lines: Option<ErrorCounter>,
+) -> ExitCode {
     let config = match args.resolve() {
         Ok(config) => config,
         Err(error) => return fail(USAGE, &error),
@@ -257,6 +276,9 @@ async fn serve(args: ServeArgs, recorder: SpanRecorder) -> ExitCode {
         Ok(exposition) => exposition,
         Err(error) => return fail(FAILED, &error),
     };
+    if let Some(dropped_lines) = dropped_lines {
+        tokio::spawn(count_dropped_lines(dropped_lines));
+    }
     let stop_with_stdin = config.stop_with_stdin;
     let shutdown = async move {
         tokio::select! {
@@ -306,14 +328,17 @@ fn fail_io(error: io::Error) -> ExitCode {
 
 /// Starts logging to standard error: as text on a terminal, as JSON otherwise. `PALISADE_LOG` sets the filter. Returns
 /// the recorder for the spans of traces.
-fn init_logging() -> SpanRecorder {
+fn init_logging(queue: Option<&LogQueue>) -> SpanRecorder {
     let wanted = std::env::var("PALISADE_LOG").unwrap_or_default();
     let (filter, problem) = log_filter(&wanted);
-    let output = tracing_subscriber::fmt::layer();
+    let writer = match queue {
+        Some(queue) => BoxMakeWriter::new(queue.writer.clone()),
+        None => BoxMakeWriter::new(log_output),
+    };
+    let output = tracing_subscriber::fmt::layer().with_writer(writer);
     let output = if std::io::stderr().is_terminal() {
-        output.with_writer(|| TerminalLog).boxed()
+        output.boxed()
     } else {
-        let output = output.with_writer(std::io::stderr);
         output.json().flatten_event(true).boxed()
     };
     let recorder = SpanRecorder::default();
@@ -326,6 +351,14 @@ fn init_logging() -> SpanRecorder {
         tracing::warn!(target: ALWAYS, "PALISADE_LOG: {problem}");
     }
     recorder
+}
+
+fn log_output() -> Box<dyn Write + Send> {
+    if io::stderr().is_terminal() {
+        Box::new(TerminalLog)
+    } else {
+        Box::new(io::stderr())
+    }
 }
 
 /// Writes log lines to a terminal, without the invisible characters that names from users may contain. Escape

@@ -11,10 +11,10 @@ use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::IntoResponse;
 use futures::{TryStreamExt, stream};
-use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use lock_api::ErrorCode;
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ use tower::ServiceExt;
 
 use crate::client_connections::{Accepted, Activity, Listener, Stream};
 use crate::problem::unavailable;
+use crate::refused_callers::RefusedCallers;
 
 /// The buffer size of a connection. It limits the request head, and the response data that waits for a slow reader. It
 /// is small, because thousands of clients may read events slowly or never finish their request head. The API needs 4
@@ -38,6 +39,7 @@ const MAX_UNSENT_BYTES: usize = 128 << 20;
 /// Serves until `stop` is cancelled, then finishes the requests in progress.
 pub async fn run(listener: impl Listener, router: Router, stop: CancellationToken) {
     let unsent = Arc::new(Unsent::default());
+    let refused = Arc::new(RefusedCallers::default());
     let stopping = stop.clone();
     let serve = move |accepted: Accepted| {
         let (unsent, router) = (unsent.clone(), router.clone());
@@ -45,6 +47,7 @@ pub async fn run(listener: impl Listener, router: Router, stop: CancellationToke
             accepted.stream,
             accepted.activity,
             unsent,
+            refused.clone(),
             router,
             stopping.clone(),
         )
@@ -56,6 +59,7 @@ async fn serve(
     stream: Box<dyn Stream>,
     activity: Arc<Activity>,
     unsent: Arc<Unsent>,
+    refused: Arc<RefusedCallers>,
     router: Router,
     stop: CancellationToken,
 ) -> io::Result<()> {
@@ -68,6 +72,9 @@ async fn serve(
             request.extensions_mut().insert(activity.clone());
         }
         let Ok(mut response) = router.clone().oneshot(request).await;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            refused.log(activity.source, "http");
+        }
         let size = HttpBody::size_hint(response.body());
         // hyper takes a small body at once, so it is not split. With this shortcut, and one middleware layer less for
         // acquires and releases, 64 clients complete 1.05 times as many lock cycles.

@@ -4,11 +4,12 @@
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
 use lock_model::{
-    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, Refusal, Response, Timestamp,
+    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, ModelVersion, Refusal,
+    Response, Timestamp,
 };
 use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 
-use crate::cluster_clock::unix_ms;
+use crate::cluster_clock::{token_floor, unix_ms};
 use crate::metrics::EventCounters;
 use crate::node_context::NodeContext;
 use crate::planted_bugs::{self, ServiceBug, is_planted};
@@ -126,6 +127,22 @@ impl StateMachine for LockMachine {
     /// Advances cluster time before a handover. Otherwise, leases would be extended by more than the handover takes.
     fn before_handover(&self) -> Option<Command> {
         self.table.next_deadline().map(|_| Command::Tick)
+    }
+
+    /// If disks were rolled back, the lock table lacks grants that clients have got. The clock keeps the next fencing
+    /// tokens above theirs.
+    fn after_election(&self) -> Option<Command> {
+        let command = Command::RaiseTokens {
+            floor: token_floor(),
+        };
+        (self.table.model_version() >= Some(command.since())).then_some(command)
+    }
+
+    /// Before model version 8, members may run builds that cannot compare. A planted bug must not stop its node, because
+    /// the harness must find it.
+    fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
+        let can_compare = self.table.model_version() >= Some(ModelVersion::V8);
+        (can_compare && !planted_bugs::is_any_planted()).then(|| self.freeze())
     }
 
     fn freeze(&self) -> SnapshotWriter {

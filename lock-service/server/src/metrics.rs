@@ -14,6 +14,7 @@ use lock_api::{ErrorCode, QuotaResponse, QuotaUsage};
 use lock_model::{EventKind, LockTable};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
+use crate::cluster_clock::tokens_ahead;
 use crate::redis_lease::is_redis_lease;
 
 /// How often samples are aggregated while nobody scrapes.
@@ -89,6 +90,11 @@ declare! {
          by this node. Port is redis for expired locks of the Redis port.";
     describe_counter TICKS = "palisade_ticks_total", Count:
         "Log entries that this node proposed only to advance cluster time.";
+    describe_counter DROPPED_LOG_LINES = "palisade_dropped_log_lines_total", Count:
+        "Log lines that were dropped because standard error was not read in time.";
+    describe_gauge FENCING_TOKENS_AHEAD = "palisade_fencing_tokens_ahead_seconds", Seconds:
+        "How far the fencing tokens are ahead of this node's clock, apart from what a restore has added. Not 0 after \
+         a node with a clock in the future was the leader.";
     describe_counter DROPPED_SPANS = "palisade_dropped_spans_total", Count:
         "Trace spans that were dropped because the collector did not accept them in time.";
 }
@@ -159,6 +165,7 @@ pub(crate) fn set_table_gauges(table: &LockTable, quota: &QuotaResponse, oldest_
     ] {
         gauge!(DELAYED_LOCKS, "reason" => reason).set(locks as f64);
     }
+    gauge!(FENCING_TOKENS_AHEAD).set(tokens_ahead(table));
     let restore_hold = table.restore_hold_until();
     let restore_hold_ms = restore_hold.map_or(0, |until| table.clock().ms_until(until));
     for (name, ms) in [

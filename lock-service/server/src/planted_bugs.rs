@@ -53,6 +53,11 @@ pub(crate) const fn is_planted(_: ServiceBug) -> bool {
 }
 
 #[cfg(not(feature = "planted-bugs"))]
+pub(crate) const fn is_any_planted() -> bool {
+    false
+}
+
+#[cfg(not(feature = "planted-bugs"))]
 pub(crate) fn apply(table: &mut LockTable, at: Entry, command: &Command) -> EntryOutcome {
     table.apply(at, command)
 }
@@ -152,6 +157,10 @@ mod chosen {
         PLANTED.get() == Some(&Service(bug))
     }
 
+    pub(crate) fn is_any_planted() -> bool {
+        PLANTED.get().is_some()
+    }
+
     pub(crate) fn apply(table: &mut LockTable, at: Entry, command: &Command) -> EntryOutcome {
         match PLANTED.get() {
             Some(Model(bug)) => bug.apply(table, at, command),
@@ -168,4 +177,4 @@ mod chosen {
 }
 
 #[cfg(feature = "planted-bugs")]
-pub(crate) use chosen::{apply, freeze, is_planted, plant};
+pub(crate) use chosen::{apply, freeze, is_any_planted, is_planted, plant};

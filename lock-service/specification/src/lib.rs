@@ -55,6 +55,9 @@ impl Specification {
         self.clock = self.clock.max(entry.now);
         self.principal = principal_of(command);
         self.leave_version_1(command);
+        if let (Command::RaiseTokens { floor }, 8..) = (command, self.model_version) {
+            self.raise_tokens(*floor);
+        }
         self.end_overdue(command, is_first);
         self.grant_waiters();
         let position = self.next_position();
@@ -152,6 +155,7 @@ impl Specification {
                 self.token_lead = *lead;
                 Ok(Response::TokenLeadSet)
             }
+            Command::RaiseTokens { .. } => Ok(Response::TokensRaised),
             Command::Release { lease, tokens } => self.release(*lease, tokens),
             Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
                 self.cancel(*lease, request)

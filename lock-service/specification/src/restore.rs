@@ -12,6 +12,12 @@ fn check_floor(given: Token) -> Result<(), Refusal> {
 }
 
 impl Specification {
+    /// Half of all fencing tokens are left for grants, whatever a clock says.
+    pub(crate) fn raise_tokens(&mut self, floor: Token) {
+        let wanted = floor.0.saturating_add(self.token_lead);
+        self.last_token = self.last_token.max(Token(wanted.min(LAST_TOKEN.0 / 2)));
+    }
+
     pub(crate) fn bootstrap(
         &mut self,
         cluster_id: ClusterId,

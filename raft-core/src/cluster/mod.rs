@@ -7,6 +7,8 @@
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
 //!   `lost_leader` begins an election if the leader has gone. `free_space` watches the disk. `peer_requests` serves the
 //!   other members.
+//! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
+//!   `divergence` stops a node whose data contradicts the data of the others.
 //!
 //! Only the leader changes the membership, so other nodes forward such requests. On the leader,
 //! `membership_coordinator` carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership
@@ -17,6 +19,7 @@
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod bootstrap_permission;
+pub(crate) mod divergence;
 pub(crate) mod duplicate_node;
 mod free_space;
 mod leadership_transfer;
@@ -24,5 +27,6 @@ mod lost_leader;
 pub(crate) mod membership_coordinator;
 mod membership_rules;
 pub(crate) mod peer_requests;
+mod rolled_back_follower;
 pub(crate) mod self_membership;
 pub(crate) mod survivor;

@@ -12,15 +12,20 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::divergence::Divergence;
+use super::divergence::log_check::{Refusal, leaders_entry, log_ids};
+use super::divergence::state_check::HASH_TIMEOUT;
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::apply::install_snapshot;
 use crate::consensus::reads::read_index;
+use crate::consensus::state_hashes::StateHashes;
 use crate::error::ProposeError;
 use crate::network::{Caller, Received, Replies, Reply, Request};
 use crate::runtime::{Runtime, Tokio};
+use crate::storage::log::LogStore;
 use crate::storage::snapshots::{PartialSnapshot, SnapshotData, SnapshotStore};
 use crate::trace::{LeaderStep, Trace, Tracer};
-use crate::types::TypeConfig;
+use crate::types::{LogId, NodeId, TypeConfig, Vote};
 
 /// The maximum number of appends in one pipeline that wait for openraft.
 const APPEND_QUEUE: usize = 64;
@@ -29,16 +34,22 @@ pub(crate) struct PeerRequests {
     pub coordinator: Arc<MembershipCoordinator>,
     pub snapshots: SnapshotStore,
     pub tracer: Option<Arc<dyn Tracer>>,
+    pub log: LogStore,
+    pub divergence: Arc<Divergence>,
+    pub hashes: Arc<StateHashes>,
 }
 
 struct Connection {
     node: Arc<PeerRequests>,
+    from: NodeId,
     replies: Replies,
     /// The tasks that handle requests. They are aborted when the connection ends.
     tasks: JoinSet<()>,
     /// The newest pipeline of appends, if the member has sent any.
     appends: Option<Pipeline>,
     snapshot: Option<PartialSnapshot>,
+    /// The member's vote when this node last began to compare its log with the member's.
+    checked_vote: Option<Vote>,
 }
 
 struct Pipeline {
@@ -55,10 +66,12 @@ impl PeerRequests {
         let (mut requests, replies, writer) = member.open();
         let mut connection = Connection {
             node: self.clone(),
+            from,
             replies,
             tasks: JoinSet::new(),
             appends: None,
             snapshot: None,
+            checked_vote: None,
         };
         let reader = async {
             loop {
@@ -99,6 +112,20 @@ impl PeerRequests {
             Request::Membership(call) => {
                 Ok(Reply::MembershipReply(self.coordinator.serve(call).await))
             }
+            Request::Entry { vote, index } => {
+                Ok(match leaders_entry(&self.log, vote, index).await {
+                    Ok(entry) => Reply::Entry(entry),
+                    Err(error) => Reply::Failed(error.to_string()),
+                })
+            }
+            Request::Checkpoint => Ok(match self.divergence.append_checkpoint().await {
+                Ok(index) => Reply::Checkpoint { index },
+                Err(error) => Reply::Failed(error.to_string()),
+            }),
+            Request::StateHash { index } => {
+                let hash = self.hashes.wait_for(index, HASH_TIMEOUT).await;
+                Ok(Reply::StateHash(hash))
+            }
             _ => Ok(Reply::Failed("unexpected request type".to_owned())),
         };
         reply.unwrap_or_else(|error| Reply::Failed(error.to_string()))
@@ -116,6 +143,10 @@ impl Connection {
         let number = received.number;
         match received.body {
             Request::Append { session, request } => {
+                if let Err(refusal) = self.check_leader(request.vote, log_ids(&request)) {
+                    let refusal = Reply::Failed(refusal.to_string());
+                    return self.replies.send(number, &refusal).await;
+                }
                 *self.node.coordinator.leader_heard_at.lock() = Instant::now();
                 let append = (number, request, memory);
                 // The pipeline may have ended with a conflict. The sender expects that later appends are then dropped.
@@ -144,6 +175,10 @@ impl Connection {
                 };
                 self.replies.send(number, &refusal).await?;
             }
+            Request::Diverged => {
+                self.node.divergence.note_peer(self.from);
+                self.replies.send(number, &Reply::Noted).await?;
+            }
             request => {
                 let (node, replies) = (self.node.clone(), self.replies.clone());
                 self.tasks.spawn(async move {
@@ -153,6 +188,24 @@ impl Connection {
                     drop(memory);
                 });
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that the log of the leader with `vote`, which has `log_ids`, agrees with what this node has committed.
+    fn check_leader(
+        &mut self,
+        vote: Vote,
+        log_ids: impl Iterator<Item = LogId>,
+    ) -> Result<(), Refusal> {
+        if let Some(committed) = self.node.divergence.check_message(vote, log_ids)?
+            && self.checked_vote.replace(vote) != Some(vote)
+        {
+            let node = self.node.clone();
+            self.tasks.spawn(async move {
+                let checked = node.divergence.check_entry(&node.log, vote, committed);
+                checked.await;
+            });
         }
         Ok(())
     }
@@ -185,6 +238,8 @@ impl Connection {
             (Request::SnapshotEnd { vote }, Some(partial)) => {
                 let verify = move || Ok((partial.verify()?, partial));
                 let (meta, partial) = Tokio::blocking(verify).await?;
+                self.check_leader(vote, meta.last_log_id.into_iter())
+                    .map_err(io::Error::other)?;
                 let snapshot = openraft::Snapshot {
                     meta,
                     snapshot: SnapshotData::Received(partial),

@@ -19,6 +19,7 @@ use openraft::{EntryPayload, Raft};
 use parking_lot::Mutex;
 
 use crate::consensus::pending::{Applied, Pending};
+use crate::consensus::state_hashes::StateHashes;
 use crate::machine::{ErasedMachine, REBASE_AFTER, SnapshotWriter, for_each_command};
 use crate::metrics::APPLY_SECONDS;
 use crate::runtime::{InstantOf, Runtime, Tokio};
@@ -62,6 +63,7 @@ pub(crate) struct Applier<R: Runtime = Tokio> {
     log: Arc<dyn SyncLog>,
     /// Bytes of commands applied since the state was last frozen.
     pub applied_bytes: Arc<AtomicU64>,
+    pub hashes: Arc<StateHashes>,
 }
 
 impl<R: Runtime> Applier<R> {
@@ -94,6 +96,7 @@ impl<R: Runtime> Applier<R> {
             snapshots,
             log: Arc::new(log),
             applied_bytes: Arc::default(),
+            hashes: Arc::default(),
         })
     }
 
@@ -214,6 +217,11 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
                 EntryPayload::Blank => {}
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(log_id), membership);
+                }
+                EntryPayload::Normal(proposal) if proposal.is_checkpoint() => {
+                    if let Some(state) = self.machine.freeze_for_comparison() {
+                        self.hashes.add(log_id.index, state);
+                    }
                 }
                 EntryPayload::Normal(proposal) => self.apply_commands(log_id, &proposal)?,
             }

@@ -9,6 +9,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::announcements::Announcements;
 use super::proposal_router::ProposalRouter;
 use crate::metrics as names;
 use crate::network::PeerLinks;
@@ -42,13 +43,17 @@ pub(crate) fn set(name: &'static str, value: u64) {
 pub(crate) async fn update_gauges(router: Arc<Router>, backlog: Arc<Backlog>) {
     let leader_changes = counter!(names::LEADER_CHANGES);
     let mut previous = PreviousUpdate::default();
+    let mut announcements = Announcements::default();
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for update in 0_u32.. {
         ticks.tick().await;
         previous.update(&router, &backlog, &leader_changes);
+        announcements.log_changes(&router.metrics.borrow_watched());
         if update.is_multiple_of(UPDATES_PER_QUORUM_CHECK) {
-            set(names::HAS_QUORUM, u64::from(has_quorum(&router).await));
+            let has_quorum = has_quorum(&router).await;
+            set(names::HAS_QUORUM, u64::from(has_quorum));
+            announcements.log_majority(has_quorum);
         }
     }
 }

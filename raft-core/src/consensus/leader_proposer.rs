@@ -11,6 +11,7 @@
 //! next entry.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::admission::Permit;
 use crate::consensus::apply::{AppliedReceiver, Applier};
-use crate::machine::{REBASE_AFTER, Stamper};
+use crate::machine::{ErasedMachine, REBASE_AFTER, Stamper};
 use crate::runtime::{InstantOf, Runtime, Tokio, timeout_at};
 use crate::storage::log::Backlog;
 use crate::trace::LeaderStep;
@@ -75,6 +76,9 @@ pub(crate) struct Proposer<R: Runtime = Tokio> {
     pub election: Option<(u64, InstantOf<R>)>,
     /// The value of `AppliedProgress::stalls` when the stamper was last rebased.
     pub stalls: u64,
+    pub machine: Arc<dyn ErasedMachine>,
+    /// The newest term that no longer needs the command of `StateMachine::after_election`.
+    pub opened_term: Arc<AtomicU64>,
 }
 
 impl<R: Runtime> Proposer<R> {
@@ -167,6 +171,18 @@ impl<R: Runtime> Proposer<R> {
     ) -> bool {
         let stamp = self.stamper.stamp();
         let mut commands = Vec::with_capacity(batch.len());
+        // openraft can reject an entry and accept the next. So each entry begins with this command until one is applied.
+        if self.opened_term.load(Ordering::Relaxed) < term {
+            match self.machine.after_election() {
+                Ok(first) => commands.extend(first.map(|it| (ProposalId::default(), it.into()))),
+                Err(error) => {
+                    tracing::error!(%error, "cannot encode the first command of the term");
+                    batch.into_iter().for_each(|queued| (queued.not_proposed)());
+                    return true;
+                }
+            }
+        }
+        let opened_term = self.opened_term.clone();
         let mut submitted = Vec::with_capacity(batch.len());
         let mut traced = Vec::new();
         for queued in batch {
@@ -185,6 +201,9 @@ impl<R: Runtime> Proposer<R> {
             .responder(Callback {
                 traced,
                 call: Box::new(move |result: ClientWriteResult<TypeConfig<R>>| {
+                    if result.is_ok() {
+                        opened_term.fetch_max(term, Ordering::Relaxed);
+                    }
                     drop(done);
                     let is_not_proposed =
                         matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
@@ -202,7 +221,7 @@ impl<R: Runtime> Proposer<R> {
             })
             .await;
         if let Err(fatal) = handed_over {
-            tracing::error!(%fatal, "raft has stopped; nothing more is proposed");
+            tracing::debug!(%fatal, "raft has stopped; nothing more is proposed");
             return false;
         }
         true

@@ -9,6 +9,7 @@
 //! `reads` makes reads linearizable without an entry. `log_retention` purges old entries, and `gauges` updates metrics.
 
 pub(crate) mod admission;
+mod announcements;
 pub(crate) mod apply;
 pub(crate) mod gauges;
 pub(crate) mod leader_proposer;
@@ -16,3 +17,4 @@ pub(crate) mod log_retention;
 pub(crate) mod pending;
 pub(crate) mod proposal_router;
 pub(crate) mod reads;
+pub(crate) mod state_hashes;

@@ -10,7 +10,7 @@ use crate::machine::Priority;
 use crate::membership::{ForwardedRequest, MembershipReply};
 use crate::status::{NodeProgress, default_if_absent};
 use crate::storage::data_directory::{Bootstrap, InitialMember};
-use crate::types::{ClusterId, NodeId, ProposalId, TypeConfig, Vote};
+use crate::types::{ClusterId, NodeId, ProposalId, StateHash, TypeConfig, Vote};
 
 /// The first frame from the caller. Add new fields only at the end. `version` defines the format of all later frames.
 #[derive(Debug, Serialize, Deserialize)]
@@ -81,6 +81,31 @@ pub(crate) enum Request {
     Membership(ForwardedRequest),
     /// Asks whether the node has enough disk space to lead. Only older builds send this. Newer builds use `Status`.
     HasSpace,
+    /// Asks the leader with `vote` for its entry at `index`. Older builds close the connection when they get this or
+    /// one of the following requests.
+    Entry {
+        vote: Vote,
+        index: u64,
+    },
+    /// Asks the leader to commit a checkpoint, at which all members hash their states.
+    Checkpoint,
+    /// Asks for the hash of the state at the checkpoint `index`.
+    StateHash {
+        index: u64,
+    },
+    /// Says that the caller stops, because its data contradicts the cluster's.
+    Diverged,
+}
+
+/// The answer to [`Request::Entry`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum LeadersEntry {
+    /// The SHA-256 of the encoded entry.
+    Hash([u8; 32]),
+    /// The leader's log ends before the index.
+    Missing,
+    /// The entry was purged, or the node has another vote by now.
+    Unknown,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -110,4 +135,10 @@ pub(crate) enum Reply {
     /// The proposal was rejected: the disk is nearly full.
     DiskFull,
     HasSpace(bool),
+    Entry(LeadersEntry),
+    Checkpoint {
+        index: u64,
+    },
+    StateHash(Option<StateHash>),
+    Noted,
 }

@@ -13,6 +13,7 @@ mod channel;
 mod connection;
 mod frame;
 mod log_throttle;
+mod lost_entries;
 mod messages;
 mod peer_links;
 mod peer_verifier;
@@ -30,7 +31,8 @@ pub(crate) use channel::Channel;
 pub(crate) use connection::{CallError, Dialer};
 pub(crate) use frame::Received;
 pub(crate) use log_throttle::LogThrottle;
-pub(crate) use messages::{ForwardedProposal, Reply, Request};
+pub(crate) use lost_entries::LostEntries;
+pub(crate) use messages::{ForwardedProposal, LeadersEntry, Reply, Request};
 pub(crate) use peer_links::{AddressResolver, Forward, PeerLinks};
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use server::{

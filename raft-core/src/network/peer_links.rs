@@ -144,6 +144,19 @@ impl PeerLinks {
         }
     }
 
+    /// Calls a member on a new connection. Use it for requests that older builds do not know, because they close the
+    /// connection.
+    pub async fn call_apart(
+        &self,
+        member: NodeId,
+        request: &Request,
+        limit: Duration,
+    ) -> Result<Reply, CallError> {
+        let no_member = || CallError::NotSent(io::Error::other("the node is not a member"));
+        let address = self.addresses.address_of(member).ok_or_else(no_member)?;
+        self.new_link(member, &address).call(request, limit).await
+    }
+
     /// Returns the shared link to a node. `address` is used if the membership does not include the node.
     pub fn shared_link(&self, node: NodeId, address: &str) -> Arc<PeerLink> {
         let mut links = self.links.lock();

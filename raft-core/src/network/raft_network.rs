@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, TryFutureExt, stream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::append_stream::pipeline_appends;
 use super::connection::{CallError, Connection, PendingReply, REPLY_TIMEOUT};
 use super::log_throttle::LogThrottle;
+use super::lost_entries::LostEntries;
 use super::messages::{Reply, Request};
 use super::peer_links::{PeerLink, PeerLinks};
 use super::snapshot_transfers::SnapshotTransfers;
@@ -42,6 +43,7 @@ pub(crate) struct NetworkFactory {
     pub links: Arc<PeerLinks>,
     pub transfers: SnapshotTransfers,
     pub unanswered: Arc<LogThrottle>,
+    pub lost_entries: Arc<LostEntries>,
 }
 
 impl RaftNetworkFactory<C> for NetworkFactory {
@@ -169,11 +171,14 @@ impl RaftNetworkV2<C> for Network {
             let connection = self.connection().await?;
             self.session += 1;
             let session = self.session;
+            let (follower, lost_entries) = (self.target, self.factory.lost_entries.clone());
             Ok(pipeline_appends(input, move |request| {
-                let connection = connection.clone();
+                let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
+                let term = request.vote.leader_id().term;
                 async move {
                     let sent = connection.send(&Request::Append { session, request }).await;
                     append_reply(sent)
+                        .inspect_ok(move |reply| lost_entries.observe(follower, term, reply))
                 }
             }))
         })

@@ -25,6 +25,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::backup::{self, BackupInfo};
 use crate::cluster::bootstrap::BootstrapState;
+use crate::cluster::divergence::state_check::StateComparison;
+use crate::cluster::divergence::{Divergence, Finding};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::self_membership::State;
 use crate::config::Config;
@@ -32,7 +34,8 @@ use crate::consensus::apply::Applier;
 use crate::consensus::pending::Applied;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::Ask;
-use crate::error::{BackupError, ProposeError, ReadError, StartError};
+use crate::consensus::state_hashes::StateHashes;
+use crate::error::{BackupError, CompareError, ProposeError, ReadError, StartError};
 use crate::machine::{ErasedResponse, Priority, Stamper, StateMachine};
 use crate::membership::{
     Membership, MembershipChange, MembershipError, MembershipReply, MembershipRequest,
@@ -82,6 +85,8 @@ pub struct RaftNode {
     log: LogStore,
     coordinator: Arc<MembershipCoordinator>,
     self_membership: watch::Receiver<State>,
+    divergence: Arc<Divergence>,
+    hashes: Arc<StateHashes>,
     bootstrap: Arc<BootstrapState>,
     /// Aborted when dropped.
     tasks: tokio::sync::Mutex<JoinSet<()>>,
@@ -183,7 +188,31 @@ impl RaftNode {
         if let State::Removed(why) = &*self.self_membership.borrow() {
             status.failure = Some(why.clone());
         }
+        match self.divergence.finding() {
+            Finding::None => {}
+            // The process must not end before the data directory is marked.
+            Finding::Stopping(_) => status.failure = None,
+            Finding::Stopped(why) => status.failure = Some(why),
+        }
         status
+    }
+
+    /// The other members that have stopped since this node started, because their data contradicts the cluster's.
+    pub fn diverged_members(&self) -> Vec<NodeId> {
+        self.divergence.members()
+    }
+
+    /// Lets all members hash their states at the same log index, and returns the hashes that arrive before the
+    /// deadline. Works on any node, and delays no command. A member whose hash is wrong stops: see
+    /// [`StateMachine::freeze_for_comparison`]. Cancellation safe.
+    pub fn compare_states(
+        &self,
+        deadline: std::time::Instant,
+    ) -> BoxFuture<'_, Result<StateComparison, CompareError>> {
+        Box::pin(
+            self.divergence
+                .compare_states(&self.hashes, deadline.into()),
+        )
     }
 
     /// Whether this node is the leader, as far as it knows.
@@ -200,8 +229,9 @@ impl RaftNode {
         }
     }
 
-    /// Waits until this node has failed permanently, and returns the reason: a storage error, a failed `apply`, or the
-    /// node's removal from the cluster. Also returns if the node was stopped. Cancellation safe.
+    /// Waits until this node has failed permanently, and returns the reason: a storage error, a failed `apply`, data
+    /// that contradicts the cluster's, or the node's removal from the cluster. Also returns if the node was stopped.
+    /// Cancellation safe.
     pub async fn failed(&self) -> String {
         loop {
             if let Some(failure) = self.status().failure {
@@ -271,8 +301,8 @@ impl RaftNode {
         let mut applied = self.router.applied.clone();
         let reached = applied.wait_until(|applied| applied.index() >= Some(index));
         match timeout_at(Instant::from_std(deadline), reached).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(ReadError::Behind),
+            Ok(Ok(_)) if !self.divergence.is_found() => Ok(()),
+            Ok(_) | Err(_) => Err(ReadError::Behind),
         }
     }
 

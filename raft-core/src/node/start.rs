@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::RaftNode;
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
+use crate::cluster::divergence::Divergence;
 use crate::cluster::duplicate_node::refuse_duplicate;
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::peer_requests::PeerRequests;
@@ -30,7 +31,7 @@ use crate::error::StartError;
 use crate::machine::{ErasedMachine, Stamper};
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
-    Acceptor, AddressResolver, Channel, Dialer, Listener, NetworkFactory, PeerLinks,
+    Acceptor, AddressResolver, Channel, Dialer, Listener, LostEntries, NetworkFactory, PeerLinks,
     SnapshotTransfers, SpareKeeper, serve_peers,
 };
 use crate::runtime::{Tokio, run_blocking};
@@ -141,10 +142,18 @@ async fn start_parts(
 
     // Start openraft, which replicates and applies from now on.
     let (applied, applied_bytes) = (applier.applied.clone(), applier.applied_bytes.clone());
+    let hashes = applier.hashes.clone();
     let transfers = SnapshotTransfers::default();
+    let lost_entries = Arc::<LostEntries>::default();
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
-    let raft = start_raft(&config, identity, &links, &transfers, &log, applier).await?;
+    let network = NetworkFactory {
+        links: links.clone(),
+        transfers: transfers.clone(),
+        unanswered: Arc::default(),
+        lost_entries: lost_entries.clone(),
+    };
+    let raft = start_raft(&config, identity, network, &log, applier).await?;
     addresses.follow(raft.metrics());
 
     // Create what the tasks share.
@@ -162,12 +171,13 @@ async fn start_parts(
         router: router.clone(),
         dialer: dialer.clone(),
         identity,
-        machine,
+        machine: machine.clone(),
         changing: Arc::default(),
         probing_leader: Mutex::default(),
         leader_heard_at: parking_lot::Mutex::new(Instant::now()),
         max_silence: MISSED_HEARTBEATS * config.heartbeat_interval,
     });
+    let divergence = Arc::new(Divergence::new(coordinator.clone()));
 
     // Start the tasks. They end with the node.
     let proposer = Proposer {
@@ -179,6 +189,8 @@ async fn start_parts(
         leading_term: None,
         election: None,
         stalls: 0,
+        machine,
+        opened_term: Arc::default(),
     };
     tasks.spawn(proposer.run());
     let (reads, read_queue) = mpsc::channel(READ_QUEUE);
@@ -194,6 +206,9 @@ async fn start_parts(
         coordinator: coordinator.clone(),
         snapshots,
         tracer: config.tracer.clone(),
+        log: log.clone(),
+        divergence: divergence.clone(),
+        hashes: hashes.clone(),
     });
     let serve = move |member| requests.clone().serve(member);
     let spares = dialer.spares.clone();
@@ -208,6 +223,12 @@ async fn start_parts(
         serve,
     ));
     tasks.spawn(coordinator.clone().watch_for_silence());
+    tasks.spawn(coordinator.clone().watch_for_rollbacks(lost_entries));
+    tasks.spawn(hashes.clone().hash_states());
+    tasks.spawn(divergence.clone().append_checkpoints());
+    tasks.spawn(divergence.clone().check_hashes(hashes.clone()));
+    tasks.spawn(divergence.clone().stop_when_found(bootstrap.clone()));
+    tasks.spawn(divergence.clone().update_gauge());
     let member = SelfMembership::new(coordinator.clone(), bootstrap.clone(), config.member);
     let self_membership = member.state.subscribe();
     tasks.spawn(member.run());
@@ -223,6 +244,8 @@ async fn start_parts(
         log,
         coordinator,
         self_membership,
+        divergence,
+        hashes,
         bootstrap,
         tasks: tasks.into(),
     })
@@ -270,18 +293,16 @@ async fn open_storage(
 async fn start_raft(
     config: &Config,
     identity: NodeIdentity,
-    links: &Arc<PeerLinks>,
-    transfers: &SnapshotTransfers,
+    network: NetworkFactory,
     log: &LogStore,
     applier: Applier,
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
-    let network = NetworkFactory {
-        links: links.clone(),
-        transfers: transfers.clone(),
-        unanswered: Arc::default(),
-    };
     let config = config.to_openraft(&identity.cluster.to_string());
     let config = config.map_err(StartError::Configuration)?;
     let raft = Raft::new(identity.node, config.into(), network, log.clone(), applier).await;
-    raft.map_err(|fatal| StartError::Raft(fatal.to_string()))
+    let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+    // Until openraft has handled a message, its metrics do not show what this node has committed.
+    let started = raft.with_raft_state(|_| ()).await;
+    started.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+    Ok(raft)
 }

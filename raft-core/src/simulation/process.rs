@@ -199,6 +199,8 @@ impl<S: Subject> Process<S> {
             leading_term: None,
             election: None,
             stalls: 0,
+            machine: machine.clone(),
+            opened_term: Arc::default(),
         };
         C::spawn(proposer.run());
         let router = ProposalRouter {

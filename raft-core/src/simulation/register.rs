@@ -35,6 +35,10 @@ impl StateMachine for Register {
         Ok(self.seen.len())
     }
 
+    fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
+        Some(self.freeze())
+    }
+
     fn freeze(&self) -> SnapshotWriter {
         let (seen, padding) = (self.seen.clone(), vec![0x5a; self.padding_bytes]);
         Box::new(move |out| {

@@ -96,6 +96,17 @@ pub(crate) struct Joined {
 pub(crate) const HOW_TO_COME_BACK: &str = "A removed node cannot return, and its data directory cannot be used again. To add this machine \
      to the cluster again, start it with --join and an empty data directory";
 
+/// Says what has happened to a node that has diverged for the reason `why`, and what to do.
+pub(crate) fn divergence_message(why: &str) -> String {
+    format!(
+        "this node's data contradicts the cluster's: {why}. This happens when disks of nodes are restored from \
+         snapshots, or when hardware is faulty. Acknowledged changes may be lost. The node does not start again with \
+         this data directory; keep the directory, because it may have the only copy of those changes. If a majority of \
+         the voters still serves, replace this node with an empty one. Otherwise, make a new cluster from the data \
+         directory that has the history that you want to keep. See \"Disk snapshots\" in the handbook"
+    )
+}
+
 #[serde_as]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
@@ -112,6 +123,9 @@ pub(crate) struct Identity {
     /// Whether the node was removed from its cluster. A removed node must not return with this identity.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
+    /// How the node's data contradicts the cluster's, if it does. Such a node must not start again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diverged: Option<String>,
 }
 
 /// Returns the CRC-32 of all fields except the checksum, as 8 hexadecimal digits. The fields are parsed first, so white
@@ -129,6 +143,7 @@ impl Identity {
             log_made: false,
             joined: None,
             removed: false,
+            diverged: None,
         }
     }
 
@@ -254,6 +269,13 @@ fn check_log_exists(path: &Path, identity: &Identity) -> Result<(), StartError> 
     Err(in_directory(path)(missing))
 }
 
+fn check_has_not_diverged(path: &Path, identity: &Identity) -> Result<(), StartError> {
+    match &identity.diverged {
+        Some(why) => Err(in_directory(path)(corrupt_data(divergence_message(why)))),
+        None => Ok(()),
+    }
+}
+
 fn open_locked(path: &Path) -> Result<File, StartError> {
     durable_fs::create_durable(path).map_err(in_directory(path))?;
     let mut options = OpenOptions::new();
@@ -271,6 +293,7 @@ impl DataDirectory {
         let lock = open_locked(path)?;
         let identity = Identity::read(path).map_err(in_directory(path))?;
         check_log_exists(path, &identity)?;
+        check_has_not_diverged(path, &identity)?;
         Ok(Self {
             path: path.to_owned(),
             identity,
@@ -286,6 +309,7 @@ impl DataDirectory {
         }
         let (_lock, identity) = Identity::peek(path)?;
         check_log_exists(path, &identity)?;
+        check_has_not_diverged(path, &identity)?;
         Ok(Some(identity))
     }
 

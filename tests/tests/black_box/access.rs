@@ -195,6 +195,7 @@ fn rules(lease: &Value) -> Vec<Rule> {
         post(path::FINISH_CHANGE, json!({"x": 1}), Everywhere("admin")),
         post(path::TRANSFER, json!({"x": 1}), Everywhere("admin")),
         post(path::SNAPSHOT, json!({}), Everywhere("admin")),
+        post(path::COMPARE, json!({}), Everywhere("admin")),
         get(path::BACKUP, "", Backups),
         get(path::SETTINGS, "", Everywhere("admin")),
         post(path::SETTINGS, json!({}), Everywhere("admin")),

@@ -24,6 +24,7 @@ mod one_way;
 mod overload;
 mod peer_tls;
 mod redis;
+mod rollback;
 mod rust_client;
 mod sidecar;
 mod storage_faults;

@@ -1,10 +1,23 @@
 //! Step 3 of an entry, for commands that concern the whole cluster: bootstrap, restore, settings, model version.
 
 use super::Transition;
-use crate::state::Cluster;
+use crate::state::{Cluster, LockTable};
 use crate::{
-    ClusterId, LeaseEnd, LeaseId, LockName, ModelVersion, Refusal, Response, Settings, Token,
+    ClusterId, Command, LeaseEnd, LeaseId, LockName, ModelVersion, Refusal, Response, Settings,
+    Token,
 };
+
+impl LockTable {
+    /// Carries out [`Command::RaiseTokens`]. This must happen before anything is granted to a waiting request.
+    pub(super) fn raise_tokens(&mut self, command: &Command) {
+        if let Command::RaiseTokens { floor } = command
+            && self.model_version() >= Some(command.since())
+        {
+            let floor = floor.0.saturating_add(self.token_lead());
+            self.token_counter = self.token_counter.max(Token(floor.min(Token::MAX.0 / 2)));
+        }
+    }
+}
 
 impl Transition<'_> {
     pub(super) fn bootstrap(

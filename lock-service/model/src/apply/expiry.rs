@@ -86,6 +86,7 @@ impl Transition<'_> {
             | Command::Restore { .. }
             | Command::ChangeTokens(_)
             | Command::SetTokenLead { .. }
+            | Command::RaiseTokens { .. }
             | Command::EndRestoreHold => {}
             Command::OpenLease { lease, .. }
             | Command::OpenLeaseFor { lease, .. }

@@ -45,6 +45,7 @@ impl LockTable {
         }
         self.clock = self.clock.max(at.now);
         self.leave_version_1(command);
+        self.raise_tokens(command);
         let continues_entry = at.index == last.index;
         let mut transition = Transition::new(self, at.index);
         transition.end_overdue(command, !continues_entry);
@@ -226,6 +227,8 @@ impl<'a> Transition<'a> {
                 self.table.restore_needs.token_lead = *lead;
                 Ok(Response::TokenLeadSet)
             }
+            // It has had its effect before the first step.
+            Command::RaiseTokens { .. } => Ok(Response::TokensRaised),
         }
     }
 

@@ -297,6 +297,9 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             hold_ms: words.number("hold").unwrap_or(0),
         },
         ["token-lead", lead] => Command::SetTokenLead { lead: number(lead) },
+        ["raise-tokens", floor] => Command::RaiseTokens {
+            floor: Token(number(floor)),
+        },
         ["end-restore-hold"] => Command::EndRestoreHold,
         ["attempts", state, ref attempts @ ..] => Command::ReportAttempts {
             attempts: {

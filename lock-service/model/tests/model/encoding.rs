@@ -47,7 +47,8 @@ const COMMANDS: &str = "
     attempts withdrawn | 17 00 03
     acquire A job as=r1 body=187 ttl=5000 owner=alice wait=300 value=here by=ci hold=1000 at=7 \
         | 18 07 41x16 027231 bbx16 01036a6f6200 018827 05616c696365 ac02 010468657265 00 01026369 e807
-    token-lead 300 | 19 ac02";
+    token-lead 300 | 19 ac02
+    raise-tokens 300 | 1a ac02";
 
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";

@@ -362,6 +362,7 @@ impl Workload {
             980 => "end-restore-hold".to_owned(),
             981..=989 => self.token_change(),
             990..=992 => format!("token-lead {}", self.random.below(9)),
+            993..=995 => format!("raise-tokens {}", self.random.below(300)),
             _ => "tick".to_owned(),
         }
     }

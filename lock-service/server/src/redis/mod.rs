@@ -36,6 +36,7 @@ use self::session::{Session, Shared};
 use self::unanswered::UnansweredLeases;
 use crate::auth::Auth;
 use crate::client_connections::{Accepted, Listener, Stream};
+use crate::refused_callers::RefusedCallers;
 use crate::service::Service;
 
 /// A command must arrive completely within this time. There is no such limit for the pause between commands.
@@ -66,6 +67,7 @@ pub async fn run(
         unanswered: UnansweredLeases::default(),
         ttl_policy,
         password_ignored: Once::new(),
+        refused: RefusedCallers::default(),
     });
     let stopping = stop.clone();
     let serve = move |Accepted {

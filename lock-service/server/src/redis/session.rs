@@ -18,6 +18,7 @@ use crate::auth::{Auth, Caller, Role};
 use crate::client_connections::Activity;
 use crate::metrics::measure_redis;
 use crate::problem::Failure;
+use crate::refused_callers::RefusedCallers;
 use crate::service::{Decision, SeenLock, Service, Taker};
 
 /// The Redis version that this port reports, and whose lock commands it supports. Some clients adapt to the version.
@@ -52,6 +53,7 @@ pub struct Shared {
     pub ttl_policy: TtlPolicy,
     /// Logs only once that a client has sent a password to a node without access tokens.
     pub password_ignored: Once,
+    pub refused: RefusedCallers,
 }
 
 pub struct Session {
@@ -162,6 +164,9 @@ impl Session {
         }
         let caller = self.caller();
         self.has_authenticated = caller.is_some();
+        if !self.has_authenticated {
+            self.shared.refused.log(self.activity.source, "redis");
+        }
         let problem = "WRONGPASS invalid token: the password must be an access token";
         let caller = caller.ok_or_else(|| Reply::Error(problem.to_owned()))?;
         self.activity.set_user(caller.name());

@@ -10,6 +10,7 @@ mod acquire;
 mod api;
 mod backup;
 mod cluster;
+mod comparison;
 mod console;
 mod cross_origin;
 mod events;
@@ -179,6 +180,7 @@ fn administrators_api() -> Api {
         .post(path::FINISH_CHANGE, membership::finish_change)
         .post(path::TRANSFER, membership::transfer)
         .post(path::SNAPSHOT, membership::snapshot)
+        .post(path::COMPARE, comparison::compare)
         .get(path::SETTINGS, settings::settings, settings)
         .post(path::SETTINGS, settings::change_settings)
         .get(path::QUOTA, settings::quota, read::<QuotaResponse>())

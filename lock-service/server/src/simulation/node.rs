@@ -222,7 +222,7 @@ impl Listener for SocketListener {
             connections.spawn(serve(Accepted {
                 state: Arc::new(socket.state()),
                 stream: Box::new(socket),
-                activity: Arc::new(Activity::new()),
+                activity: Arc::new(Activity::new([127, 0, 0, 1].into())),
             }));
         }
         drop(self);

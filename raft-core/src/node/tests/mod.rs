@@ -1,5 +1,6 @@
 //! Tests groups of real nodes in one process, with real sockets and RocksDB.
 
+mod divergence;
 mod snapshots;
 
 use std::net::SocketAddr;

@@ -132,6 +132,21 @@ impl LogStore {
         check_snapshot(self.shared.state.read().purged, snapshot)
     }
 
+    /// Returns the entry at `index`, unless it was purged or the log ends before it.
+    pub async fn entry(&self, index: u64) -> io::Result<Option<Entry>> {
+        let entries = self.shared.read(index, index.saturating_add(1)).await?;
+        Ok(entries.into_iter().next())
+    }
+
+    pub fn is_purged(&self, index: u64) -> bool {
+        index < self.shared.state.read().first
+    }
+
+    /// The last vote that was synced.
+    pub fn vote(&self) -> Option<Vote> {
+        self.shared.state.read().vote
+    }
+
     /// Returns the counters of the writer thread's queue. Holding them does not keep the log open.
     pub fn backlog(&self) -> Arc<Backlog> {
         self.writer.backlog.clone()

@@ -1,0 +1,30 @@
+//! The route that compares the lock tables of all members.
+
+use lock_api::{CompareRequest, CompareResponse, ErrorCode, MemberHash, NodeId};
+use lock_model::ModelVersion;
+
+use super::Reply;
+use super::extract::Call;
+use crate::json::Json;
+use crate::problem::unavailable;
+
+pub async fn compare(call: Call<CompareRequest>) -> Reply<CompareResponse> {
+    call.require_version(ModelVersion::V8).await?;
+    let raft = call.service()?.node();
+    let comparison = raft.compare_states(call.options.deadline()).await;
+    let comparison =
+        comparison.map_err(|error| unavailable(ErrorCode::NoLeader, &format!("{error}. Retry")))?;
+    let members = raft.membership().members;
+    let members = members.into_iter().map(|(node, member)| {
+        let hash = comparison.hashes.get(&node).copied().flatten();
+        MemberHash {
+            node_id: NodeId(node.0),
+            name: member.name,
+            hash: hash.map(|hash| hash.to_string()),
+        }
+    });
+    Ok(Json::new(&CompareResponse {
+        index: comparison.index,
+        members: members.collect(),
+    }))
+}

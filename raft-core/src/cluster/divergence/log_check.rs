@@ -1,0 +1,182 @@
+//! Checks that a leader has the entries that this node knows to be committed. openraft takes this for granted.
+//!
+//! There are two checks. The first compares the log ids in each message with the last committed one, before openraft
+//! sees the message. This is not enough if rolled-back nodes have elected a leader in a term that had a leader before,
+//! because then different entries have the same id. So a node also asks each new leader for a hash of one entry.
+
+use std::io;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
+use sha2::{Digest, Sha256};
+
+use super::Divergence;
+use crate::network::{LeadersEntry, Reply, Request};
+use crate::status::{SILENCE, leader};
+use crate::storage::log::LogStore;
+use crate::types::{LogId, TypeConfig, Vote};
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a leader's message is not passed to openraft.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("this node has diverged from the cluster")]
+    Diverged,
+    #[error("this node follows another leader of the same term")]
+    SecondLeader,
+}
+
+/// The log ids that an append shows to be in the leader's log.
+pub(crate) fn log_ids(request: &AppendEntriesRequest<TypeConfig>) -> impl Iterator<Item = LogId> {
+    let entries = request.entries.iter().map(|entry| entry.log_id);
+    entries
+        .chain(request.prev_log_id)
+        .chain(request.leader_commit)
+}
+
+/// Whether no log can have both entries. In a log, terms never decrease.
+fn contradict(one: LogId, other: LogId) -> bool {
+    let (one_term, other_term) = (one.leader_id.term, other.leader_id.term);
+    (one.index <= other.index && one_term > other_term)
+        || (one.index >= other.index && one_term < other_term)
+}
+
+fn describe(log_id: LogId) -> String {
+    format!("entry {} of term {}", log_id.index, log_id.leader_id.term)
+}
+
+impl Divergence {
+    /// Checks a message of the leader with `vote`, whose log has `log_ids`. Returns the last committed entry of this
+    /// node, if that leader must have it.
+    pub fn check_message(
+        &self,
+        vote: Vote,
+        mut log_ids: impl Iterator<Item = LogId>,
+    ) -> Result<Option<LogId>, Refusal> {
+        if self.is_found() {
+            return Err(Refusal::Diverged);
+        }
+        // These values must be from the same moment.
+        let (term, own_vote, committed) = {
+            let metrics = self.coordinator.router.metrics.borrow_watched();
+            (metrics.current_term, metrics.vote, metrics.local_committed)
+        };
+        let (sender, own) = (vote.leader_id(), own_vote.leader_id());
+        // The leader of an earlier term may lack entries. openraft rejects it.
+        if sender.term < term {
+            return Ok(None);
+        }
+        if own_vote.committed && own.term == sender.term && own.voted_for != sender.voted_for {
+            // Of the two groups, only the one without a majority stops.
+            if self.has_working_leader() {
+                return Err(Refusal::SecondLeader);
+            }
+            self.report(format!(
+                "both node {} and node {} were elected in term {}",
+                own.voted_for, sender.voted_for, own.term
+            ));
+            return Err(Refusal::Diverged);
+        }
+        if let Some(committed) = committed
+            && let Some(theirs) = log_ids.find(|theirs| contradict(*theirs, committed))
+        {
+            self.report(format!(
+                "it has committed {}, but the leader {} has {}",
+                describe(committed),
+                sender.voted_for,
+                describe(theirs)
+            ));
+            return Err(Refusal::Diverged);
+        }
+        Ok(committed)
+    }
+
+    fn has_working_leader(&self) -> bool {
+        let metrics = self.coordinator.router.metrics.borrow_watched();
+        if metrics.state.is_leader() {
+            leader(&metrics).is_some()
+        } else {
+            self.coordinator.leader_heard_at.lock().elapsed() < SILENCE
+        }
+    }
+
+    /// Asks the leader with `vote` whether it has the same entry as this node at `committed`. Without an answer, for
+    /// example from an older build, nothing happens.
+    pub async fn check_entry(&self, log: &LogStore, vote: Vote, committed: LogId) {
+        let (leader, index) = (vote.leader_id().voted_for, committed.index);
+        let own = match entry_hash(log, index).await {
+            Ok(own) => own,
+            Err(error) => return tracing::warn!(%error, index, "cannot read a committed entry"),
+        };
+        let peers = &self.coordinator.router.peers;
+        let request = Request::Entry { vote, index };
+        let problem = match peers.call_apart(leader, &request, ASK_TIMEOUT).await {
+            Ok(Reply::Entry(LeadersEntry::Missing)) => "lacks that entry",
+            Ok(Reply::Entry(LeadersEntry::Hash(theirs)))
+                if own.is_some_and(|own| own != theirs) =>
+            {
+                "has another entry there"
+            }
+            Ok(_) => return,
+            Err(error) => {
+                return tracing::debug!(%error, "cannot compare the log with the leader's");
+            }
+        };
+        let committed = describe(committed);
+        self.report(format!(
+            "it has committed {committed}, but the leader {leader} {problem}"
+        ));
+    }
+}
+
+/// Answers [`Request::Entry`].
+pub(crate) async fn leaders_entry(
+    log: &LogStore,
+    vote: Vote,
+    index: u64,
+) -> io::Result<LeadersEntry> {
+    let hash = entry_hash(log, index).await?;
+    // Check this after reading: a node changes its vote before it lets another leader remove entries.
+    let has_kept_log = log
+        .vote()
+        .is_some_and(|own| own.leader_id() == vote.leader_id());
+    Ok(match hash {
+        Some(hash) if has_kept_log => LeadersEntry::Hash(hash),
+        None if has_kept_log && !log.is_purged(index) => LeadersEntry::Missing,
+        _ => LeadersEntry::Unknown,
+    })
+}
+
+async fn entry_hash(log: &LogStore, index: u64) -> io::Result<Option<[u8; 32]>> {
+    let Some(entry) = log.entry(index).await? else {
+        return Ok(None);
+    };
+    let bytes = postcard::to_allocvec(&entry).map_err(io::Error::other)?;
+    Ok(Some(Sha256::digest(bytes).into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contradict_is_true_if_terms_would_decrease() {
+        let id = |term: u64, index| LogId::new(term.into(), index);
+        for (other, expected) in [
+            (id(5, 10), false),
+            (id(5, 3), false),
+            (id(5, 11), false),
+            (id(4, 9), false),
+            (id(6, 11), false),
+            (id(6, 10), true),
+            (id(6, 2), true),
+            (id(4, 10), true),
+            (id(4, 20), true),
+        ] {
+            assert_eq!(contradict(other, id(5, 10)), expected, "{other}");
+            assert_eq!(contradict(id(5, 10), other), expected, "{other}");
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Stops a node whose data contradicts the data of the other members. Such a node has *diverged*.
+//!
+//! Raft assumes that no disk forgets what it has synced. If a disk is restored from a snapshot, a leader can be elected
+//! that lacks committed entries. A node that still has these entries would then apply two histories, one after the
+//! other. `log_check` finds this when the leader first speaks to the node. `state_check` finds differences of every
+//! origin, such as faulty memory, by comparing hashes of the state.
+//!
+//! A node that has diverged leaves Raft at once, and writes the reason into its data directory, so that it does not
+//! start again. It also tells the other members, because they can still show the reason to operators.
+
+pub(crate) mod log_check;
+pub(crate) mod state_check;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::bootstrap::BootstrapState;
+use super::membership_coordinator::MembershipCoordinator;
+use crate::consensus::gauges::set;
+use crate::metrics::DIVERGED_MEMBERS;
+use crate::network::Request;
+use crate::storage::data_directory::divergence_message;
+use crate::types::NodeId;
+
+/// The time limit for each thing that a diverged node does before it reports its failure.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What this node knows about itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Finding {
+    None,
+    /// The node has diverged, as the text describes. It has not finished stopping.
+    Stopping(String),
+    /// The text is the message for the operator.
+    Stopped(String),
+}
+
+pub(crate) struct Divergence {
+    coordinator: Arc<MembershipCoordinator>,
+    finding: watch::Sender<Finding>,
+    /// The other nodes that have said that they have diverged.
+    peers: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Divergence {
+    pub fn new(coordinator: Arc<MembershipCoordinator>) -> Self {
+        Self {
+            coordinator,
+            finding: watch::Sender::new(Finding::None),
+            peers: Mutex::default(),
+        }
+    }
+
+    pub fn finding(&self) -> Finding {
+        self.finding.borrow().clone()
+    }
+
+    pub fn is_found(&self) -> bool {
+        *self.finding.borrow() != Finding::None
+    }
+
+    /// Stops this node for good. Only the first reason counts.
+    fn report(&self, why: String) {
+        self.finding.send_if_modified(|finding| {
+            let is_first = *finding == Finding::None;
+            if is_first {
+                *finding = Finding::Stopping(why);
+            }
+            is_first
+        });
+    }
+
+    /// Notes that `peer` has diverged and stops.
+    pub fn note_peer(&self, peer: NodeId) {
+        if let Some(member) = self.coordinator.status().member(peer)
+            && self.peers.lock().insert(peer)
+        {
+            tracing::error!(
+                %peer,
+                name = member.member.name,
+                "this member has stopped, because its data contradicts the cluster's. Acknowledged changes may be \
+                 lost, and a lock or other resource may have been given out twice. Its log says what to do"
+            );
+        }
+    }
+
+    /// The other members that have diverged since this node started.
+    pub fn members(&self) -> Vec<NodeId> {
+        let membership = self.coordinator.status().membership;
+        let mut peers = self.peers.lock();
+        peers.retain(|peer| membership.contains(*peer));
+        peers.iter().copied().collect()
+    }
+
+    /// Runs for the life of the node.
+    pub async fn update_gauge(self: Arc<Self>) {
+        loop {
+            set(DIVERGED_MEMBERS, self.members().len() as u64);
+            tokio::time::sleep(GAUGE_INTERVAL).await;
+        }
+    }
+
+    /// Waits until this node has diverged, and then stops it.
+    pub async fn stop_when_found(self: Arc<Self>, directory: Arc<BootstrapState>) {
+        let mut findings = self.finding.subscribe();
+        // The sender belongs to `self`, so waiting cannot fail.
+        let _ = findings.wait_for(|it| *it != Finding::None).await;
+        let Finding::Stopping(why) = self.finding() else {
+            return;
+        };
+        let reason = why.clone();
+        let recording = directory.change_identity(|identity| identity.diverged = Some(reason));
+        let (_, recorded, ()) = tokio::join!(
+            timeout(STOP_TIMEOUT, self.coordinator.raft.shutdown()),
+            timeout(STOP_TIMEOUT, recording),
+            self.tell_members(),
+        );
+        let recorded = match recorded {
+            Ok(recorded) => recorded.map_err(|error| error.to_string()),
+            Err(elapsed) => Err(elapsed.to_string()),
+        };
+        if let Err(error) = recorded {
+            tracing::error!(
+                error,
+                "cannot mark the data directory; do not start this node again"
+            );
+        }
+        let message = divergence_message(&why);
+        self.finding.send_replace(Finding::Stopped(message));
+    }
+
+    async fn tell_members(&self) {
+        let peers = &self.coordinator.router.peers;
+        let told = self.other_members().map(async |member| {
+            if let Err(error) = peers
+                .call_apart(member, &Request::Diverged, STOP_TIMEOUT)
+                .await
+            {
+                tracing::debug!(%member, %error, "cannot tell this member why this node stops");
+            }
+        });
+        join_all(told).await;
+    }
+
+    fn other_members(&self) -> impl Iterator<Item = NodeId> + use<> {
+        let me = self.coordinator.identity.node;
+        let members = self.coordinator.status().membership.members;
+        members.into_keys().filter(move |member| *member != me)
+    }
+}

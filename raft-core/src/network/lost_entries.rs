@@ -1,0 +1,79 @@
+//! Notices on the leader that a follower has lost entries that it had acknowledged in this term.
+
+use std::collections::BTreeMap;
+
+use openraft::raft::{StreamAppendError, StreamAppendResult};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::types::{NodeId, TypeConfig};
+
+/// A follower that lacks the entry at `index`, although it has acknowledged that entry to the leader of `term`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Loss {
+    pub follower: NodeId,
+    pub term: u64,
+    pub index: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct LostEntries {
+    /// For each follower, the newest term in which it has acknowledged entries, and the highest index in that term.
+    acknowledged: Mutex<BTreeMap<NodeId, (u64, u64)>>,
+    pub newest: watch::Sender<Option<Loss>>,
+}
+
+impl LostEntries {
+    /// Looks at a follower's reply to an append that this node has sent as the leader of `term`.
+    pub fn observe(&self, follower: NodeId, term: u64, reply: &StreamAppendResult<TypeConfig>) {
+        let mut acknowledged = self.acknowledged.lock();
+        match reply {
+            Ok(Some(matching)) => {
+                let highest = acknowledged.entry(follower).or_default();
+                *highest = (term, matching.index).max(*highest);
+            }
+            Err(StreamAppendError::Conflict(lacking)) => {
+                let index = lacking.index;
+                let had_it = |(then, highest): &(u64, u64)| *then == term && index <= *highest;
+                if acknowledged.get(&follower).is_some_and(had_it) {
+                    let loss = Loss {
+                        follower,
+                        term,
+                        index,
+                    };
+                    self.newest.send_replace(Some(loss));
+                }
+            }
+            Ok(None) | Err(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::LogId;
+
+    #[test]
+    fn observe_reports_only_conflicts_in_acknowledged_entries() {
+        let id = |index| LogId::new(1.into(), index);
+        for (follower, term, index, is_loss) in [
+            (2, 3, 10, true),
+            (2, 3, 4, true),
+            (2, 3, 11, false),
+            (2, 4, 10, false),
+            (5, 3, 10, false),
+        ] {
+            let lost = LostEntries::default();
+            lost.observe(NodeId(2), 3, &Ok(Some(id(10))));
+            lost.observe(NodeId(2), 3, &Ok(Some(id(7))));
+            let conflict = Err(StreamAppendError::Conflict(id(index)));
+            lost.observe(NodeId(follower), term, &conflict);
+            assert_eq!(
+                lost.newest.borrow().is_some(),
+                is_loss,
+                "{follower} {term} {index}"
+            );
+        }
+    }
+}

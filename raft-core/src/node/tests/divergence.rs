@@ -1,0 +1,76 @@
+//! Tests the comparison of the members' states.
+
+use itertools::Itertools;
+
+use super::*;
+
+async fn start_with_a_command() -> Group {
+    let group = Group::start(3).await;
+    group.node(0).propose(&1, deadline()).await.unwrap();
+    for number in 0..3 {
+        group.read_commands(number).await;
+    }
+    group
+}
+
+/// Changes a node's state as faulty memory would.
+fn corrupt(node: &Node<Register>) {
+    node.machine.write().seen[0].2 ^= 4;
+}
+
+/// Repeats the comparison if an election comes between.
+async fn compare(node: &Node<Register>) -> StateComparison {
+    let by = deadline();
+    loop {
+        match node.compare_states(by).await {
+            Ok(comparison) => return comparison,
+            Err(error) => assert!(Instant::now() < by, "{error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compare_states_gives_equal_hashes_for_equal_states() {
+    let mut group = start_with_a_command().await;
+    let follower = (group.leader().await + 1) % 3;
+    let hashes = |comparison: StateComparison| {
+        comparison
+            .hashes
+            .into_values()
+            .counts_by(|it| it.map(|it| it.0))
+    };
+    let first = hashes(compare(group.node(follower)).await);
+    assert!(first.len() == 1 && !first.contains_key(&None), "{first:?}");
+
+    group.node(0).propose(&2, deadline()).await.unwrap();
+    group.stop((follower + 1) % 3).await;
+    let second = hashes(compare(group.node(follower)).await);
+    assert_eq!((second.len(), second[&None]), (2, 1), "{second:?}");
+    assert!(first.keys().all(|hash| !second.contains_key(hash)));
+    assert_eq!(group.read_commands(follower).await, [1, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_hashes_stops_only_the_node_that_differs() {
+    for after_leader in [0, 1] {
+        let mut group = start_with_a_command().await;
+        let wrong = (group.leader().await + after_leader) % 3;
+        let (id, other) = (group.node(wrong).id(), (wrong + 1) % 3);
+        corrupt(group.node(wrong));
+        // Nobody asks for this comparison.
+        let why = timeout(LONG, group.node(wrong).failed()).await.unwrap();
+        assert!(why.contains("its state at log index"), "{why}");
+        let soon = Instant::now() + Duration::from_millis(200);
+        assert!(group.node(wrong).read_barrier(soon).await.is_err());
+        assert_eq!(group.node(other).diverged_members(), [id]);
+
+        group.stop(wrong).await;
+        let restarted = retry_while_in_use(async || group.restart(wrong).await).await;
+        let error = restarted.err().unwrap().to_string();
+        assert!(error.contains("its state at log index"), "{error}");
+        for number in [other, (other + 1) % 3] {
+            assert_eq!(group.read_commands(number).await, [1]);
+        }
+    }
+}
