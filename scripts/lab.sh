@@ -88,10 +88,8 @@ ready() {
 }
 
 # make_leader NODE
-make_leader() {
-    leads() { is_leader "$1" || { palisade members transfer "$1" >/dev/null 2>&1 && is_leader "$1"; }; }
-    eventually "$1 leads" leads "$1" >/dev/null
-}
+make_leader() { eventually "$1 leads" takes_over "$1" >/dev/null; }
+takes_over() { is_leader "$1" || { quietly palisade members transfer "$1" && is_leader "$1"; }; }
 
 # Starts Prometheus with the handbook's alerts. It scrapes every second, and an alert fires after one second instead of
 # minutes. Call it when the nodes are ready.

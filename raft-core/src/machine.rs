@@ -90,8 +90,9 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
         None
     }
 
-    /// Captures the current state, so that the members can compare hashes of it: 10 s after an election, every five
-    /// minutes, and in [`compare_states`](crate::RaftNode::compare_states). A node whose hash differs stops for good.
+    /// Captures the current state, so that the members can compare hashes of it: 10 s after an election or the
+    /// return of a member, every five minutes, and in [`compare_states`](crate::RaftNode::compare_states). A node whose
+    /// hash differs from a majority's stops for good.
     ///
     /// So equal states must give equal bytes on every node, and in every build that can be a member. If the snapshots
     /// of your machine are like that, return `Some(self.freeze())`. With the default, `None`, nothing is compared.

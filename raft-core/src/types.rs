@@ -161,9 +161,10 @@ impl Proposal {
         }
     }
 
-    /// An entry without commands, at which every node hashes its state.
+    /// An entry without commands, at which every node hashes its state. Its stamp is random and means nothing, so that
+    /// the checkpoints of two different histories differ.
     pub fn checkpoint() -> Self {
-        Self::new(0, Vec::new())
+        Self::new(rand::random(), Vec::new())
     }
 
     pub fn is_checkpoint(&self) -> bool {

@@ -135,4 +135,6 @@ pub struct MemberHash {
     pub name: String,
     /// 32 hexadecimal digits; `null` if the member has not answered in time.
     pub hash: Option<String>,
+    /// Whether the member has stopped, because its data contradicts the cluster's.
+    pub diverged: bool,
 }

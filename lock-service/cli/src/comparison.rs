@@ -25,7 +25,8 @@ pub(crate) async fn compare(client: &Client, output: Output) -> Outcome {
 
 fn check(comparison: &CompareResponse) -> Result<(), Failure> {
     let members = &comparison.members;
-    if !members.iter().filter_map(|it| it.hash.as_ref()).all_equal() {
+    let mut hashes = members.iter().filter_map(|member| member.hash.as_ref());
+    if !hashes.all_equal() || members.iter().any(|member| member.diverged) {
         let message = "the members have different lock tables. Those that are wrong stop, and their logs say what to do";
         return Err(Failure::new(DIFFERENT, message));
     }

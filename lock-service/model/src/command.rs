@@ -334,8 +334,9 @@ pub enum Command {
     SetTokenLead {
         lead: u64,
     },
-    /// Makes all later fencing tokens larger than `floor` plus the [lead](Command::SetTokenLead), even those that this
-    /// entry gives to waiting requests. Never raises them beyond half of [`Token::MAX`]. Since model version 8.
+    /// Makes all later fencing tokens larger than [`raised_token_counter`](crate::LockTable::raised_token_counter), even
+    /// those that this entry gives to waiting requests. `floor` is what a new cluster would begin with now. Since model
+    /// version 8.
     RaiseTokens {
         floor: Token,
     },

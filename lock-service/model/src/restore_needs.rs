@@ -2,7 +2,7 @@
 //! are ahead of the wall clock. A backup lacks everything that happened later, so the state also remembers the past.
 
 use crate::state::{LockTable, RestoreNeeds};
-use crate::{ModelVersion, NEVER_MS, Timestamp};
+use crate::{ModelVersion, NEVER_MS, Timestamp, Token};
 
 /// A long hold is remembered until the end of the next period, so for 30 to 60 days of cluster time.
 const PERIOD_MS: u64 = 30 * 24 * 3_600_000;
@@ -60,6 +60,24 @@ impl LockTable {
             .chain(of_delays)
             .chain(self.restore_needs.longest_at(self.clock))
             .fold(self.settings.ttl_max_ms, u64::max)
+    }
+
+    pub(crate) fn remember_first_token(&mut self) {
+        if self.model_version() >= Some(ModelVersion::V8) {
+            self.restore_needs.first_token = self.token_counter;
+        }
+    }
+
+    /// To what [`Command::RaiseTokens`](crate::Command::RaiseTokens) raises the counter of fencing tokens: a quarter of
+    /// the way from this cluster's first fencing token to where a restored cluster would begin.
+    ///
+    /// That is still faster than a cluster issues fencing tokens. But it leaves a restored cluster ahead, even if the old
+    /// one comes back, or had a leader whose clock was wrong. Half of all fencing tokens are always left for grants.
+    pub fn raised_token_counter(&self, floor: Token) -> Token {
+        let first = self.restore_needs.first_token.0;
+        let after_restore = floor.0.saturating_add(self.token_lead());
+        let raised = first + after_restore.saturating_sub(first) / 4;
+        Token(raised.min(Token::MAX.0 / 2))
     }
 
     /// See [`Command::SetTokenLead`](crate::Command::SetTokenLead).

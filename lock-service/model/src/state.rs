@@ -74,6 +74,8 @@ pub(crate) struct Cluster {
 pub(crate) struct RestoreNeeds {
     /// See [`Command::SetTokenLead`](crate::Command::SetTokenLead).
     pub(crate) token_lead: u64,
+    /// The counter of fencing tokens when this cluster began, was restored, or got model version 8.
+    pub(crate) first_token: Token,
     /// The number of the period of 30 days in which a hold was last remembered.
     pub(crate) period: u64,
     /// The longest hold of that period, and of the period before it.

@@ -12,6 +12,8 @@ use lock_model::{LockTable, Timestamp, Token};
 use parking_lot::Mutex;
 use raft_core::Stamper;
 
+const SMALLEST_JUMP: Duration = Duration::from_secs(1);
+
 /// The cluster time of the last applied entry, and when this node applied the entry.
 #[derive(Clone, Debug)]
 pub struct AppliedClock {
@@ -103,9 +105,9 @@ pub fn whole_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the lower limit for the fencing tokens of a new or restored cluster, and of a new leader. The limit grows by
-/// 2^20 for each second since 1970, so it is above all earlier fencing tokens. It is computed from microseconds, so that
-/// it also rises if a cluster is created and restored within the same second.
+/// Returns the lower limit for the fencing tokens of a new or restored cluster. The limit grows by 2^20 for each second
+/// since 1970, so it is above all earlier fencing tokens. It is computed from microseconds, so that it also rises if a
+/// cluster is created and restored within the same second.
 pub fn token_floor() -> Token {
     token_floor_at(since_1970())
 }
@@ -118,8 +120,34 @@ pub fn token_floor_at(time: Duration) -> Token {
 
 /// Returns how long it takes until a new leader would raise the fencing tokens of `table` again.
 pub fn tokens_ahead(table: &LockTable) -> Duration {
-    let floor = token_floor().0.saturating_add(table.token_lead());
-    Duration::from_secs(table.token_counter().0.saturating_sub(floor) >> 20)
+    let now = since_1970();
+    let raised_at = |time| table.raised_token_counter(token_floor_at(time)).0;
+    let ahead = table.token_counter().0.saturating_sub(raised_at(now));
+    let per_second = raised_at(now + Duration::from_secs(1)) - raised_at(now);
+    // Nothing rises while the clock is behind the cluster's first fencing token.
+    Duration::from_secs(ahead.checked_div(per_second).unwrap_or(0))
+}
+
+/// Notices that the wall clock was set forward.
+#[derive(Debug)]
+pub struct WallClockWatch {
+    wall: Duration,
+    monotonic: Instant,
+}
+
+impl Default for WallClockWatch {
+    fn default() -> Self {
+        let (wall, monotonic) = (since_1970(), Instant::now());
+        Self { wall, monotonic }
+    }
+}
+
+impl WallClockWatch {
+    /// Whether the wall clock has jumped forward since the last call.
+    pub fn has_jumped(&mut self) -> bool {
+        let before = std::mem::take(self);
+        self.wall > before.wall + (self.monotonic - before.monotonic) + SMALLEST_JUMP
+    }
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use lock_model::{ClusterId, Command, ModelVersion, Settings, Timestamp};
 use metrics::counter;
-use raft_core::Node;
+use raft_core::{Node, StateMachine};
 
 use crate::auth::Auth;
-use crate::cluster_clock::{AppliedClock, token_floor};
+use crate::cluster_clock::{AppliedClock, WallClockWatch, token_floor};
 use crate::machine::LockMachine;
 use crate::metrics::TICKS;
 use crate::node_context::DeadlineTimer;
@@ -42,8 +42,16 @@ enum Action {
 impl Ticker {
     pub async fn run(self) {
         let mut more_due = false;
+        let (mut wall_clock, mut must_raise) = (WallClockWatch::default(), false);
         loop {
-            let command = match self.next_action() {
+            // A machine that continues from a snapshot of its memory needs no election. But its clock is then set forward.
+            must_raise = (wall_clock.has_jumped() || must_raise) && self.node.is_leader();
+            let raise = must_raise.then(|| self.node.read(LockMachine::after_election));
+            let action = match raise.flatten() {
+                Some(command) => Action::Propose(Box::new(command)),
+                None => self.next_action(),
+            };
+            let command = match action {
                 _ if more_due => Command::Tick,
                 Action::Propose(command) => *command,
                 Action::Wait(pause) => {
@@ -57,6 +65,7 @@ impl Ticker {
             more_due = proposed.as_ref().is_ok_and(|it| it.response.more_due);
             match proposed {
                 Ok(_) if command == Command::Tick => counter!(TICKS).increment(1),
+                Ok(_) if matches!(command, Command::RaiseTokens { .. }) => must_raise = false,
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(%error, "cannot advance cluster time");

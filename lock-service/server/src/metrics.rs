@@ -93,8 +93,8 @@ declare! {
     describe_counter DROPPED_LOG_LINES = "palisade_dropped_log_lines_total", Count:
         "Log lines that were dropped because standard error was not read in time.";
     describe_gauge FENCING_TOKENS_AHEAD = "palisade_fencing_tokens_ahead_seconds", Seconds:
-        "How far the fencing tokens are ahead of this node's clock, apart from what a restore has added. Not 0 after \
-         a node with a clock in the future was the leader.";
+        "How far the fencing tokens are ahead of this node's clock. Not 0 after a node with a clock in the future was \
+         the leader.";
     describe_counter DROPPED_SPANS = "palisade_dropped_spans_total", Count:
         "Trace spans that were dropped because the collector did not accept them in time.";
 }

@@ -12,9 +12,10 @@ fn check_floor(given: Token) -> Result<(), Refusal> {
 }
 
 impl Specification {
-    /// Half of all fencing tokens are left for grants, whatever a clock says.
+    /// The fencing tokens go a quarter of the way that the clock has gone. Half of all are left for grants.
     pub(crate) fn raise_tokens(&mut self, floor: Token) {
-        let wanted = floor.0.saturating_add(self.token_lead);
+        let by_clock = floor.0.saturating_add(self.token_lead);
+        let wanted = self.first_token.0 + by_clock.saturating_sub(self.first_token.0) / 4;
         self.last_token = self.last_token.max(Token(wanted.min(LAST_TOKEN.0 / 2)));
     }
 
@@ -30,6 +31,7 @@ impl Specification {
             check_settings(settings)?;
             check_floor(token_floor)?;
             self.last_token = token_floor;
+            self.first_token = token_floor;
             self.settings = settings.clone();
             self.quota = FIRST_QUOTA;
             self.model_version = model_version.into();
@@ -52,6 +54,7 @@ impl Specification {
         if !repeated {
             self.cluster_id = Some(cluster_id);
             self.last_token = self.last_token.max(token_floor);
+            self.first_token = self.last_token;
             self.events.clear();
             let leases: Vec<LeaseId> = self.leases.keys().copied().collect();
             for id in leases {

@@ -17,6 +17,8 @@ pub struct Specification {
     pub clock: Timestamp,
     pub last_token: Token,
     pub token_lead: u64,
+    /// `last_token` when the cluster began, was restored, or got model version 8.
+    pub first_token: Token,
     pub restore_hold_until: Option<Timestamp>,
     /// Live leases, and overdue leases that have not been ended yet.
     pub leases: BTreeMap<LeaseId, Lease>,

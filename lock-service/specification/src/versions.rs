@@ -41,6 +41,9 @@ impl Specification {
         let goes_back = Refusal::ModelVersionGoesBack { current, given };
         ensure(given >= current, goes_back)?;
         self.model_version = given;
+        if current < 8 {
+            self.first_token = self.last_token;
+        }
         Ok(Response::ModelVersionRaised {
             model_version,
             repeated: given == current,

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::divergence::Divergence;
-use super::divergence::log_check::{Refusal, leaders_entry, log_ids};
+use super::divergence::log_check::{Refusal, log_ids};
 use super::divergence::state_check::HASH_TIMEOUT;
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::apply::install_snapshot;
@@ -112,12 +112,12 @@ impl PeerRequests {
             Request::Membership(call) => {
                 Ok(Reply::MembershipReply(self.coordinator.serve(call).await))
             }
-            Request::Entry { vote, index } => {
-                Ok(match leaders_entry(&self.log, vote, index).await {
+            Request::Entry { vote, index } => Ok(
+                match self.divergence.leaders_entry(&self.log, vote, index).await {
                     Ok(entry) => Reply::Entry(entry),
                     Err(error) => Reply::Failed(error.to_string()),
-                })
-            }
+                },
+            ),
             Request::Checkpoint => Ok(match self.divergence.append_checkpoint().await {
                 Ok(index) => Reply::Checkpoint { index },
                 Err(error) => Reply::Failed(error.to_string()),
@@ -203,7 +203,7 @@ impl Connection {
         {
             let node = self.node.clone();
             self.tasks.spawn(async move {
-                let checked = node.divergence.check_entry(&node.log, vote, committed);
+                let checked = node.divergence.check_entries(&node.log, vote, committed);
                 checked.await;
             });
         }

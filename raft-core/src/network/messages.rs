@@ -10,7 +10,7 @@ use crate::machine::Priority;
 use crate::membership::{ForwardedRequest, MembershipReply};
 use crate::status::{NodeProgress, default_if_absent};
 use crate::storage::data_directory::{Bootstrap, InitialMember};
-use crate::types::{ClusterId, NodeId, ProposalId, StateHash, TypeConfig, Vote};
+use crate::types::{ClusterId, LogId, NodeId, ProposalId, StateHash, TypeConfig, Vote};
 
 /// The first frame from the caller. Add new fields only at the end. `version` defines the format of all later frames.
 #[derive(Debug, Serialize, Deserialize)]
@@ -100,11 +100,11 @@ pub(crate) enum Request {
 /// The answer to [`Request::Entry`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum LeadersEntry {
-    /// The SHA-256 of the encoded entry.
-    Hash([u8; 32]),
+    /// The entry's id, and the SHA-256 of the encoded entry.
+    Found(LogId, [u8; 32]),
     /// The leader's log ends before the index.
     Missing,
-    /// The entry was purged, or the node has another vote by now.
+    /// The entry was purged, or the node no longer leads.
     Unknown,
 }
 

@@ -191,7 +191,7 @@ impl RaftNode {
         match self.divergence.finding() {
             Finding::None => {}
             // The process must not end before the data directory is marked.
-            Finding::Stopping(_) => status.failure = None,
+            Finding::Stopping { .. } => status.failure = None,
             Finding::Stopped(why) => status.failure = Some(why),
         }
         status

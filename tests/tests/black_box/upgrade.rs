@@ -71,6 +71,7 @@ async fn rolling_upgrade_loses_no_lock() {
 
     clients.stop(&cluster).await;
     check_records(&cluster);
+    cluster.run_palisade("members compare", 0).await;
     add_token().await.expect(200);
 }
 

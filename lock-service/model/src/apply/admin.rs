@@ -13,8 +13,7 @@ impl LockTable {
         if let Command::RaiseTokens { floor } = command
             && self.model_version() >= Some(command.since())
         {
-            let floor = floor.0.saturating_add(self.token_lead());
-            self.token_counter = self.token_counter.max(Token(floor.min(Token::MAX.0 / 2)));
+            self.token_counter = self.token_counter.max(self.raised_token_counter(*floor));
         }
     }
 }
@@ -42,6 +41,7 @@ impl Transition<'_> {
         self.table.settings = settings.clone();
         self.table.loosest_settings = settings.clone();
         self.table.token_counter = token_floor;
+        self.table.remember_first_token();
         Ok(Response::Bootstrapped {
             cluster_id,
             repeated: false,
@@ -88,6 +88,9 @@ impl Transition<'_> {
             });
         }
         cluster.model_version = model_version;
+        if current < ModelVersion::V8 {
+            self.table.remember_first_token();
+        }
         Ok(Response::ModelVersionRaised {
             model_version,
             repeated: model_version == current,
@@ -110,6 +113,7 @@ impl Transition<'_> {
         if !repeated {
             cluster.id = cluster_id;
             self.table.token_counter = self.table.token_counter.max(token_floor);
+            self.table.remember_first_token();
             // The positions of the old cluster's events mean nothing in the new cluster.
             self.table.events.clear();
             self.table.forgotten_events = self.table.last_position;

@@ -14,13 +14,14 @@ pub async fn compare(call: Call<CompareRequest>) -> Reply<CompareResponse> {
     let comparison = raft.compare_states(call.options.deadline()).await;
     let comparison =
         comparison.map_err(|error| unavailable(ErrorCode::NoLeader, &format!("{error}. Retry")))?;
-    let members = raft.membership().members;
+    let (members, diverged) = (raft.membership().members, raft.diverged_members());
     let members = members.into_iter().map(|(node, member)| {
         let hash = comparison.hashes.get(&node).copied().flatten();
         MemberHash {
             node_id: NodeId(node.0),
             name: member.name,
             hash: hash.map(|hash| hash.to_string()),
+            diverged: hash.is_none() && diverged.contains(&node),
         }
     });
     Ok(Json::new(&CompareResponse {

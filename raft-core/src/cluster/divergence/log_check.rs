@@ -2,7 +2,7 @@
 //!
 //! There are two checks. The first compares the log ids in each message with the last committed one, before openraft
 //! sees the message. This is not enough if rolled-back nodes have elected a leader in a term that had a leader before,
-//! because then different entries have the same id. So a node also asks each new leader for a hash of one entry.
+//! because then different entries have the same id. So a node also asks each new leader for hashes of entries.
 
 use std::io;
 use std::time::Duration;
@@ -12,19 +12,20 @@ use openraft::raft::AppendEntriesRequest;
 use sha2::{Digest, Sha256};
 
 use super::Divergence;
-use crate::network::{LeadersEntry, Reply, Request};
+use crate::network::{CallError, LeadersEntry, Reply, Request};
 use crate::status::{SILENCE, leader};
 use crate::storage::log::LogStore;
 use crate::types::{LogId, TypeConfig, Vote};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a leader's message is not passed to openraft.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("this node has diverged from the cluster")]
     Diverged,
-    #[error("this node follows another leader of the same term")]
+    #[error("this node follows another leader")]
     SecondLeader,
 }
 
@@ -82,6 +83,15 @@ impl Divergence {
         if let Some(committed) = committed
             && let Some(theirs) = log_ids.find(|theirs| contradict(*theirs, committed))
         {
+            // Removed nodes that come back from snapshots can elect a leader. They must not stop a member.
+            let is_member = self
+                .coordinator
+                .status()
+                .membership
+                .contains(sender.voted_for);
+            if !is_member && self.has_working_leader() {
+                return Err(Refusal::SecondLeader);
+            }
             self.report(format!(
                 "it has committed {}, but the leader {} has {}",
                 describe(committed),
@@ -102,59 +112,88 @@ impl Divergence {
         }
     }
 
-    /// Asks the leader with `vote` whether it has the same entry as this node at `committed`. Without an answer, for
-    /// example from an older build, nothing happens.
-    pub async fn check_entry(&self, log: &LogStore, vote: Vote, committed: LogId) {
-        let (leader, index) = (vote.leader_id().voted_for, committed.index);
-        let own = match entry_hash(log, index).await {
-            Ok(own) => own,
-            Err(error) => return tracing::warn!(%error, index, "cannot read a committed entry"),
-        };
-        let peers = &self.coordinator.router.peers;
+    /// Compares the last committed entry of this node, and its last entry, with the log of the leader with `vote`. The
+    /// last entry matters because openraft keeps an entry if the leader has one with the same id.
+    pub async fn check_entries(&self, log: &LogStore, vote: Vote, committed: LogId) {
+        let leader = vote.leader_id();
+        let last = log.last_log_id().filter(|last| *last > committed);
+        for log_id in [Some(committed), last].into_iter().flatten() {
+            let own = match hashed_entry(log, log_id.index).await {
+                Ok(own) => own.filter(|(id, _)| *id == log_id),
+                Err(error) => return tracing::warn!(%error, %log_id, "cannot read this entry"),
+            };
+            // Only a leader makes entries of its term, so it has all of them.
+            let is_needed = log_id == committed || log_id.leader_id.term == leader.term;
+            let problem = match self.ask_for_entry(vote, log_id.index).await {
+                LeadersEntry::Found(id, hash)
+                    if id == log_id && own.is_none_or(|own| own.1 == hash) =>
+                {
+                    continue;
+                }
+                LeadersEntry::Found(id, _) if is_needed || id == log_id => {
+                    "has another entry there"
+                }
+                LeadersEntry::Missing if is_needed => "lacks that entry",
+                _ => continue,
+            };
+            let verb = if log_id == committed {
+                "committed"
+            } else {
+                "stored"
+            };
+            return self.report(format!(
+                "it has {verb} {}, but the leader {} {problem}",
+                describe(log_id),
+                leader.voted_for
+            ));
+        }
+    }
+
+    /// Asks until the request reaches the leader. The caller is dropped when the leader's connection ends.
+    async fn ask_for_entry(&self, vote: Vote, index: u64) -> LeadersEntry {
+        let (peers, leader) = (&self.coordinator.router.peers, vote.leader_id().voted_for);
         let request = Request::Entry { vote, index };
-        let problem = match peers.call_apart(leader, &request, ASK_TIMEOUT).await {
-            Ok(Reply::Entry(LeadersEntry::Missing)) => "lacks that entry",
-            Ok(Reply::Entry(LeadersEntry::Hash(theirs)))
-                if own.is_some_and(|own| own != theirs) =>
-            {
-                "has another entry there"
+        loop {
+            match peers.call_apart(leader, &request, ASK_TIMEOUT).await {
+                Ok(Reply::Entry(entry)) => return entry,
+                // An older build closes the connection.
+                Ok(_) | Err(CallError::Lost) => return LeadersEntry::Unknown,
+                Err(error) => tracing::debug!(%error, "cannot compare the log with the leader's"),
             }
-            Ok(_) => return,
-            Err(error) => {
-                return tracing::debug!(%error, "cannot compare the log with the leader's");
-            }
-        };
-        let committed = describe(committed);
-        self.report(format!(
-            "it has committed {committed}, but the leader {leader} {problem}"
-        ));
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Answers [`Request::Entry`].
+    pub async fn leaders_entry(
+        &self,
+        log: &LogStore,
+        vote: Vote,
+        index: u64,
+    ) -> io::Result<LeadersEntry> {
+        self.hasten_checkpoint();
+        let entry = hashed_entry(log, index).await?;
+        // Check these after reading. A node changes its vote before it lets another leader remove entries. A leader that
+        // has restarted still has its vote, but may have lost entries that only its followers had synced.
+        let has_vote = log
+            .vote()
+            .is_some_and(|own| own.leader_id() == vote.leader_id());
+        let leader = self.coordinator.raft.as_leader();
+        let leads = has_vote && leader.is_ok_and(|it| it.term() == vote.leader_id().term);
+        Ok(match entry {
+            Some((log_id, hash)) if leads => LeadersEntry::Found(log_id, hash),
+            None if leads && !log.is_purged(index) => LeadersEntry::Missing,
+            _ => LeadersEntry::Unknown,
+        })
     }
 }
 
-/// Answers [`Request::Entry`].
-pub(crate) async fn leaders_entry(
-    log: &LogStore,
-    vote: Vote,
-    index: u64,
-) -> io::Result<LeadersEntry> {
-    let hash = entry_hash(log, index).await?;
-    // Check this after reading: a node changes its vote before it lets another leader remove entries.
-    let has_kept_log = log
-        .vote()
-        .is_some_and(|own| own.leader_id() == vote.leader_id());
-    Ok(match hash {
-        Some(hash) if has_kept_log => LeadersEntry::Hash(hash),
-        None if has_kept_log && !log.is_purged(index) => LeadersEntry::Missing,
-        _ => LeadersEntry::Unknown,
-    })
-}
-
-async fn entry_hash(log: &LogStore, index: u64) -> io::Result<Option<[u8; 32]>> {
+async fn hashed_entry(log: &LogStore, index: u64) -> io::Result<Option<(LogId, [u8; 32])>> {
     let Some(entry) = log.entry(index).await? else {
         return Ok(None);
     };
     let bytes = postcard::to_allocvec(&entry).map_err(io::Error::other)?;
-    Ok(Some(Sha256::digest(bytes).into()))
+    Ok(Some((entry.log_id, Sha256::digest(bytes).into())))
 }
 
 #[cfg(test)]

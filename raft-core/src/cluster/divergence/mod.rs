@@ -6,7 +6,8 @@
 //! origin, such as faulty memory, by comparing hashes of the state.
 //!
 //! A node that has diverged leaves Raft at once, and writes the reason into its data directory, so that it does not
-//! start again. It also tells the other members, because they can still show the reason to operators.
+//! start again. It also tells the other members, because they can still show the reason to operators. A node that
+//! cannot tell whether it or the leader is wrong stops too, but may start again.
 
 pub(crate) mod log_check;
 pub(crate) mod state_check;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::bootstrap::BootstrapState;
 use super::membership_coordinator::MembershipCoordinator;
@@ -36,8 +37,12 @@ const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
     None,
-    /// The node has diverged, as the text describes. It has not finished stopping.
-    Stopping(String),
+    /// The node has diverged, and has not finished stopping.
+    Stopping {
+        why: String,
+        /// `false` if the leader may be the one that is wrong.
+        is_certain: bool,
+    },
     /// The text is the message for the operator.
     Stopped(String),
 }
@@ -47,6 +52,8 @@ pub(crate) struct Divergence {
     finding: watch::Sender<Finding>,
     /// The other nodes that have said that they have diverged.
     peers: Mutex<BTreeSet<NodeId>>,
+    /// When this node, as the leader, appends the next checkpoint.
+    checkpoint_due: Mutex<Instant>,
 }
 
 impl Divergence {
@@ -55,6 +62,7 @@ impl Divergence {
             coordinator,
             finding: watch::Sender::new(Finding::None),
             peers: Mutex::default(),
+            checkpoint_due: Mutex::new(Instant::now()),
         }
     }
 
@@ -66,12 +74,22 @@ impl Divergence {
         *self.finding.borrow() != Finding::None
     }
 
-    /// Stops this node for good. Only the first reason counts.
+    /// Stops this node for good.
     fn report(&self, why: String) {
+        self.begin_to_stop(why, true);
+    }
+
+    /// Stops this node, but lets it start again.
+    fn report_doubt(&self, why: String) {
+        self.begin_to_stop(why, false);
+    }
+
+    /// Only the first reason counts.
+    fn begin_to_stop(&self, why: String, is_certain: bool) {
         self.finding.send_if_modified(|finding| {
             let is_first = *finding == Finding::None;
             if is_first {
-                *finding = Finding::Stopping(why);
+                *finding = Finding::Stopping { why, is_certain };
             }
             is_first
         });
@@ -91,7 +109,7 @@ impl Divergence {
         }
     }
 
-    /// The other members that have diverged since this node started.
+    /// The other members that have diverged since this node started, unless their state has been right since.
     pub fn members(&self) -> Vec<NodeId> {
         let membership = self.coordinator.status().membership;
         let mut peers = self.peers.lock();
@@ -112,11 +130,11 @@ impl Divergence {
         let mut findings = self.finding.subscribe();
         // The sender belongs to `self`, so waiting cannot fail.
         let _ = findings.wait_for(|it| *it != Finding::None).await;
-        let Finding::Stopping(why) = self.finding() else {
+        let Finding::Stopping { why, is_certain } = self.finding() else {
             return;
         };
-        let reason = why.clone();
-        let recording = directory.change_identity(|identity| identity.diverged = Some(reason));
+        let mark = is_certain.then(|| why.clone());
+        let recording = directory.change_identity(|identity| identity.diverged = mark);
         let (_, recorded, ()) = tokio::join!(
             timeout(STOP_TIMEOUT, self.coordinator.raft.shutdown()),
             timeout(STOP_TIMEOUT, recording),
@@ -132,7 +150,14 @@ impl Divergence {
                 "cannot mark the data directory; do not start this node again"
             );
         }
-        let message = divergence_message(&why);
+        let message = if is_certain {
+            divergence_message(&why)
+        } else {
+            format!(
+                "this node's data contradicts the leader's: {why}. No majority has confirmed either. Start the members \
+                 that are down, and then this node: the one that is wrong then stops for good"
+            )
+        };
         self.finding.send_replace(Finding::Stopped(message));
     }
 

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt};
 use itertools::Itertools;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -20,8 +21,8 @@ use crate::network::{Reply, Request};
 use crate::status::leader;
 use crate::types::{NodeId, Proposal, StateHash};
 
-/// The time from an election to the first checkpoint. Nodes diverge most often around elections.
-const FIRST_CHECKPOINT: Duration = Duration::from_secs(10);
+/// A checkpoint comes this long after an election, and after a member has connected again.
+const EARLY_CHECKPOINT: Duration = Duration::from_secs(10);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a member to apply a checkpoint and hash its state.
@@ -39,43 +40,67 @@ pub struct StateComparison {
     pub hashes: BTreeMap<NodeId, Option<StateHash>>,
 }
 
+/// What a comparison means for one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// Nothing shows that the node is wrong.
+    Continue,
+    /// A majority of the voters has this other hash.
+    Outvoted(StateHash),
+    /// No majority agrees, and the leader has this other hash. Either node may be wrong, but only one may serve.
+    DiffersFromLeader(StateHash),
+}
+
 impl StateComparison {
-    /// The hash that counts as right: that of a majority of the voters, or else the leader's.
-    fn right_hash(&self, membership: &Membership, leader: Option<NodeId>) -> Option<StateHash> {
-        let of_voters: Vec<Option<StateHash>> = self
-            .hashes
-            .iter()
-            .filter(|(node, _)| membership.is_voter(**node))
-            .map(|(_, hash)| *hash)
+    fn hash_of_majority(&self, membership: &Membership) -> Option<StateHash> {
+        let of_voters: Vec<Option<StateHash>> = membership
+            .members
+            .keys()
+            .filter(|node| membership.is_voter(**node))
+            .map(|node| self.hashes.get(node).copied().flatten())
             .collect();
-        let has_majority = |hash: &StateHash| {
+        of_voters.iter().flatten().copied().find(|hash| {
             let same = of_voters.iter().filter(|other| **other == Some(*hash));
             same.count() > of_voters.len() / 2
-        };
-        let of_majority = of_voters.iter().flatten().copied().find(has_majority);
-        of_majority.or_else(|| *self.hashes.get(&leader?)?)
+        })
+    }
+
+    fn verdict(&self, own: StateHash, membership: &Membership, leader: Option<NodeId>) -> Verdict {
+        let of_leader = leader.and_then(|leader| *self.hashes.get(&leader)?);
+        match (self.hash_of_majority(membership), of_leader) {
+            (Some(right), _) if right != own => Verdict::Outvoted(right),
+            (None, Some(other)) if other != own => Verdict::DiffersFromLeader(other),
+            _ => Verdict::Continue,
+        }
     }
 }
 
 impl Divergence {
     /// Appends a checkpoint now and then, while this node leads. Runs for the life of the node.
     pub async fn append_checkpoints(self: Arc<Self>) {
-        let (mut led_term, mut due) = (None, Instant::now());
+        let mut led_term = None;
         loop {
             sleep(LEADER_CHECK_INTERVAL).await;
             let Ok(leader) = self.coordinator.raft.as_leader() else {
                 continue;
             };
             if led_term.replace(leader.term()) != Some(leader.term()) {
-                due = Instant::now() + FIRST_CHECKPOINT;
+                *self.checkpoint_due.lock() = Instant::now() + EARLY_CHECKPOINT;
             }
-            if Instant::now() >= due {
-                due = Instant::now() + CHECKPOINT_INTERVAL;
+            if Instant::now() >= *self.checkpoint_due.lock() {
+                *self.checkpoint_due.lock() = Instant::now() + CHECKPOINT_INTERVAL;
                 if let Err(error) = self.append_checkpoint().await {
                     tracing::debug!(%error, "no checkpoint was appended");
+                    self.hasten_checkpoint();
                 }
             }
         }
+    }
+
+    /// Lets the next checkpoint come soon.
+    pub(super) fn hasten_checkpoint(&self) {
+        let mut due = self.checkpoint_due.lock();
+        *due = (Instant::now() + EARLY_CHECKPOINT).min(*due);
     }
 
     /// Commits a checkpoint and returns its index. Only for the leader.
@@ -101,7 +126,13 @@ impl Divergence {
         }
         let index = timeout_at(deadline, self.request_checkpoint()).await;
         let index = index.map_err(|_| CompareError::NoLeader)??;
-        Ok(self.collect_hashes(hashes, index, deadline).await)
+        let limit = deadline.saturating_duration_since(Instant::now());
+        let others = self
+            .ask_for_hashes(index, limit)
+            .collect::<BTreeMap<_, _>>();
+        let (own, mut hashes) = tokio::join!(hashes.wait_for(index, limit), others);
+        hashes.insert(self.coordinator.identity.node, own);
+        Ok(StateComparison { index, hashes })
     }
 
     async fn request_checkpoint(&self) -> Result<u64, CompareError> {
@@ -121,49 +152,69 @@ impl Divergence {
         }
     }
 
-    async fn collect_hashes(
+    /// Asks the other members for their hashes at the checkpoint `index`. Yields the answers as they arrive.
+    fn ask_for_hashes(
         &self,
-        hashes: &StateHashes,
         index: u64,
-        deadline: Instant,
-    ) -> StateComparison {
+        limit: Duration,
+    ) -> impl Stream<Item = (NodeId, Option<StateHash>)> {
         let peers = &self.coordinator.router.peers;
-        let limit = deadline.saturating_duration_since(Instant::now());
-        let request = Request::StateHash { index };
-        let others = self.other_members().map(async |member| {
-            match peers.call_apart(member, &request, limit).await {
+        let ask = move |member| async move {
+            match peers
+                .call_apart(member, &Request::StateHash { index }, limit)
+                .await
+            {
                 Ok(Reply::StateHash(hash)) => (member, hash),
                 Ok(_) | Err(_) => (member, None),
             }
-        });
-        let (own, others) = tokio::join!(hashes.wait_for(index, limit), join_all(others));
-        let own = (self.coordinator.identity.node, own);
-        let hashes = others.into_iter().chain([own]).collect();
-        StateComparison { index, hashes }
+        };
+        self.other_members()
+            .map(ask)
+            .collect::<FuturesUnordered<_>>()
     }
 
-    /// Compares each new hash of this node with the others, and stops this node if its hash is wrong. Runs for the life
-    /// of the node.
+    /// Compares each new hash of this node with the others. Runs for the life of the node.
     pub async fn check_hashes(self: Arc<Self>, hashes: Arc<StateHashes>) {
         let mut checked = 0;
         loop {
             let (index, own) = hashes.newest_after(checked).await;
             checked = index;
-            let deadline = Instant::now() + HASH_TIMEOUT;
-            let comparison = self.collect_hashes(&hashes, index, deadline).await;
-            if comparison.hashes.values().flatten().all_equal() {
-                continue;
+            self.check_hash(index, own).await;
+        }
+    }
+
+    /// Stops this node if `own`, its hash at the checkpoint `index`, is wrong or may be.
+    async fn check_hash(&self, index: u64, own: StateHash) {
+        let hashes = [(self.coordinator.identity.node, Some(own))].into();
+        let mut comparison = StateComparison { index, hashes };
+        let membership = self.coordinator.status().membership;
+        let mut answers = self.ask_for_hashes(index, HASH_TIMEOUT);
+        while let Some((member, hash)) = answers.next().await {
+            comparison.hashes.insert(member, hash);
+            if hash == Some(own) {
+                self.peers.lock().remove(&member);
             }
-            let status = self.coordinator.status();
-            match comparison.right_hash(&status.membership, status.progress.leader) {
-                Some(right) if right != own => self.report(format!(
-                    "its state at log index {index} has the hash {own}, but the cluster's has the hash {right}"
-                )),
-                _ => tracing::error!(
-                    index,
-                    %own,
-                    "another member has a different state at this log index"
-                ),
+            // A node that is outvoted must not serve while it waits for slow members.
+            if comparison.verdict(own, &membership, None) != Verdict::Continue {
+                break;
+            }
+        }
+        let state = format!("its state at log index {index} has the hash {own}");
+        let leader = self.coordinator.status().progress.leader;
+        match comparison.verdict(own, &membership, leader) {
+            Verdict::Outvoted(right) => {
+                self.report(format!(
+                    "{state}, but that of a majority has the hash {right}"
+                ));
+            }
+            Verdict::DiffersFromLeader(other) => {
+                self.report_doubt(format!(
+                    "{state}, but that of the leader has the hash {other}"
+                ));
+            }
+            Verdict::Continue if comparison.hashes.values().flatten().all_equal() => {}
+            Verdict::Continue => {
+                tracing::error!(index, %own, "another member has a different state at this log index");
             }
         }
     }
@@ -176,8 +227,8 @@ mod tests {
     use super::*;
     use crate::types::{Member, StoredMembership};
 
-    /// Nodes 1 to 3 are voters, and node 4 is a learner. The hash 0 stands for no answer.
-    fn right_hash(hashes: [u8; 4], leader: Option<u64>) -> Option<u8> {
+    /// Nodes 1 to 3 are voters, and node 4 is a learner. The hash 0 stands for no answer. Judges node 1.
+    fn verdict(hashes: [u8; 4], leader: Option<u64>) -> Verdict {
         let nodes = (1..=4).map(|node| (NodeId(node), Member::default()));
         let voters: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
         let nodes: BTreeMap<NodeId, Member> = nodes.collect();
@@ -185,24 +236,32 @@ mod tests {
             None,
             openraft::Membership::new(vec![voters], nodes).unwrap(),
         );
-        let hashes = hashes.map(|byte| (byte > 0).then_some(StateHash([byte; 16])));
+        let own = hash(hashes[0]);
+        let hashes = hashes.map(|byte| (byte > 0).then_some(hash(byte)));
         let hashes = (1..).map(NodeId).zip(hashes).collect();
         let comparison = StateComparison { index: 9, hashes };
-        let right = comparison.right_hash(&Membership::new(&stored, true), leader.map(NodeId));
-        right.map(|hash| hash.0[0])
+        comparison.verdict(own, &Membership::new(&stored, true), leader.map(NodeId))
+    }
+
+    fn hash(byte: u8) -> StateHash {
+        StateHash([byte; 16])
     }
 
     #[test]
-    fn right_hash_prefers_a_majority_to_the_leader() {
-        assert_eq!(right_hash([7, 8, 8, 7], Some(1)), Some(8));
-        assert_eq!(right_hash([7, 8, 8, 0], None), Some(8));
+    fn verdict_prefers_a_majority_to_the_leader() {
+        assert_eq!(verdict([7, 8, 8, 7], Some(1)), Verdict::Outvoted(hash(8)));
+        assert_eq!(verdict([7, 8, 8, 0], None), Verdict::Outvoted(hash(8)));
+        assert_eq!(verdict([7, 8, 7, 8], Some(2)), Verdict::Continue);
     }
 
     #[test]
-    fn right_hash_is_the_leaders_without_a_majority() {
-        assert_eq!(right_hash([7, 8, 0, 8], Some(1)), Some(7));
-        assert_eq!(right_hash([7, 8, 9, 0], Some(3)), Some(9));
-        assert_eq!(right_hash([7, 8, 0, 0], Some(3)), None);
-        assert_eq!(right_hash([7, 8, 0, 0], None), None);
+    fn verdict_without_a_majority_lets_the_leader_serve() {
+        assert_eq!(verdict([7, 8, 0, 8], Some(1)), Verdict::Continue);
+        assert_eq!(
+            verdict([7, 8, 0, 7], Some(2)),
+            Verdict::DiffersFromLeader(hash(8))
+        );
+        assert_eq!(verdict([7, 8, 0, 0], Some(3)), Verdict::Continue);
+        assert_eq!(verdict([7, 8, 0, 0], None), Verdict::Continue);
     }
 }

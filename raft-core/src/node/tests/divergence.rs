@@ -74,3 +74,30 @@ async fn check_hashes_stops_only_the_node_that_differs() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_hashes_marks_no_node_without_a_majority() {
+    // With these timeouts, the leader stays the same.
+    let mut group = Group::start_with(3, |config| {
+        config.election_timeout = (Duration::from_secs(2), Duration::from_secs(4));
+    })
+    .await;
+    group.node(0).propose(&1, deadline()).await.unwrap();
+    let leader = group.leader().await;
+    let (healthy, down) = ((leader + 1) % 3, (leader + 2) % 3);
+    group.read_commands(leader).await;
+    group.stop(down).await;
+    corrupt(group.node(leader));
+    compare(group.node(leader)).await;
+    let why = timeout(LONG, group.node(healthy).failed()).await.unwrap();
+    assert!(why.contains("No majority has confirmed either"), "{why}");
+
+    group.stop(healthy).await;
+    for number in [down, healthy] {
+        let restarted = retry_while_in_use(async || group.restart(number).await).await;
+        group.nodes[number] = Some(restarted.unwrap());
+    }
+    let why = timeout(LONG, group.node(leader).failed()).await.unwrap();
+    assert!(why.contains("that of a majority"), "{why}");
+    assert_eq!(group.read_commands(healthy).await, [1]);
+}

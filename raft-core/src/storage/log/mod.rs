@@ -138,6 +138,10 @@ impl LogStore {
         Ok(entries.into_iter().next())
     }
 
+    pub fn last_log_id(&self) -> Option<LogId> {
+        self.shared.state.read().last
+    }
+
     pub fn is_purged(&self, index: u64) -> bool {
         index < self.shared.state.read().first
     }
