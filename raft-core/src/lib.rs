@@ -68,6 +68,6 @@ pub use network::{
     server_name,
 };
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
-pub use status::{MemberStatus, NodeProgress, Role, Status};
+pub use status::{Health, MemberHealth, MemberStatus, NodeProgress, Role, Sickness, Status};
 pub use trace::{TraceContext, TracedStep, Tracer};
 pub use types::{ClusterId, Member, NodeId, ParseIdError};

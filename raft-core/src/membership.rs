@@ -91,6 +91,16 @@ impl Membership {
         self.members.contains_key(&node)
     }
 
+    /// How many of the `working` voters may fail, so that a majority is left. `None` if they are no majority. In a joint
+    /// membership, the set with fewer spare voters counts.
+    pub fn spare_voters(&self, working: &BTreeSet<NodeId>) -> Option<usize> {
+        let spare = |voters: &BTreeSet<NodeId>| {
+            let majority = voters.len() / 2 + 1;
+            voters.intersection(working).count().checked_sub(majority)
+        };
+        self.voters.iter().map(spare).min().flatten()
+    }
+
     /// The voters after the change in progress. Without such a change, the current voters.
     pub(crate) fn goal(&self) -> BTreeSet<NodeId> {
         self.voters.last().cloned().unwrap_or_default()
@@ -217,8 +227,11 @@ pub enum MembershipError {
         /// The limit.
         limit: u64,
     },
-    /// The leader has not heard from the member recently.
-    #[error("the leader has not heard from {node} lately; check that it runs and can be reached")]
+    /// The leader has not heard from the member recently, or the member is [sick](crate::Sickness).
+    #[error(
+        "the leader has not heard from {node} lately, or it does not store and apply new entries; check \
+         that it runs and can be reached, and its disk"
+    )]
     Silent {
         /// The member.
         node: NodeId,
@@ -231,13 +244,14 @@ pub enum MembershipError {
     },
     /// Too few of the voters after the change are alive to form a majority.
     #[error(
-        "of the {voters} voters after this change only {live} are alive, and {needed} are needed: \
-         the cluster would lose its quorum; bring voters back, or replace dead ones first"
+        "of the {voters} voters after this change only {live} are alive and store new entries, and \
+         {needed} are needed: the cluster would lose its quorum; bring voters back, or replace dead \
+         ones first"
     )]
     QuorumLost {
         /// Voters after the change.
         voters: usize,
-        /// Voters that the leader has heard from recently, itself included.
+        /// Voters that answer the leader and are not [sick](crate::Sickness), the leader included.
         live: usize,
         /// The majority.
         needed: usize,

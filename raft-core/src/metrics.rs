@@ -49,6 +49,21 @@ declare! {
     describe_gauge PURGED_INDEX = "raft_purged_index", Count:
         "The last index that is gone from this node's log.";
 
+    describe_gauge VOTERS = "raft_voters", Count:
+        "The number of voters, as far as this node knows.";
+    describe_gauge SPARE_VOTERS = "raft_spare_voters", Count:
+        "On the leader: how many more voters may fail. A voter counts if it answers, stores and applies entries, \
+         and its disk works. NaN when not leading.";
+    describe_gauge COMMIT_STALL_SECONDS = "raft_commit_stall_seconds", Seconds:
+        "For how long this node has led with a quorum and with new entries, but has committed nothing.";
+    describe_gauge APPLY_STALL_SECONDS = "raft_apply_stall_seconds", Seconds:
+        "For how long this node has known of committed entries, but has applied none of them.";
+    describe_gauge NEEDED_ELECTION_TIMEOUT_SECONDS = "raft_needed_election_timeout_seconds", Seconds:
+        "If a round trip to a voter and its sync are too slow for the election timeout: a timeout that would do. \
+         Else 0.";
+
+    describe_gauge OLDEST_WRITE_SECONDS = "raft_oldest_write_seconds", Seconds:
+        "Age of the oldest write or sync of the log or of a snapshot that has not ended; 0 when there is none.";
     describe_histogram LOG_SYNC_SECONDS = "raft_log_sync_seconds", Seconds:
         "Time to write one batch of the log and sync it to disk.";
     describe_histogram LOG_SYNC_ENTRIES = "raft_log_sync_entries", Count:

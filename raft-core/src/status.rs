@@ -1,10 +1,13 @@
 //! A node's view of itself and its group.
 
+mod health;
+
 use std::time::Duration;
 
 use openraft::{Instant as _, ServerState};
 use serde::{Deserialize, Deserializer, Serialize};
 
+pub use self::health::{Health, MemberHealth, Sickness};
 use crate::membership::Membership;
 use crate::runtime::{Runtime, Tokio};
 use crate::types::{Member, NodeId, TypeConfig};
@@ -84,6 +87,10 @@ pub struct NodeProgress {
     // Nodes of older builds do not send it.
     #[serde(deserialize_with = "default_if_absent")]
     pub cannot_connect_to: Vec<NodeId>,
+    /// Whether the node's disk and replication make progress.
+    // Nodes of older builds do not send it.
+    #[serde(deserialize_with = "default_if_absent")]
+    pub health: Health,
 }
 
 pub(crate) fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
@@ -134,6 +141,11 @@ pub(crate) fn leader<R: Runtime>(metrics: &Metrics<R>) -> Option<NodeId> {
     metrics.current_leader.filter(|_| !lost_quorum)
 }
 
+/// On the leader: the last index that `node` has confirmed to be on its disk.
+pub(crate) fn stored_index(metrics: &Metrics, node: NodeId) -> Option<u64> {
+    Some((*metrics.replication.as_ref()?.get(&node)?)?.index)
+}
+
 impl Status {
     pub(crate) fn new<R: Runtime>(metrics: &Metrics<R>) -> Self {
         let committed = metrics.membership_config == metrics.committed_membership_config;
@@ -163,6 +175,7 @@ impl Status {
                 purged_index: metrics.purged.map(|log_id| log_id.index),
                 low_on_space: false,
                 cannot_connect_to: Vec::new(),
+                health: Health::default(),
             },
             members: membership
                 .members
@@ -212,10 +225,12 @@ mod tests {
             purged_index: None,
             low_on_space: false,
             cannot_connect_to: Vec::new(),
+            health: Health::default(),
         };
         let bytes = postcard::to_allocvec(&report).unwrap();
-        for missing_fields in 1..=2 {
-            let older = &bytes[..bytes.len() - missing_fields];
+        let health_bytes = postcard::to_allocvec(&report.health).unwrap().len();
+        for missing_fields in 0..=2 {
+            let older = &bytes[..bytes.len() - health_bytes - missing_fields];
             assert_eq!(postcard::from_bytes(older).as_ref(), Ok(&report));
         }
     }

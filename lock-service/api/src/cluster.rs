@@ -88,6 +88,22 @@ open_enum! {
     }
 }
 
+open_enum! {
+    /// Why the cluster cannot rely on a member that answers.
+    pub enum MemberSickness {
+        /// A write to its disk does not end.
+        DiskHangs = "disk_hangs",
+        /// Its network link passes small packets and drops large ones.
+        DropsLargePackets = "drops_large_packets",
+        /// It leads and a majority answers it, but it commits nothing.
+        CommitsNothing = "commits_nothing",
+        /// It has not stored the newest entries. It may still be catching up.
+        Behind = "behind",
+        /// It does not apply committed entries.
+        Stuck = "stuck",
+    }
+}
+
 /// The leader, as the answering node knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaderView {
@@ -143,9 +159,17 @@ pub struct MemberView {
     /// reaches such a node if the node can open a connection in the other direction.
     #[serde(default)]
     pub cannot_connect_to: Vec<NodeId>,
+    /// Why the cluster cannot rely on the member although it answers. Absent if nothing is known against it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sickness: Option<MemberSickness>,
+    /// Present if other voters answer this member too slowly for its election timeout: a value of
+    /// `election_timeout_ms` that would do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_election_timeout_ms: Option<u64>,
 }
 
-/// 200 response of `GET /v1/cluster`. Every node answers immediately with what it knows, even without a majority.
+/// 200 response of `GET /v1/cluster` and `GET /v1/cluster/health`. Every node answers with what it knows, even without
+/// a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterResponse {
     /// Id of the cluster.
@@ -166,6 +190,14 @@ pub struct ClusterResponse {
     /// times.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_back_ms: Option<u64>,
+    /// Whether the cluster has committed an entry that was proposed for this request. Only `GET /v1/cluster/health`
+    /// tests this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commits: Option<bool>,
+    /// How many more voters may fail. A voter counts if it is reachable and has no `sickness`. Absent if there is no
+    /// leader, if the voters that count are no majority, or if `commits` is `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub may_fail: Option<u32>,
     /// The members.
     pub members: Vec<MemberView>,
 }

@@ -30,6 +30,8 @@ pub mod path {
     pub const FENCE: &str = "/v1/fence";
     /// `GET`: the members of the cluster, and the leader.
     pub const CLUSTER: &str = "/v1/cluster";
+    /// `GET`: like [`CLUSTER`], after a test whether the cluster commits and which members take part.
+    pub const HEALTH: &str = "/v1/cluster/health";
     /// `GET`: version, certificates and settings of the node that receives the request.
     pub const NODE: &str = "/v1/cluster/node";
     /// `POST`: make a learner a voter.

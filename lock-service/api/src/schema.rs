@@ -9,8 +9,8 @@ use utoipa::{PartialSchema, ToSchema};
 use crate::{
     BlockReason, CancelResult, ClusterId, EndReason, ErrorCode, EventPosition, EventType,
     FenceVerdict, FencingToken, LeaseId, LeaseSecret, LockMode, LockName, LockValue, MemberRole,
-    MembershipVersion, Metadata, NodeId, Owner, Position, Principal, RequestId, TokenHash,
-    TokenRole,
+    MemberSickness, MembershipVersion, Metadata, NodeId, Owner, Position, Principal, RequestId,
+    TokenHash, TokenRole,
 };
 
 fn text(description: &str) -> ObjectBuilder {
@@ -59,6 +59,7 @@ open_enums! {
     EndReason: "Why a wait, a hold or a lease ended.";
     TokenRole: "What an access token allows. Each role includes the roles that are listed before it.";
     MemberRole: "The role that a member reports for itself.";
+    MemberSickness: "Why the cluster cannot rely on a member that answers.";
 }
 
 schemas! {

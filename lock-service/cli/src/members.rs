@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use itertools::Itertools;
 use lock_api::{
     AddressRequest, FinishChangeRequest, MemberRequest, MemberView, MembershipResponse,
     ModelVersionRequest, NodeId, ReplaceRequest, TransferRequest,
@@ -14,8 +13,9 @@ use crate::admin::{confirm, is_interactive};
 use crate::arguments::{Condition, MembersCommand};
 use crate::connection::Connection;
 use crate::exit::{self, Failure, Outcome};
+use crate::member_names::resolve;
 use crate::output::{self, Output, or_dash};
-use crate::{duration, status};
+use crate::{duration, health, may_stop, status};
 
 /// A change has to reach every member, and a new voter may have to catch up first.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,6 +27,10 @@ pub(crate) async fn run(
     output: Output,
 ) -> Outcome {
     let command = command.unwrap_or(MembersCommand::List);
+    if matches!(command, MembersCommand::MayStop { .. }) {
+        // It changes nothing, and has its own time limit.
+        return change(client, connection, command, output).await;
+    }
     let client = client.with_timeout(CHANGE_TIMEOUT);
     let waiting = output::explain_wait(async {
         let longest = duration::show(CHANGE_TIMEOUT);
@@ -62,6 +66,9 @@ async fn change(
                     answer.node_id
                 )
             });
+        }
+        MembersCommand::MayStop { member, wait } => {
+            return may_stop::run(client, connection, &member, wait, output).await;
         }
         MembersCommand::FinishUpgrade => return finish_upgrade(client, connection, output).await,
         MembersCommand::Transfer { to } => {
@@ -161,13 +168,14 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
     })
 }
 
-/// Asks for confirmation if the member is a reachable voter. That is unusual: most members are removed after a failure.
+/// Asks for confirmation if the member is a working voter. That is unusual: most members are removed after a failure.
 async fn confirm_removal(client: &Client, id: NodeId) -> Result<(), Failure> {
     let cluster = client.cluster().await?;
-    let (voters, healthy) = status::count_voters(&cluster);
+    let (voters, _) = health::count_voters(&cluster);
+    let is_working = |member: &&MemberView| member.voter && health::works(member);
+    let healthy = cluster.members.iter().filter(is_working).count();
     let mut members = cluster.members.iter();
-    let is_healthy =
-        |member: &&MemberView| member.node_id == id && member.voter && member.reachable;
+    let is_healthy = |member: &&MemberView| member.node_id == id && is_working(member);
     let Some(member) = members.find(is_healthy) else {
         return Ok(());
     };
@@ -206,30 +214,6 @@ async fn find_ids<const N: usize>(
     Ok(found)
 }
 
-/// Finds the member with this name or id, and fails if several match. A name can look like an id. Names are also not
-/// unique: if a node has lost its data, the old and the new member may have the same name.
-fn resolve(text: &str, members: &[MemberView]) -> Result<NodeId, String> {
-    let matching: Vec<NodeId> = members
-        .iter()
-        .filter(|member| member.name == text || member.node_id.to_string() == text)
-        .map(|member| member.node_id)
-        .collect();
-    match matching.as_slice() {
-        [id] => Ok(*id),
-        // An unknown id may belong to a former member. Let the cluster decide: repeating a removal is harmless.
-        [] => match text.parse::<NodeId>() {
-            Ok(id) if id.to_string() == text => Ok(id),
-            _ => Err(format!(
-                "no member has the name `{text}`. Check `palisade status`."
-            )),
-        },
-        ids => Err(format!(
-            "`{text}` can mean several members. Give an id instead: {}.",
-            ids.iter().join(", ")
-        )),
-    }
-}
-
 fn describe(membership: &MembershipResponse, output: Output) -> String {
     let rows = membership.members.iter().map(|member| {
         [
@@ -248,31 +232,4 @@ fn describe(membership: &MembershipResponse, output: Output) -> String {
         ""
     };
     format!("membership version {version}\n{unfinished}\n{table}")
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::status::tests::cluster;
-
-    #[test]
-    fn members_are_found_by_unambiguous_name_or_id() {
-        let mut members = cluster([
-            json!({"node_id": "000000000001"}),
-            json!({"node_id": "000000000002"}),
-            json!({"node_id": "000000000003", "name": "b"}),
-        ])
-        .members;
-        assert_eq!(resolve("a", &members), Ok(NodeId(1)));
-        assert_eq!(resolve("000000000003", &members), Ok(NodeId(3)));
-        let removed = resolve("0000000000ff", &members);
-        assert_eq!(removed, Ok(NodeId(255)), "it was removed already");
-        assert!(resolve("c", &members).unwrap_err().contains("no member"));
-        let twice = resolve("b", &members).unwrap_err();
-        assert!(twice.contains("000000000002, 000000000003"), "{twice}");
-        members[1].name = "000000000001".to_owned();
-        assert!(resolve("000000000001", &members).is_err());
-    }
 }

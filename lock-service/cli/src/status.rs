@@ -13,12 +13,13 @@ use crate::blocked_connections;
 use crate::connection::Connection;
 use crate::details::{Details, members_by_name};
 use crate::exit::{self, Failure, Outcome, say};
+use crate::health::{self, can_grant, count_voters, find_leader, has_quorum};
 use crate::output::{Output, or_dash, time};
 
-/// A node that has just started knows within this time which members answer.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long an endpoint may take to say to which cluster it belongs.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks any node for the cluster's state and prints it. Fails if no lock can be granted, or if an endpoint belongs to
+/// Tests that the cluster commits, and prints its state. Fails if no lock can be granted, or if an endpoint belongs to
 /// another cluster. The wait after a restore does not count as a failure.
 pub(crate) async fn run(
     client: &Client,
@@ -26,16 +27,7 @@ pub(crate) async fn run(
     with_details: bool,
     output: Output,
 ) -> Outcome {
-    let mut answer = client.cluster().await;
-    if let Ok(cluster) = &answer
-        && !can_grant(cluster)
-    {
-        tokio::time::sleep(RETRY_DELAY).await;
-        answer = match ask_members(connection, cluster).await {
-            Some(better) => Ok(better),
-            None => client.cluster().await,
-        };
-    }
+    let answer = health::check(client, connection).await;
     let cluster = answer.map_err(|error| match error {
         Error::Unavailable { .. } => {
             Failure::with_advice(&error, " Check --endpoints, and whether the nodes run.")
@@ -66,32 +58,6 @@ pub(crate) async fn run(
     }
 }
 
-/// Asks all members, and returns the first answer which shows that locks can be granted.
-async fn ask_members(
-    connection: &Connection,
-    cluster: &ClusterResponse,
-) -> Option<ClusterResponse> {
-    let asked = cluster.members.iter().map(async |member| {
-        let client = connection.client_of_member(member).ok()?;
-        timeout(RETRY_DELAY, client.cluster()).await.ok()?.ok()
-    });
-    let answers = join_all(asked).await.into_iter().flatten();
-    answers.into_iter().find(can_grant)
-}
-
-/// Whether locks can be granted, as the member that answered sees it. Ignores the wait after a restore.
-fn can_grant(cluster: &ClusterResponse) -> bool {
-    let has_leader = find_leader(cluster).is_some_and(|leader| leader.reachable);
-    let has_space = |member: &MemberView| member.voter && member.reachable && !member.low_on_space;
-    has_quorum(cluster) && has_leader && cluster.members.iter().any(has_space)
-}
-
-fn find_leader(cluster: &ClusterResponse) -> Option<&MemberView> {
-    let leader = cluster.leader.as_ref()?;
-    let mut members = cluster.members.iter();
-    members.find(|member| member.node_id == leader.node_id)
-}
-
 /// Returns the endpoints that belong to another cluster.
 async fn find_other_clusters<'a>(
     connection: &'a Connection,
@@ -99,22 +65,10 @@ async fn find_other_clusters<'a>(
 ) -> Vec<&'a str> {
     let asked = connection.endpoints.iter().map(async |endpoint| {
         let client = connection.client_of(slice::from_ref(endpoint)).ok()?;
-        let answer = timeout(RETRY_DELAY, client.cluster()).await.ok()?.ok()?;
+        let answer = timeout(ANSWER_TIMEOUT, client.cluster()).await.ok()?.ok()?;
         (answer.cluster_id != cluster.cluster_id).then_some(endpoint.as_str())
     });
     join_all(asked).await.into_iter().flatten().collect()
-}
-
-/// Returns the number of all voters and the number of reachable voters.
-pub(crate) fn count_voters(cluster: &ClusterResponse) -> (usize, usize) {
-    let voters = || cluster.members.iter().filter(|member| member.voter);
-    let reachable = voters().filter(|voter| voter.reachable).count();
-    (voters().count(), reachable)
-}
-
-fn has_quorum(cluster: &ClusterResponse) -> bool {
-    let (all, reachable) = count_voters(cluster);
-    reachable > all / 2
 }
 
 fn describe(cluster: &ClusterResponse, output: Output) -> String {
@@ -143,6 +97,7 @@ fn describe(cluster: &ClusterResponse, output: Output) -> String {
             all / 2 + 1
         ));
     }
+    text.push_str(&health::describe(cluster));
     if cluster.joint {
         text.push_str(
             "voters   changing; if this does not end, the change was interrupted: run `palisade \
@@ -173,11 +128,18 @@ pub(crate) fn members(cluster: &ClusterResponse, output: Output) -> String {
     let has_quorum = has_quorum(cluster);
     let rows = members_by_name(cluster).into_iter();
     let header = "NAME  ID  ROLE  VOTER  TERM  LAST LOG  COMMITTED  APPLIED  HTTP  PEER";
-    output.table(header, rows.map(|member| row(member, has_quorum)))
+    output.table(
+        header,
+        rows.map(|member| row(member, cluster.term, has_quorum)),
+    )
 }
 
-fn row(member: &MemberView, has_quorum: bool) -> [String; 10] {
+fn row(member: &MemberView, term: u64, has_quorum: bool) -> [String; 10] {
     let role = match (&member.role, member.reachable) {
+        // A node whose disk hangs cannot note that it has been replaced.
+        (Some(MemberRole::Leader), _) if member.term.is_some_and(|own| own < term) => {
+            "deposed".to_owned()
+        }
         (Some(MemberRole::Leader), _) if !has_quorum => "no quorum".to_owned(),
         (Some(role), _) => role.to_string(),
         (None, true) => "-".to_owned(),

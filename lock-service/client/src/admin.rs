@@ -1,5 +1,7 @@
 //! Operations for administrators: inspect the cluster, change its members, end a holder's lease, take a backup.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
 use lock_api::{
@@ -15,12 +17,23 @@ use lock_api::{
 use crate::transport::WireRequest;
 use crate::{Client, Error};
 
+/// How long a node may take to find out whether the cluster commits.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// Operations for administrators. [`Error::Refused`] says why the cluster rejected a request. After [`Error::Unknown`],
 /// or if the future is dropped, the cluster may still complete the change.
 impl Client {
     /// Returns the cluster as one node sees it.
     pub async fn cluster(&self) -> Result<ClusterResponse, Error> {
         self.read(path::CLUSTER, &()).await
+    }
+
+    /// Like [`Client::cluster`], after a node has tested whether the cluster commits, and which members take part. This
+    /// takes a few seconds if the cluster is sick. Older nodes refuse it with `not_found`.
+    pub async fn health(&self) -> Result<ClusterResponse, Error> {
+        let mut patient = self.clone();
+        patient.attempt_timeout = self.attempt_timeout.max(HEALTH_TIMEOUT);
+        patient.read(path::HEALTH, &()).await
     }
 
     /// Returns the version, certificates and settings of one node. To choose the node, use a client with one endpoint.

@@ -28,6 +28,7 @@ mod certificate;
 mod client_connections;
 mod cluster_clock;
 pub mod command_line;
+mod commit_check;
 mod config;
 mod dev;
 mod events;

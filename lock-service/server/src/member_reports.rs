@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use raft_core::{Node, NodeId, NodeProgress};
+use raft_core::{Health, Node, NodeId, NodeProgress, Status};
 use tokio::time::sleep;
 
 use crate::machine::LockMachine;
@@ -15,7 +15,7 @@ use crate::machine::LockMachine;
 /// The pause after all members were polled.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A member that does not answer within this time is unreachable.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
+pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -23,14 +23,20 @@ pub struct Report {
     pub at: Instant,
 }
 
+/// Returns the health that the leader has reported. Without such a report, nothing is known against any member.
+pub fn leaders_health(status: &Status, reports: &BTreeMap<NodeId, Report>) -> Health {
+    let report = status.progress.leader.and_then(|node| reports.get(&node));
+    report.map_or_else(Health::default, |report| report.progress.health.clone())
+}
+
 /// The last reports of the members that answer.
 #[derive(Clone, Debug, Default)]
 pub struct MemberReports(Arc<Mutex<BTreeMap<NodeId, Report>>>);
 
 impl MemberReports {
-    /// Returns the member's report, or `None` if the member did not answer the last poll.
-    pub fn of(&self, member: NodeId) -> Option<Report> {
-        self.0.lock().get(&member).cloned()
+    /// Returns the reports of the members that answered the last poll.
+    pub fn all(&self) -> BTreeMap<NodeId, Report> {
+        self.0.lock().clone()
     }
 
     /// Asks the members until the future is dropped.

@@ -1,25 +1,29 @@
 //! Transfers leadership to another voter.
 //!
 //! openraft cannot cancel a transfer. After a transfer has begun, the old leader proposes nothing until there is a new
-//! leader. So the leader first checks that the successor answers, and checks the successor again just before the
-//! transfer.
+//! leader. So the leader first checks that the successor answers and stores entries, and checks the successor again
+//! just before the transfer.
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::membership_coordinator::{MembershipCoordinator, ask_for_memberships};
-use super::membership_rules::LeaderView;
+use super::membership_coordinator::MembershipCoordinator;
+use super::membership_rules::{CAUGHT_UP_ENTRIES, LeaderView};
 use crate::error::ProposeError;
 use crate::machine::Priority;
 use crate::membership::MembershipError;
 use crate::runtime::Tokio;
+use crate::status::{Metrics, stored_index};
 use crate::trace::Trace;
 use crate::types::NodeId;
 
 /// A member that does not answer within this time counts as silent.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// After a majority has stored a new entry, the other members get this long for it, or as long as the majority took.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The command of `StateMachine::before_handover` must commit within this time, or the transfer does not begin.
 const LAST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -46,6 +50,8 @@ impl MembershipCoordinator {
     ) -> Result<NodeId, MembershipError> {
         let mut group = self.leader_view();
         self.remove_unresponsive(&mut group, deadline).await;
+        group.successor(to)?;
+        self.remove_those_not_storing(&mut group, deadline).await?;
         let successor = group.successor(to)?;
         self.commit_last_command(deadline).await?;
         // The leader or the membership may have changed meanwhile.
@@ -60,17 +66,48 @@ impl MembershipCoordinator {
         self.wait_for_leader_after(term, deadline).await
     }
 
-    /// Sends a request to each member in `group.heard`, and removes the members that do not answer from that set.
-    /// Without this request, the leader would notice a silent member only after a while.
+    /// Sends a request to each member in `group.heard`, and removes the members that do not answer or are sick from
+    /// that set. Without this request, the leader would notice a silent member only after a while.
     pub(super) async fn remove_unresponsive(&self, group: &mut LeaderView, deadline: Instant) {
         let limit = deadline.saturating_duration_since(Instant::now());
-        let me = self.identity.node;
-        let members = group.membership.members.iter();
-        let heard = members.filter(|(node, _)| **node != me && group.heard.contains(node));
-        let heard = heard.map(|(node, member)| (Some(*node), member.peer_address.clone()));
-        let answers = ask_for_memberships(&self.dialer, heard, limit.min(ANSWER_TIMEOUT)).await;
-        let answers = answers.into_iter().filter_map(|(node, _)| node);
-        group.heard = answers.chain([me]).collect();
+        let own = self.status().progress;
+        let answers = join_all(group.heard.iter().map(async |&node| {
+            let report = if node == self.identity.node {
+                own.clone()
+            } else {
+                let peers = &self.router.peers;
+                peers.progress_of(node, limit.min(ANSWER_TIMEOUT)).await?
+            };
+            // A member that catches up stays, so that the rules can say by how much it lags.
+            let lags = group.lag_entries.get(&node) > Some(&CAUGHT_UP_ENTRIES);
+            let is_catching_up = lags && !group.membership.is_voter(node);
+            (is_catching_up || report.sickness(node, &own.health).is_none()).then_some(node)
+        }));
+        group.heard = answers.await.into_iter().flatten().collect();
+    }
+
+    /// Appends an empty entry, and removes the members that do not store it from `group.heard`. In an idle cluster,
+    /// nothing else shows that a disk has begun to hang.
+    pub(super) async fn remove_those_not_storing(
+        &self,
+        group: &mut LeaderView,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        let mut metrics = self.router.metrics.clone();
+        let (began, last_before) = (Instant::now(), metrics.borrow_watched().last_log_index);
+        let Ok(Ok(_)) = timeout_at(deadline, self.raft.write_blank()).await else {
+            return Err(MembershipError::NoLeader);
+        };
+        // A leader that was removed no longer tracks its own log.
+        group.heard.retain(|node| group.membership.contains(*node));
+        let has_stored = |now: &Metrics, node: &NodeId| stored_index(now, *node) > last_before;
+        let all = metrics.wait_until(|now| group.heard.iter().all(|node| has_stored(now, node)));
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        // However the wait ends, the metrics say who has stored the entry.
+        let _ = timeout(STORE_TIMEOUT.max(began.elapsed()).min(time_left / 2), all).await;
+        let now = metrics.borrow_watched();
+        group.heard.retain(|node| has_stored(&now, node));
+        Ok(())
     }
 
     async fn commit_last_command(&self, deadline: Instant) -> Result<(), MembershipError> {

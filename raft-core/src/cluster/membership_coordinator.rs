@@ -14,6 +14,7 @@ use openraft::{Precondition, Raft};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::health::HealthWatch;
 use super::membership_rules::LeaderView;
 use crate::consensus::apply::Applier;
 use crate::consensus::proposal_router::ProposalRouter;
@@ -23,7 +24,7 @@ use crate::membership::{
     MembershipRequest, MembershipVersion,
 };
 use crate::network::{CallError, Dialer, PeerLinks, Reply, Request};
-use crate::status::{Status, leader};
+use crate::status::{Status, leader, stored_index};
 use crate::types::{LogId, NodeId, NodeIdentity, TypeConfig};
 
 /// Pause before the next attempt to find the leader. It doubles with each attempt, up to the maximum.
@@ -38,6 +39,7 @@ pub(crate) struct MembershipCoordinator {
     pub dialer: Dialer,
     pub identity: NodeIdentity,
     pub machine: Arc<dyn ErasedMachine>,
+    pub health: Arc<HealthWatch>,
     /// Locked while the membership or the leader is being changed.
     pub changing: Arc<Mutex<()>>,
     /// Locked while this node finds out whether the leader is gone.
@@ -50,7 +52,16 @@ pub(crate) struct MembershipCoordinator {
 
 impl MembershipCoordinator {
     pub fn status(&self) -> Status {
-        let mut status = Status::new(&self.router.metrics.borrow_watched());
+        let mut health = self.health.health();
+        let mut status = {
+            let metrics = self.router.metrics.borrow_watched();
+            // The last check is too old for a caller that waits until an entry is stored.
+            for member in &mut health.members {
+                member.stored_index = stored_index(&metrics, member.node);
+            }
+            Status::new(&metrics)
+        };
+        status.progress.health = health;
         status.progress.low_on_space = !self.router.admission.has_space();
         status.progress.cannot_connect_to = self.dialer.spares.cannot_connect_to();
         status
@@ -237,6 +248,14 @@ impl MembershipCoordinator {
             return Err(MembershipError::Changed { expected, actual });
         }
         self.remove_unresponsive(&mut group, deadline).await;
+        if let MembershipChange::Remove { node } | MembershipChange::Replace { old: node, .. } =
+            change
+            && group.membership.is_voter(*node)
+        {
+            // A change that is refused anyway needs no entry in the log.
+            group.plan(change)?;
+            self.remove_those_not_storing(&mut group, deadline).await?;
+        }
         let Some(step) = group.plan(change)? else {
             return Ok(group.membership);
         };

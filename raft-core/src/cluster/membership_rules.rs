@@ -13,7 +13,7 @@ use crate::membership::{
 use crate::types::{Member, NodeId};
 
 /// A member has caught up if it lags by at most this many entries. Under load, some entries are always in transit.
-const CAUGHT_UP_ENTRIES: u64 = 1_000;
+pub(super) const CAUGHT_UP_ENTRIES: u64 = 1_000;
 
 /// What the leader knows.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct LeaderView {
     pub membership: Membership,
     /// How many entries each member lags behind, if it has answered.
     pub lag_entries: BTreeMap<NodeId, u64>,
-    /// Members that the leader has heard from recently, itself included.
+    /// Members that the leader has heard from recently, itself included. Before a change, the sick ones are taken out.
     pub heard: BTreeSet<NodeId>,
 }
 

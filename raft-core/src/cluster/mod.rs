@@ -6,7 +6,7 @@
 //!   `duplicate_node` looks for a second process with the same identity.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
 //!   `lost_leader` begins an election if the leader has gone. `free_space` watches the disk. `peer_requests` serves the
-//!   other members.
+//!   other members. `health` finds members that are alive but useless. `heartbeats` runs on the leader.
 //!
 //! Only the leader changes the membership, so other nodes forward such requests. On the leader,
 //! `membership_coordinator` carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership
@@ -19,6 +19,8 @@ pub(crate) mod bootstrap;
 pub(crate) mod bootstrap_permission;
 pub(crate) mod duplicate_node;
 mod free_space;
+pub(crate) mod health;
+pub(crate) mod heartbeats;
 mod leadership_transfer;
 mod lost_leader;
 pub(crate) mod membership_coordinator;

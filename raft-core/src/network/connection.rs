@@ -326,6 +326,18 @@ impl Connection {
         self.send_frame(number, frame, true).await
     }
 
+    /// Like [`send`](Self::send), with `bytes` zeros after the request. The peer ignores them.
+    pub async fn send_padded(
+        &self,
+        request: &Request,
+        bytes: usize,
+    ) -> Result<PendingReply, CallError> {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let frame = frame::encode(number, &(request, vec![0_u8; bytes]));
+        self.send_frame(number, frame.map_err(CallError::NotSent)?, true)
+            .await
+    }
+
     /// Sends a proposal, which the peer answers only to reject it. `held` is dropped together with the encoded frame.
     pub async fn send_proposal<H: Send + 'static>(
         &self,

@@ -18,6 +18,7 @@ mod peer_links;
 mod peer_verifier;
 mod raft_network;
 mod server;
+mod silence;
 mod snapshot_transfers;
 mod spare_connections;
 mod spare_keeper;
@@ -31,11 +32,12 @@ pub(crate) use connection::{CallError, Dialer};
 pub(crate) use frame::Received;
 pub(crate) use log_throttle::LogThrottle;
 pub(crate) use messages::{ForwardedProposal, Reply, Request};
-pub(crate) use peer_links::{AddressResolver, Forward, PeerLinks};
+pub(crate) use peer_links::{AddressResolver, Forward, PeerLink, PeerLinks};
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use server::{
     Acceptor, BootstrapHandler, Caller, Listener, Replies, serve_bootstrap, serve_peers,
 };
+pub(crate) use silence::Silence;
 pub(crate) use snapshot_transfers::SnapshotTransfers;
 pub(crate) use spare_keeper::SpareKeeper;
 pub use tls::{certificate_validity, check_peer_certificates, server_name};

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::{CallError, Connection, Dialer, REPLY_TIMEOUT};
 use super::messages::{ForwardedProposal, Reply, Request};
@@ -17,6 +17,9 @@ use crate::error::ProposeError;
 use crate::status::{MetricsReceiver, NodeProgress};
 use crate::trace::TraceContext;
 use crate::types::{Member, NodeId};
+
+/// More than fits into one packet, even on networks with jumbo frames.
+const LARGE_REQUEST_BYTES: usize = 10_000;
 
 /// Forwards proposals to the leader, over the real or the simulated network.
 pub(crate) trait Forward: Sync {
@@ -112,6 +115,16 @@ impl PeerLink {
             .map_err(|_| CallError::NotSent(io::ErrorKind::TimedOut.into()))??;
         let called = timeout_at(end, connection.call(request, limit)).await;
         called.unwrap_or(Err(CallError::TimedOut(limit)))
+    }
+
+    /// Whether the peer answers a request that fills whole packets, within `limit`.
+    pub async fn answers_large_request(&self, limit: Duration) -> bool {
+        let answered = async {
+            let connection = self.connection().await.ok()?;
+            let sent = connection.send_padded(&Request::Status, LARGE_REQUEST_BYTES);
+            sent.await.ok()?.wait().await
+        };
+        matches!(timeout(limit, answered).await, Ok(Some(_)))
     }
 }
 

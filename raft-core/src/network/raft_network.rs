@@ -1,5 +1,6 @@
 //! Implements openraft's network traits. Votes use the shared connection to a member, and replication uses its own.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use super::connection::{CallError, Connection, PendingReply, REPLY_TIMEOUT};
 use super::log_throttle::LogThrottle;
 use super::messages::{Reply, Request};
 use super::peer_links::{PeerLink, PeerLinks};
+use super::silence::Silence;
 use super::snapshot_transfers::SnapshotTransfers;
 use crate::metrics::SnapshotProgress;
 use crate::runtime::{Runtime, Tokio};
@@ -42,6 +44,7 @@ pub(crate) struct NetworkFactory {
     pub links: Arc<PeerLinks>,
     pub transfers: SnapshotTransfers,
     pub unanswered: Arc<LogThrottle>,
+    pub silence: Silence,
 }
 
 impl RaftNetworkFactory<C> for NetworkFactory {
@@ -169,9 +172,15 @@ impl RaftNetworkV2<C> for Network {
             let connection = self.connection().await?;
             self.session += 1;
             let session = self.session;
+            let silence = self.factory.silence.clone();
             Ok(pipeline_appends(input, move |request| {
                 let connection = connection.clone();
+                let is_silent = silence.is_silent(request.vote.leader_id().term);
                 async move {
+                    if is_silent {
+                        let why = io::Error::other("this node gives up the leadership");
+                        return append_reply(Err(CallError::NotSent(why)));
+                    }
                     let sent = connection.send(&Request::Append { session, request }).await;
                     append_reply(sent)
                 }

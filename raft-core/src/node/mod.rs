@@ -131,6 +131,7 @@ impl<M: StateMachine> Node<M> {
     /// [`ProposeError::Unknown`] if the deadline passes after the command may have entered a log. After every other
     /// error, the command is not applied and never will be. [`ProposeError::Overloaded`] is returned immediately if too
     /// many proposals are in flight for the command's [`Priority`], on this node or on the leader.
+    /// [`ProposeError::NotProposed`] is returned immediately if this node [cannot serve](crate::Health::can_serve).
     ///
     /// # Cancellation
     /// A dropped call leaves the outcome unknown. The proposal counts as in flight until it has
@@ -191,9 +192,12 @@ impl RaftNode {
         self.raft.is_leader()
     }
 
-    /// Whether this node leads with a quorum, or has heard from the leader within the last second.
+    /// Whether this node leads with a quorum, or has heard from the leader within the last second. A node that
+    /// [cannot serve](crate::Health::can_serve) has no use of its leader, and returns `false`.
     pub fn has_leader(&self) -> bool {
-        if self.is_leader() {
+        if !self.coordinator.health.can_serve() {
+            false
+        } else if self.is_leader() {
             self.status().progress.leader.is_some()
         } else {
             self.coordinator.leader_heard_at.lock().elapsed() < SILENCE
@@ -234,8 +238,12 @@ impl RaftNode {
                 context: trace,
                 tracer: self.tracer.clone(),
             };
-            let proposed = self.router.propose(priority, command, deadline, trace);
-            let result = proposed.await;
+            let result = if self.coordinator.health.can_serve() {
+                let proposed = self.router.propose(priority, command, deadline, trace);
+                proposed.await
+            } else {
+                Err(ProposeError::NotProposed)
+            };
             count_outcome(&result);
             result
         })
@@ -309,9 +317,9 @@ impl RaftNode {
     /// [`StateMachine::before_handover`](crate::StateMachine::before_handover).
     ///
     /// # Errors
-    /// The successor must be a voter that has caught up, and the leader must have heard from it within the last second.
-    /// Otherwise nothing changes. [`MembershipError::Unknown`] if no new leader is known at the deadline. The voters
-    /// then elect a leader.
+    /// The successor must be a voter that has caught up, is not [sick](crate::Sickness), and stores a new entry
+    /// in time. Otherwise nothing changes. [`MembershipError::Unknown`] if no new leader is known at the
+    /// deadline. The voters then elect a leader.
     ///
     /// # Cancellation
     /// A dropped call leaves the outcome unknown.

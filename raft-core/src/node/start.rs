@@ -14,6 +14,8 @@ use super::RaftNode;
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
 use crate::cluster::duplicate_node::refuse_duplicate;
+use crate::cluster::health::HealthWatch;
+use crate::cluster::heartbeats::{allow_slow_replies, send_heartbeats};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::peer_requests::PeerRequests;
 use crate::cluster::self_membership::{SelfMembership, State};
@@ -30,10 +32,11 @@ use crate::error::StartError;
 use crate::machine::{ErasedMachine, Stamper};
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
-    Acceptor, AddressResolver, Channel, Dialer, Listener, NetworkFactory, PeerLinks,
+    Acceptor, AddressResolver, Channel, Dialer, Listener, NetworkFactory, PeerLinks, Silence,
     SnapshotTransfers, SpareKeeper, serve_peers,
 };
 use crate::runtime::{Tokio, run_blocking};
+use crate::status::SILENCE;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
 use crate::storage::log::{LogStore, with_remedy};
 use crate::storage::snapshots::SnapshotStore;
@@ -144,7 +147,11 @@ async fn start_parts(
     let transfers = SnapshotTransfers::default();
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
-    let raft = start_raft(&config, identity, &links, &transfers, &log, applier).await?;
+    let silence = Silence::default();
+    let raft = start_raft(
+        &config, identity, &links, &transfers, &silence, &log, applier,
+    )
+    .await?;
     addresses.follow(raft.metrics());
 
     // Create what the tasks share.
@@ -157,12 +164,20 @@ async fn start_parts(
         queue,
         peers: links.clone(),
     });
+    let health = Arc::new(HealthWatch::new(
+        &config,
+        raft.metrics(),
+        links.clone(),
+        log.backlog(),
+        snapshots.writes.clone(),
+    ));
     let coordinator = Arc::new(MembershipCoordinator {
         raft: raft.clone(),
         router: router.clone(),
         dialer: dialer.clone(),
         identity,
         machine,
+        health: health.clone(),
         changing: Arc::default(),
         probing_leader: Mutex::default(),
         leader_heard_at: parking_lot::Mutex::new(Instant::now()),
@@ -208,6 +223,10 @@ async fn start_parts(
         serve,
     ));
     tasks.spawn(coordinator.clone().watch_for_silence());
+    tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat_interval));
+    let (follower, max_gap) = (coordinator.clone(), SILENCE.max(config.election_timeout.0));
+    let hears_leader = move || follower.leader_heard_at.lock().elapsed() < max_gap;
+    tasks.spawn(health.run(silence, hears_leader));
     let member = SelfMembership::new(coordinator.clone(), bootstrap.clone(), config.member);
     let self_membership = member.state.subscribe();
     tasks.spawn(member.run());
@@ -272,6 +291,7 @@ async fn start_raft(
     identity: NodeIdentity,
     links: &Arc<PeerLinks>,
     transfers: &SnapshotTransfers,
+    silence: &Silence,
     log: &LogStore,
     applier: Applier,
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
@@ -279,9 +299,11 @@ async fn start_raft(
         links: links.clone(),
         transfers: transfers.clone(),
         unanswered: Arc::default(),
+        silence: silence.clone(),
     };
     let config = config.to_openraft(&identity.cluster.to_string());
-    let config = config.map_err(StartError::Configuration)?;
+    let mut config = config.map_err(StartError::Configuration)?;
+    allow_slow_replies(&mut config);
     let raft = Raft::new(identity.node, config.into(), network, log.clone(), applier).await;
     raft.map_err(|fatal| StartError::Raft(fatal.to_string()))
 }

@@ -9,6 +9,7 @@ pub(crate) mod data_directory;
 pub(crate) mod durable_fs;
 pub(crate) mod log;
 pub(crate) mod snapshots;
+pub(crate) mod unfinished_writes;
 
 /// Flips every `step`-th bit of a file, one bit at a time. Yields the offset of the changed byte and the changed copy.
 #[cfg(test)]

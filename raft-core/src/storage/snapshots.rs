@@ -20,6 +20,7 @@ use crate::error::with_context;
 use crate::metrics::SnapshotProgress;
 use crate::storage::checksummed_file;
 use crate::storage::durable_fs;
+use crate::storage::unfinished_writes::UnfinishedWrites;
 use crate::types::SnapshotMeta;
 
 const MAGIC: &checksummed_file::Magic = b"PALISNAP";
@@ -48,6 +49,7 @@ pub(crate) enum SnapshotData {
 pub(crate) struct SnapshotStore {
     folder: PathBuf,
     current: Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>,
+    pub writes: UnfinishedWrites,
 }
 
 /// A snapshot file under a temporary name. Dropping it before [`SnapshotStore::adopt`] removes the file.
@@ -56,6 +58,7 @@ pub(crate) struct PartialSnapshot {
     file: NamedTempFile,
     unsynced: u64,
     progress: SnapshotProgress,
+    writes: UnfinishedWrites,
 }
 
 impl SnapshotStore {
@@ -73,6 +76,7 @@ impl SnapshotStore {
         Self {
             folder: folder.to_owned(),
             current: Arc::default(),
+            writes: UnfinishedWrites::default(),
         }
     }
 
@@ -113,6 +117,7 @@ impl SnapshotStore {
             file: file.tempfile_in(&self.folder)?,
             unsynced: 0,
             progress,
+            writes: self.writes.clone(),
         })
     }
 
@@ -142,6 +147,7 @@ impl SnapshotStore {
     ///
     /// The caller must have synced the log. Otherwise, a crash could leave a snapshot that contradicts the log.
     pub fn adopt(&self, partial: PartialSnapshot, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
+        let _write = self.writes.begin();
         partial.file.as_file().sync_all()?;
         let (index, term) = meta
             .last_log_id
@@ -170,6 +176,7 @@ impl SnapshotStore {
 impl PartialSnapshot {
     /// Appends received bytes. Blocking.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let _write = self.writes.begin();
         self.file.write_all(bytes)?;
         self.unsynced += bytes.len() as u64;
         if self.unsynced >= SYNC_BYTES {

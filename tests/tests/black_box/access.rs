@@ -166,6 +166,7 @@ fn rules(lease: &Value) -> Vec<Rule> {
         get(path::OPENAPI, "", Nothing),
         get(path::METRICS, "", Somewhere("read")),
         get(path::CLUSTER, "", Somewhere("read")),
+        get(path::HEALTH, "", Somewhere("read")),
         get(path::NODE, "", Somewhere("read")),
         post(path::ACQUIRE, one("jobs/a"), OnTheLock("lock")),
         post(path::ACQUIRE, two(["jobs/b", "jobs/c"]), OnTheLock("lock")),

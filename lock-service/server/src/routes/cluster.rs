@@ -5,8 +5,9 @@ use std::time::Instant;
 use axum::extract::State;
 use lock_api::{
     ClusterId, ClusterResponse, Consistency, END_EARLIER, ErrorCode, LeaderView, MemberRole,
-    MemberView, NodeId, NodeResponse, ReadyResponse, VersionResponse,
+    MemberSickness, MemberView, NodeId, NodeResponse, ReadyResponse, VersionResponse,
 };
+use raft_core::{NodeProgress, Sickness};
 use tokio::task::spawn_blocking;
 
 use super::extract::RequestOptions;
@@ -14,28 +15,62 @@ use super::{App, Reply, membership, service_for_read};
 use crate::COMMIT;
 use crate::auth::{Caller, Role};
 use crate::cluster_clock::whole_ms;
+use crate::commit_check::Checked;
 use crate::json::Json;
-use crate::member_reports::Report;
+use crate::member_reports::{Report, leaders_health};
 use crate::problem::{Failure, unavailable};
+use crate::service::Service;
 
 pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
+    // This node knows its own progress. For the other members, it uses their latest reports.
+    let mut reports = app.member_reports.all();
+    let (status, at) = (service.node().status(), Instant::now());
+    let progress = status.progress;
+    reports.insert(status.node, Report { progress, at });
+    let unchecked = Checked {
+        index: None,
+        reports,
+    };
+    Ok(Json::new(&describe_cluster(service, &unchecked)))
+}
+
+/// `GET /v1/cluster/health`: like `GET /v1/cluster`, after an attempt to commit an entry.
+pub async fn health(
+    State(app): State<App>,
+    caller: Caller,
+    options: RequestOptions,
+) -> Reply<ClusterResponse> {
+    caller.check_somewhere(Role::Read)?;
+    let service = app.service()?;
+    let checked = app.commit_check.run(service, options.deadline()).await;
+    let mut body = describe_cluster(service, &checked);
+    body.commits = Some(checked.index.is_some());
+    body.may_fail = body.may_fail.filter(|_| checked.index.is_some());
+    Ok(Json::new(&body))
+}
+
+fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
     let node = service.node();
     let status = node.status();
     let is_leader = status.progress.role == raft_core::Role::Leader;
     let leaders_last_index = status.progress.last_log_index.filter(|_| is_leader);
-    // This node knows its own progress. For the other members, it uses their latest reports.
+    let leader = leaders_health(&status, &checked.reports);
+    let sickness_of = |node, progress: &NodeProgress| {
+        let known = progress.sickness(node, &leader);
+        known.or_else(|| checked.lateness(node, progress, &leader))
+    };
+    let working = checked
+        .reports
+        .iter()
+        .filter(|(node, report)| sickness_of(**node, &report.progress).is_none())
+        .map(|(node, _)| *node)
+        .collect();
+    let spare_voters = status.membership.spare_voters(&working);
     let members = status.members.iter().map(|member| {
-        let report = if member.node == status.node {
-            Some(Report {
-                progress: status.progress.clone(),
-                at: Instant::now(),
-            })
-        } else {
-            app.member_reports.of(member.node)
-        };
-        let progress = report.as_ref().map(|report| &report.progress);
+        let report = checked.reports.get(&member.node);
+        let progress = report.map(|report| &report.progress);
         MemberView {
             node_id: NodeId(member.node.0),
             name: member.member.name.clone(),
@@ -43,7 +78,7 @@ pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterRes
             http_address: member.member.service_address.clone(),
             peer_address: member.member.peer_address.clone(),
             reachable: report.is_some(),
-            reported_ms_ago: report.as_ref().map(|report| whole_ms(report.at.elapsed())),
+            reported_ms_ago: report.map(|report| whole_ms(report.at.elapsed())),
             heard_by_leader: member.heard,
             lag_entries: progress
                 .and_then(|progress| leaders_last_index?.checked_sub(progress.last_log_index?)),
@@ -59,9 +94,14 @@ pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterRes
                 let nodes = progress.cannot_connect_to.iter();
                 nodes.map(|node| NodeId(node.0)).collect()
             }),
+            sickness: progress
+                .and_then(|progress| sickness_of(member.node, progress))
+                .map(sickness),
+            needed_election_timeout_ms: progress
+                .and_then(|progress| progress.health.needed_election_timeout_ms),
         }
     });
-    let body = ClusterResponse {
+    ClusterResponse {
         cluster_id: ClusterId(node.cluster_id().0.to_be_bytes()),
         answered_by: NodeId(status.node.0),
         leader: status.leader().map(|leader| LeaderView {
@@ -72,9 +112,10 @@ pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterRes
         membership_version: status.membership.version.map(membership::version),
         joint: status.membership.is_joint(),
         held_back_ms: service.restore_hold_ms(),
+        commits: None,
+        may_fail: status.progress.leader.and(spare_voters).map(|it| it as u32),
         members: members.collect(),
-    };
-    Ok(Json::new(&body))
+    }
 }
 
 pub async fn node(State(app): State<App>, caller: Caller) -> Reply<NodeResponse> {
@@ -95,13 +136,31 @@ fn role(role: raft_core::Role) -> MemberRole {
     }
 }
 
+fn sickness(sickness: Sickness) -> MemberSickness {
+    match sickness {
+        Sickness::DiskHangs => MemberSickness::DiskHangs,
+        Sickness::DropsLargePackets => MemberSickness::DropsLargePackets,
+        Sickness::CommitsNothing => MemberSickness::CommitsNothing,
+        Sickness::Behind => MemberSickness::Behind,
+        Sickness::Stuck => MemberSickness::Stuck,
+    }
+}
+
 /// `GET /healthz`: shows that the process runs. Needs no majority.
 pub async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// `GET /readyz`: succeeds if a linearizable read works on this node.
+/// `GET /readyz`: succeeds if a linearizable read works on this node, and its log and its commits have not stalled.
 pub async fn readyz(State(app): State<App>, options: RequestOptions) -> Reply<ReadyResponse> {
+    let health = app.service()?.node().status().progress.health;
+    // A snapshot that hangs does not keep a node from serving.
+    if let Some(sickness) = health.sickness()
+        && (!health.can_serve() || health.commits_nothing)
+    {
+        let detail = format!("this node {sickness}; use another node, and see the log of this one");
+        return Err(unavailable(ErrorCode::NoLeader, &detail));
+    }
     let (service, _) = service_for_read(&app, &options, Some(Consistency::Linearizable)).await?;
     let (has_lock_table, position) =
         service.read(|table| (table.cluster_id().is_some(), table.last_position()));

@@ -45,6 +45,7 @@ use self::extract::RequestOptions;
 use self::openapi::{fence_check, file, public, public_file, read};
 use self::schema::{Document, LastEventId, Locks, PathOfLease};
 use crate::auth::{Auth, Caller};
+use crate::commit_check::CommitCheck;
 use crate::json::Json;
 use crate::last_hour::LastHour;
 use crate::member_reports::MemberReports;
@@ -66,6 +67,7 @@ pub struct Shared {
     pub last_hour: LastHour,
     /// Locked while [`build_listing`] builds a response.
     listing: Arc<Mutex<()>>,
+    commit_check: CommitCheck,
     exposition: Exposition,
     oldest_lock: OldestLock,
     auth: Arc<Auth>,
@@ -78,6 +80,7 @@ impl Shared {
             service: OnceLock::new(),
             member_reports: MemberReports::default(),
             listing: Arc::default(),
+            commit_check: CommitCheck::default(),
             exposition,
             oldest_lock: OldestLock::default(),
             last_hour: LastHour::default(),
@@ -227,6 +230,7 @@ fn authenticated_api() -> Api {
         .post(path::FENCE, fence::fence_batch)
         .get(path::EVENTS, events::events, events)
         .get(path::CLUSTER, cluster::cluster, read::<ClusterResponse>())
+        .get(path::HEALTH, cluster::health, read::<ClusterResponse>())
         .get(path::NODE, cluster::node, read::<NodeResponse>())
         .get(path::METRICS, metrics::metrics, metrics)
         .get(path::BACKUP, backup::backup, backup)

@@ -22,6 +22,7 @@ use crate::config::SyncPolicy;
 use crate::metrics::record_sync;
 use crate::simulated_host::{self, SimulatedHost};
 use crate::storage::codec;
+use crate::storage::unfinished_writes::UnfinishedWrites;
 use crate::types::{LogId, TypeConfig, Vote};
 
 /// The size limit of one batch, which limits the latency of a sync.
@@ -69,7 +70,9 @@ impl Job {
 pub(crate) struct Backlog {
     jobs: AtomicUsize,
     bytes: AtomicUsize,
-    last_sync_us: AtomicU64,
+    /// The durations of the last syncs, newest first.
+    last_syncs_us: [AtomicU64; 3],
+    pub writes: UnfinishedWrites,
 }
 
 impl Backlog {
@@ -82,7 +85,21 @@ impl Backlog {
     }
 
     pub fn last_sync(&self) -> Duration {
-        Duration::from_micros(self.last_sync_us.load(Ordering::Relaxed))
+        Duration::from_micros(self.last_syncs_us[0].load(Ordering::Relaxed))
+    }
+
+    /// The shortest of the last syncs, so that one slow sync of an idle node does not count for long.
+    pub fn usual_sync(&self) -> Duration {
+        let syncs = self.last_syncs_us.iter();
+        let shortest = syncs.map(|us| us.load(Ordering::Relaxed)).min();
+        Duration::from_micros(shortest.unwrap_or(0))
+    }
+
+    fn record_sync(&self, took: Duration) {
+        let mut newer = took.as_micros() as u64;
+        for us in &self.last_syncs_us {
+            newer = us.swap(newer, Ordering::Relaxed);
+        }
     }
 
     /// Whether a job of size `bytes` must wait. A job above the size limit is accepted if no other bytes are queued.
@@ -304,7 +321,9 @@ impl WriterThread {
         host: Arc<dyn SimulatedHost>,
     ) {
         loop {
+            let write = self.backlog.writes.begin();
             host.wait_for_disk().await;
+            drop(write);
             if let Break(end) = self.write_next(&queue, Duration::ZERO) {
                 return self.finish(queue, end);
             }
@@ -352,6 +371,7 @@ impl WriterThread {
 
     /// Writes a group, and returns when the group is durable.
     fn write(&mut self, group: &mut Group) -> io::Result<()> {
+        let _write = self.backlog.writes.begin();
         #[cfg(feature = "planted-bugs")]
         if self.forget_votes {
             group.voted = None;
@@ -421,8 +441,7 @@ impl WriterThread {
         }
         if sync {
             let took = began.elapsed();
-            let us = took.as_micros() as u64;
-            self.backlog.last_sync_us.store(us, Ordering::Relaxed);
+            self.backlog.record_sync(took);
             record_sync(took, group.entries, bytes);
         }
         Ok(())
@@ -431,6 +450,7 @@ impl WriterThread {
     fn advance_mark(&mut self) -> io::Result<()> {
         self.marked_at = Instant::now();
         if self.sync {
+            let _write = self.backlog.writes.begin();
             self.mark.advance(self.durable)?;
         }
         Ok(())
