@@ -58,6 +58,8 @@ declare! {
         "For how long this node has led with a quorum and with new entries, but has committed nothing.";
     describe_gauge APPLY_STALL_SECONDS = "raft_apply_stall_seconds", Seconds:
         "For how long this node has known of committed entries, but has applied none of them.";
+    describe_gauge SMALL_PACKET_LINKS = "raft_small_packet_links", Count:
+        "On the leader: members whose network link drops large packets. 0 when not leading.";
     describe_gauge NEEDED_ELECTION_TIMEOUT_SECONDS = "raft_needed_election_timeout_seconds", Seconds:
         "If a round trip to a voter and its sync are too slow for the election timeout: a timeout that would do. \
          Else 0.";

@@ -1,14 +1,20 @@
 # Alerts for Palisade, for `rule_files` in prometheus.yml. The description of each says what to do.
 #
-# They expect the nodes in a job named `palisade`. If one Prometheus watches several clusters, give each
-# cluster's targets a label `cluster`.
+# They expect the nodes in a job named `palisade`. If one Prometheus watches several clusters, they must
+# differ in one of the labels `cluster`, `namespace` and `service`. The Helm chart's ServiceMonitor sets the
+# last two. Elsewhere, give each cluster's targets a label `cluster`.
 groups:
   - name: palisade
     rules:
       # Locks cannot be taken, or will soon be lost.
 
+      # In Kubernetes, the targets vanish with their pods. So a cluster that was removed counts as down for an hour.
       - alert: PalisadeDown
-        expr: max by (cluster) (up{job="palisade"}) == 0 or absent(up{job="palisade"})
+        expr: >
+          (
+            group by (cluster, namespace, service) (max_over_time(up{job="palisade"}[1h]))
+            unless max by (cluster, namespace, service) (up{job="palisade"}) == 1
+          ) or absent_over_time(up{job="palisade"}[1h])
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -17,23 +23,30 @@ groups:
 
       - alert: PalisadeNoQuorum
         expr: >
-          max by (cluster) (up{job="palisade"}) == 1
-          unless max by (cluster) (raft_has_quorum) == 1
+          max by (cluster, namespace, service) (up{job="palisade"}) == 1
+          unless max by (cluster, namespace, service) (raft_has_quorum) == 1
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: The cluster has no majority. Nobody can acquire, renew or release a lock.
           description: Start the other nodes, or fix the network between them.
 
+      - alert: PalisadeNothingCommitted
+        expr: max by (cluster, namespace, service) (raft_commit_stall_seconds) > 10
+        labels: {severity: critical}
+        annotations:
+          summary: The leader commits nothing, and no other node can take over. Nobody can acquire or renew a lock.
+          description: Run `palisade status`. Start the missing nodes, and look for a network that drops large packets.
+
       - alert: PalisadeRenewalsRefused
-        expr: sum by (cluster) (rate(raft_admission_refusals_total{priority="critical"}[5m])) > 0
+        expr: sum by (cluster, namespace, service) (rate(raft_admission_refusals_total{priority="critical"}[5m])) > 0
         labels: {severity: critical}
         annotations:
           summary: The cluster is so overloaded that it refuses to renew leases.
           description: Find the clients causing the load.
 
       - alert: PalisadeRestoreHold
-        expr: max by (cluster) (palisade_restore_hold_seconds) > 0
+        expr: max by (cluster, namespace, service) (palisade_restore_hold_seconds) > 0
         labels: {severity: critical}
         annotations:
           summary: >-
@@ -43,13 +56,60 @@ groups:
 
       # One more failure could stop the cluster.
 
+      # A replaced leader whose disk hangs still reports on its old followers.
       - alert: PalisadeNodeLost
-        expr: max by (cluster, peer) (raft_peer_acknowledged_seconds) > 10
+        expr: >
+          max by (cluster, namespace, service, peer) (
+            raft_peer_acknowledged_seconds unless ignoring (peer, peer_id) raft_is_leader == 0
+          ) > 10
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: Node {{ $labels.peer }} has not answered the leader for {{ $value | humanizeDuration }}.
           description: Start the node, or replace it, before another one fails.
+
+      # A node that does not answer at all is reported as PalisadeNodeLost.
+      - alert: PalisadeNoSpareNode
+        expr: >
+          min by (cluster, namespace, service) (raft_spare_voters == 0 and raft_voters > 2)
+          unless max by (cluster, namespace, service) (
+            raft_peer_acknowledged_seconds and ignoring (peer, peer_id) raft_is_leader == 1
+          ) > 10
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A node answers but does not work, so no further node may fail.
+          description: Stop no node. `palisade status` names the sick node and the cause.
+
+      - alert: PalisadeDiskHangs
+        expr: raft_oldest_write_seconds > 10
+        labels: {severity: warning}
+        annotations:
+          summary: A write to the disk of {{ $labels.instance }} has not ended for {{ $value | humanizeDuration }}.
+          description: Repair the disk, or replace the node. Stop no other node until then.
+
+      - alert: PalisadeNodeStuck
+        expr: raft_apply_stall_seconds > 10
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has applied none of the committed entries for {{ $value | humanizeDuration }}."
+          description: See the node's log. Look for a network that drops large packets, and at the node's disk.
+
+      - alert: PalisadeLargePacketsDropped
+        expr: max by (cluster, namespace, service) (raft_small_packet_links) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The network between the nodes drops large packets. Entries can get stuck.
+          description: "`palisade status` names the node. Correct the MTU of its link."
+
+      - alert: PalisadeElectionTimeoutTooShort
+        expr: max by (cluster, namespace, service) (raft_needed_election_timeout_seconds) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The network or the disks are too slow for the election timeout. Elections and requests can fail.
+          description: Raise `election_timeout_ms` on all nodes, so that it is {{ $value | humanizeDuration }}.
 
       - alert: PalisadeDiskNearlyFull
         expr: raft_free_space_bytes < 2 * raft_free_space_floor_bytes
@@ -77,7 +137,8 @@ groups:
 
       # Nodes forget it when they restart, but Prometheus does not.
       - alert: PalisadeBackupMissing
-        expr: time() - max by (cluster) (max_over_time(palisade_backup_timestamp_seconds[26h])) > 26 * 3600
+        expr: >
+          time() - max by (cluster, namespace, service) (max_over_time(palisade_backup_timestamp_seconds[26h])) > 26 * 3600
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -89,8 +150,8 @@ groups:
       # The median is the value of most nodes.
       - alert: PalisadeTokensDiffer
         expr: >
-          palisade_auth_file_hash != on (cluster) group_left ()
-          quantile by (cluster) (0.5, palisade_auth_file_hash)
+          palisade_auth_file_hash != on (cluster, namespace, service) group_left ()
+          quantile by (cluster, namespace, service) (0.5, palisade_auth_file_hash)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -113,14 +174,17 @@ groups:
             Prometheus's own clock is wrong.
 
       - alert: PalisadeElections
-        expr: max by (cluster) (increase(raft_leader_changes_total[10m])) > 2
+        expr: max by (cluster, namespace, service) (increase(raft_leader_changes_total[10m])) > 2
         labels: {severity: warning}
         annotations:
           summary: The leader changed {{ $value | humanize }} times within 10 minutes.
           description: Look for overloaded machines, a bad network, or stopped processes.
 
       - alert: PalisadeNodeLags
-        expr: max by (cluster, peer) (raft_peer_lag_entries) > 10000
+        expr: >
+          max by (cluster, namespace, service, peer) (
+            raft_peer_lag_entries unless ignoring (peer, peer_id) raft_is_leader == 0
+          ) > 10000
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -136,7 +200,8 @@ groups:
           description: Use a faster disk. Leases with short TTLs are at risk.
 
       - alert: PalisadeOverloaded
-        expr: sum by (cluster) (rate(palisade_refusals_total{code=~"overloaded|limit_reached"}[5m])) > 0
+        expr: >
+          sum by (cluster, namespace, service) (rate(palisade_refusals_total{code=~"overloaded|limit_reached"}[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -145,7 +210,7 @@ groups:
             Use fewer clients or faster disks, or raise `--max-in-flight-proposals` and `--max-in-flight-bytes`.
 
       - alert: PalisadeQuotaNearlyUsed
-        expr: max by (cluster) (palisade_quota_used_ratio) > 0.8
+        expr: max by (cluster, namespace, service) (palisade_quota_used_ratio) > 0.8
         labels: {severity: warning}
         annotations:
           summary: An access token uses {{ $value | humanizePercentage }} of a quota and will soon be refused.
@@ -155,14 +220,14 @@ groups:
       # Something is wrong with a lock, and not with the cluster. The console shows which.
 
       - alert: PalisadeLongWait
-        expr: max by (cluster) (palisade_longest_wait_seconds) > 3600
+        expr: max by (cluster, namespace, service) (palisade_longest_wait_seconds) > 3600
         labels: {severity: warning}
         annotations:
           summary: A request has been waiting for its lock for {{ $value | humanizeDuration }}.
           description: Find the holder in the console.
 
       - alert: PalisadeOldLock
-        expr: max by (cluster) (palisade_oldest_lock_seconds) > 7 * 86400
+        expr: max by (cluster, namespace, service) (palisade_oldest_lock_seconds) > 7 * 86400
         labels: {severity: info}
         annotations:
           summary: A lock has been held for {{ $value | humanizeDuration }}.
@@ -170,7 +235,7 @@ groups:
             Find the holder in the console. Delete this rule if your programs hold locks for longer than a week.
 
       - alert: PalisadeLocksHeldBack
-        expr: max by (cluster) (palisade_delayed_locks{reason="held_back"}) > 0
+        expr: max by (cluster, namespace, service) (palisade_delayed_locks{reason="held_back"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -182,7 +247,10 @@ groups:
 
       # Clients of Redis often let their locks expire on purpose.
       - alert: PalisadeLocksExpire
-        expr: max by (cluster) (increase(palisade_lost_locks_total{reason="expired",port!="redis"}[10m])) > 10
+        expr: >
+          max by (cluster, namespace, service) (
+            increase(palisade_lost_locks_total{reason="expired",port!="redis"}[10m])
+          ) > 10
         labels: {severity: warning}
         annotations:
           summary: >-

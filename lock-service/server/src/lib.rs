@@ -19,7 +19,8 @@
 //! - **A request of the HTTP API:** `auth`, `routes`, `service`, `waiters`, `events`. Its response: `bodies`, `json`,
 //!   `problem`.
 //! - **The replicated lock table:** `machine`, `node_context`, `cluster_clock`, `expiry_ticker`, `applied_record`.
-//! - **What operators see:** `metrics`, `traces`, `last_hour`, `oldest_lock`, `member_reports`, `node_details`.
+//! - **What operators see:** `metrics`, `traces`, `last_hour`, `oldest_lock`, `member_reports`, `node_details`,
+//!   `commit_check`.
 
 mod applied_record;
 mod auth;

@@ -87,6 +87,19 @@ impl Recording {
         changed
     }
 
+    /// Returns the series of two clusters in one Prometheus, which differ in `label`.
+    fn beside(&self, other: &Self, label: &str) -> Self {
+        let series = [("one", self), ("other", other)].map(|(value, recording)| {
+            let labelled = format!("{{{label}=\"{value}\",");
+            let series = recording.series.iter();
+            series.map(move |(name, value)| (name.replacen('{', &labelled, 1), *value))
+        });
+        Self {
+            series: series.into_iter().flatten().collect(),
+            clock_rate: self.clock_rate,
+        }
+    }
+
     fn with_clock_rate(&self, clock_rate: f64) -> Self {
         let series = self.series.clone();
         Self { series, clock_rate }
@@ -189,7 +202,8 @@ async fn alerts_fire_only_for_their_outage() {
     let is_known = async || Scrape::of(&http).await.get(backup, &[]) > Some(0.0);
     until("the node knows of the backup", is_known).await;
 
-    let healthy = Recording::of(&cluster).await;
+    let has_spare = |it: &Recording| it.values("raft_spare_voters").eq([1.0]);
+    let healthy = Recording::when("one node may fail", &cluster, has_spare).await;
     let rules = std::fs::read_to_string(RULES).unwrap();
     for metric in metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD)) {
         let exists = healthy.values(metric).next().is_some();
@@ -215,6 +229,15 @@ async fn alerts_fire_only_for_their_outage() {
         aged(certificate, -355.0).test("10 days before", "PeerCertificateExpires"),
         all("raft_free_space_bytes", 400e6).test("a disk nearly full", "DiskNearlyFull"),
         all("palisade_restore_hold_seconds", 600.0).test("after a restore", "RestoreHold"),
+        all("raft_oldest_write_seconds", 20.0).test("a disk hangs", "DiskHangs"),
+        all("raft_commit_stall_seconds", 20.0).test("no commits", "NothingCommitted"),
+        all("raft_apply_stall_seconds", 20.0).test("nothing is applied", "NodeStuck"),
+        all("raft_small_packet_links", 1.0).test("a small MTU", "LargePacketsDropped"),
+        all("raft_spare_voters", 0.0).test("a sick node", "NoSpareNode"),
+        all("raft_spare_voters", 0.0)
+            .with("raft_voters", |_| 1.0)
+            .test("a cluster of one node", ""),
+        all("raft_needed_election_timeout_seconds", 0.6).test("far", "ElectionTimeoutTooShort"),
     ];
 
     let body = json!({"lock": "job", "token": held.token, "lease_id": job.lease_id()});
@@ -240,6 +263,13 @@ async fn alerts_fire_only_for_their_outage() {
     series.retain(|name, _| !name.starts_with("raft_peer_"));
     let expected = "LocksHeldBack NoQuorum";
     tests.push(no_quorum.test("no quorum", expected));
+    for label in ["cluster", "namespace", "service"] {
+        let both = no_quorum.beside(&healthy, label);
+        tests.push(both.test(&format!("no quorum in one {label}"), expected));
+        // Clusters with different access tokens are normal.
+        let both = all("palisade_auth_file_hash", 1.0).beside(&healthy, label);
+        tests.push(both.test(&format!("other tokens in one {label}"), ""));
+    }
 
     cluster.restart_all_and_wait().await;
     let follower = cluster.follower().await;
@@ -251,6 +281,8 @@ async fn alerts_fire_only_for_their_outage() {
     cluster.kill9_all();
     let all_lost = Recording::of(&cluster).await;
     tests.push(all_lost.test("all nodes lost", "Down"));
+    let both = all_lost.beside(&healthy, "namespace");
+    tests.push(both.test("one of two clusters lost", "Down"));
     waiting.abort();
     evaluate(&tests, cluster.folder()).await;
 }

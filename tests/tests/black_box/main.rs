@@ -16,6 +16,7 @@ mod dev;
 mod events;
 mod failover;
 mod fencing_postgres;
+mod health;
 mod late_messages;
 mod locks;
 mod membership;

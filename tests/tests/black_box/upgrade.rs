@@ -48,6 +48,8 @@ async fn rolling_upgrade_loses_no_lock() {
 
     // The second step undoes the first step, like an operator who does not trust the new version.
     for (node, folder) in [(0, &new), (0, &old), (0, &new), (1, &new), (2, &new)] {
+        let may_stop = format!("members may-stop n{} --wait 1m", node + 1);
+        cluster.run_palisade(&may_stop, 0).await;
         cluster.terminate(node).await;
         programs.lock()[node].clone_from(folder);
         cluster.restart_and_wait(node).await;

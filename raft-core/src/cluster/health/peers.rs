@@ -9,7 +9,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::HealthWatch;
-use crate::metrics::NEEDED_ELECTION_TIMEOUT_SECONDS;
+use crate::consensus::gauges::set;
+use crate::metrics::{NEEDED_ELECTION_TIMEOUT_SECONDS, SMALL_PACKET_LINKS};
 use crate::network::PeerLink;
 use crate::status::{MemberStatus, Role, Status};
 use crate::types::NodeId;
@@ -124,6 +125,7 @@ impl HealthWatch {
     }
 
     fn record_small_links(&self, status: &Status, nodes: BTreeSet<NodeId>) {
+        set(SMALL_PACKET_LINKS, nodes.len() as u64);
         let before = std::mem::replace(&mut self.findings.lock().small_links, nodes.clone());
         for member in nodes
             .difference(&before)

@@ -1,0 +1,18 @@
+# shellcheck shell=bash
+# In an idle cluster, the syncs of a follower never end.
+# shellcheck source=scripts/nights/sicknesses.bash
+. "$REPOSITORY/scripts/nights/sicknesses.bash"
+cluster_with_sick_disks
+touch c.hangs
+! palisade members transfer c 2>/dev/null || fail "c becomes the leader"
+! palisade members remove b --yes 2>/dev/null || fail "the last working follower is removed"
+may_not_stop b || fail "b may be stopped"
+within 10 "locks are granted" grants
+within 10 "status names the disk" status_says "c has a disk that hangs"
+within 5 "the log names the disk" logs c "the disk hangs"
+within 5 "c is not ready" is_not_ready c
+eventually "an alert names the disk" fires PalisadeDiskHangs
+is_leader a || fail "the leader has changed"
+rm c.hangs
+palisade members may-stop b --wait 20s >/dev/null || fail "b may not be stopped although c works again"
+step "b may be stopped when c works again"
