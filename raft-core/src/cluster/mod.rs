@@ -6,7 +6,7 @@
 //!   `duplicate_node` looks for a second process with the same identity.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
 //!   `lost_leader` begins an election if the leader has gone. `free_space` watches the disk. `peer_requests` serves the
-//!   other members.
+//!   other members. `health` finds members that are alive but useless. `heartbeats` runs on the leader.
 //! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
 //!   `divergence` stops a node whose data contradicts the data of the others.
 //!
@@ -22,6 +22,8 @@ pub(crate) mod bootstrap_permission;
 pub(crate) mod divergence;
 pub(crate) mod duplicate_node;
 mod free_space;
+pub(crate) mod health;
+pub(crate) mod heartbeats;
 mod leadership_transfer;
 mod lost_leader;
 pub(crate) mod membership_coordinator;

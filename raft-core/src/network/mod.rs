@@ -19,6 +19,7 @@ mod peer_links;
 mod peer_verifier;
 mod raft_network;
 mod server;
+mod silence;
 mod snapshot_transfers;
 mod spare_connections;
 mod spare_keeper;
@@ -33,11 +34,12 @@ pub(crate) use frame::Received;
 pub(crate) use log_throttle::LogThrottle;
 pub(crate) use lost_entries::LostEntries;
 pub(crate) use messages::{ForwardedProposal, LeadersEntry, Reply, Request};
-pub(crate) use peer_links::{AddressResolver, Forward, PeerLinks};
+pub(crate) use peer_links::{AddressResolver, Forward, PeerLink, PeerLinks};
 pub(crate) use raft_network::NetworkFactory;
 pub(crate) use server::{
     Acceptor, BootstrapHandler, Caller, Listener, Replies, serve_bootstrap, serve_peers,
 };
+pub(crate) use silence::Silence;
 pub(crate) use snapshot_transfers::SnapshotTransfers;
 pub(crate) use spare_keeper::SpareKeeper;
 pub use tls::{certificate_validity, check_peer_certificates, server_name};

@@ -1,5 +1,6 @@
 //! Implements openraft's network traits. Votes use the shared connection to a member, and replication uses its own.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use super::log_throttle::LogThrottle;
 use super::lost_entries::LostEntries;
 use super::messages::{Reply, Request};
 use super::peer_links::{PeerLink, PeerLinks};
+use super::silence::Silence;
 use super::snapshot_transfers::SnapshotTransfers;
 use crate::metrics::SnapshotProgress;
 use crate::runtime::{Runtime, Tokio};
@@ -44,6 +46,7 @@ pub(crate) struct NetworkFactory {
     pub transfers: SnapshotTransfers,
     pub unanswered: Arc<LogThrottle>,
     pub lost_entries: Arc<LostEntries>,
+    pub silence: Silence,
 }
 
 impl RaftNetworkFactory<C> for NetworkFactory {
@@ -172,11 +175,18 @@ impl RaftNetworkV2<C> for Network {
             self.session += 1;
             let session = self.session;
             let (follower, lost_entries) = (self.target, self.factory.lost_entries.clone());
+            let silence = self.factory.silence.clone();
             Ok(pipeline_appends(input, move |request| {
                 let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
                 let term = request.vote.leader_id().term;
+                let is_silent = silence.is_silent(term);
                 async move {
-                    let sent = connection.send(&Request::Append { session, request }).await;
+                    let sent = if is_silent {
+                        let why = io::Error::other("this node gives up the leadership");
+                        Err(CallError::NotSent(why))
+                    } else {
+                        connection.send(&Request::Append { session, request }).await
+                    };
                     append_reply(sent)
                         .inspect_ok(move |reply| lost_entries.observe(follower, term, reply))
                 }

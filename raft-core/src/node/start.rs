@@ -15,6 +15,8 @@ use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
 use crate::cluster::divergence::Divergence;
 use crate::cluster::duplicate_node::refuse_duplicate;
+use crate::cluster::health::HealthWatch;
+use crate::cluster::heartbeats::{allow_slow_replies, send_heartbeats};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::peer_requests::PeerRequests;
 use crate::cluster::self_membership::{SelfMembership, State};
@@ -32,9 +34,10 @@ use crate::machine::{ErasedMachine, Stamper};
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
     Acceptor, AddressResolver, Channel, Dialer, Listener, LostEntries, NetworkFactory, PeerLinks,
-    SnapshotTransfers, SpareKeeper, serve_peers,
+    Silence, SnapshotTransfers, SpareKeeper, serve_peers,
 };
 use crate::runtime::{Tokio, run_blocking};
+use crate::status::SILENCE;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
 use crate::storage::log::{LogStore, with_remedy};
 use crate::storage::snapshots::SnapshotStore;
@@ -147,11 +150,13 @@ async fn start_parts(
     let lost_entries = Arc::<LostEntries>::default();
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
+    let silence = Silence::default();
     let network = NetworkFactory {
         links: links.clone(),
         transfers: transfers.clone(),
         unanswered: Arc::default(),
         lost_entries: lost_entries.clone(),
+        silence: silence.clone(),
     };
     let raft = start_raft(&config, identity, network, &log, applier).await?;
     addresses.follow(raft.metrics());
@@ -166,12 +171,20 @@ async fn start_parts(
         queue,
         peers: links.clone(),
     });
+    let health = Arc::new(HealthWatch::new(
+        &config,
+        raft.metrics(),
+        links.clone(),
+        log.backlog(),
+        snapshots.writes.clone(),
+    ));
     let coordinator = Arc::new(MembershipCoordinator {
         raft: raft.clone(),
         router: router.clone(),
         dialer: dialer.clone(),
         identity,
         machine: machine.clone(),
+        health: health.clone(),
         changing: Arc::default(),
         probing_leader: Mutex::default(),
         leader_heard_at: parking_lot::Mutex::new(Instant::now()),
@@ -229,6 +242,10 @@ async fn start_parts(
     tasks.spawn(divergence.clone().check_hashes(hashes.clone()));
     tasks.spawn(divergence.clone().stop_when_found(bootstrap.clone()));
     tasks.spawn(divergence.clone().update_gauge());
+    tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat_interval));
+    let (follower, max_gap) = (coordinator.clone(), SILENCE.max(config.election_timeout.0));
+    let hears_leader = move || follower.leader_heard_at.lock().elapsed() < max_gap;
+    tasks.spawn(health.run(silence, hears_leader));
     let member = SelfMembership::new(coordinator.clone(), bootstrap.clone(), config.member);
     let self_membership = member.state.subscribe();
     tasks.spawn(member.run());
@@ -298,7 +315,8 @@ async fn start_raft(
     applier: Applier,
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
     let config = config.to_openraft(&identity.cluster.to_string());
-    let config = config.map_err(StartError::Configuration)?;
+    let mut config = config.map_err(StartError::Configuration)?;
+    allow_slow_replies(&mut config);
     let raft = Raft::new(identity.node, config.into(), network, log.clone(), applier).await;
     let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
     // Until openraft has handled a message, its metrics do not show what this node has committed.
