@@ -54,6 +54,33 @@ groups:
             {{ $value | humanizeDuration }}.
           description: Wait. If all old holders have stopped, `palisade end-restore-hold` ends it.
 
+      # Acknowledged changes may be lost.
+
+      - alert: PalisadeNodeDiverged
+        expr: max by (cluster, namespace, service) (raft_diverged_members) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A node has stopped, because its data contradicts the cluster's. A lock may have had two holders.
+          description: "`palisade status` names the node. Keep its data directory, and see its log."
+
+      - alert: PalisadeDiskRolledBack
+        expr: sum by (cluster, namespace, service) (increase(raft_rolled_back_followers_total[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A node had lost changes that it had stored. It has got them again.
+          description: The leader's log names the node. Never restore a node's disk from a snapshot.
+
+      - alert: PalisadeFencingTokensAhead
+        expr: >
+          max by (cluster, namespace, service) (
+            palisade_fencing_tokens_ahead_seconds - min_over_time(palisade_fencing_tokens_ahead_seconds[1d])
+          ) > 600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The fencing tokens are {{ $value | humanizeDuration }} ahead of a node's clock.
+          description: Check the date and time on all nodes, and then make a new backup.
+
       # One more failure could stop the cluster.
 
       # A replaced leader whose disk hangs still reports on its old followers.
@@ -198,6 +225,13 @@ groups:
         annotations:
           summary: Syncs of the log on {{ $labels.instance }} take up to {{ $value | humanizeDuration }}.
           description: Use a faster disk. Leases with short TTLs are at risk.
+
+      - alert: PalisadeLogNotRead
+        expr: increase(palisade_dropped_log_lines_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops log lines, also those of the audit log."
+          description: Check the program that reads the node's standard error, and its disk.
 
       - alert: PalisadeOverloaded
         expr: >

@@ -166,6 +166,9 @@ pub struct MemberView {
     /// `election_timeout_ms` that would do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub needed_election_timeout_ms: Option<u64>,
+    /// Whether the member has told the answering node that it stops, because its data contradicts the cluster's.
+    #[serde(default)]
+    pub diverged: bool,
 }
 
 /// 200 response of `GET /v1/cluster` and `GET /v1/cluster/health`. Every node answers with what it knows, even without

@@ -148,6 +148,9 @@ pub(crate) fn works(member: &MemberView) -> bool {
 /// Says why the cluster cannot rely on this member, and what to check. `None` if the member works.
 pub(crate) fn describe_trouble(member: &MemberView) -> Option<String> {
     let trouble = match &member.sickness {
+        _ if member.diverged => {
+            "has stopped, because its data contradicts the cluster's: changes may be lost. See its log"
+        }
         _ if !member.reachable => "does not answer",
         None => return None,
         Some(MemberSickness::DiskHangs) => "has a disk that hangs: a write does not end",
@@ -182,8 +185,10 @@ pub(crate) fn describe(cluster: &ClusterResponse) -> String {
         (_, Some(spare)) => format!("may fail {spare} more nodes: {of_voters}\n"),
     };
     // The table of members shows those that do not answer.
-    let answering = members.iter().filter(|member| member.reachable);
-    for trouble in answering.filter_map(|member| describe_trouble(member)) {
+    let known = members
+        .iter()
+        .filter(|member| member.reachable || member.diverged);
+    for trouble in known.filter_map(|member| describe_trouble(member)) {
         text.push_str(&format!("sick     {trouble}\n"));
     }
     let needed_ms = members

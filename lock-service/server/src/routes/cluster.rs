@@ -67,6 +67,7 @@ fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
         .filter(|(node, report)| sickness_of(**node, &report.progress).is_none())
         .map(|(node, _)| *node)
         .collect();
+    let diverged = node.diverged_members();
     let spare_voters = status.membership.spare_voters(&working);
     let members = status.members.iter().map(|member| {
         let report = checked.reports.get(&member.node);
@@ -99,6 +100,7 @@ fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
                 .map(sickness),
             needed_election_timeout_ms: progress
                 .and_then(|progress| progress.health.needed_election_timeout_ms),
+            diverged: diverged.contains(&member.node),
         }
     });
     ClusterResponse {
