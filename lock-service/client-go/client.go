@@ -107,7 +107,7 @@ func New(config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	transport := &transport{tls: tls, idle: make(map[string][]*connection)}
+	transport := &transport{tls: tls, names: newHostNames(nodes), idle: make(map[string][]*connection)}
 	bearer, err := newBearer(config.Token, config.TokenFile)
 	if err != nil {
 		return nil, err

@@ -24,6 +24,7 @@ const (
 // runs two goroutines for each connection. It uses no proxy, because a proxy could see the access token.
 type transport struct {
 	tls   *tls.Config
+	names *hostNames
 	mutex sync.Mutex
 	idle  map[string][]*connection
 }
@@ -99,7 +100,7 @@ func (t *transport) connect(r *http.Request) (*connection, error) {
 	}
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", r.URL.Host)
+	conn, err := t.names.DialContext(ctx, "tcp", r.URL.Host)
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { now } from "./clock.js";
 import { RefusedError, UnavailableError, type Problem } from "./errors.js";
+import { createLookup } from "./names.js";
 import { NoAnswer, Node, parseObject, type Json } from "./node.js";
 import { Question } from "./question.js";
 import { parseEndpoints, type Credentials } from "./settings.js";
@@ -89,9 +90,9 @@ export class Cluster {
   ) {
     // Trust every certificate in `ca`, even if it is the certificate of a node and not of a CA.
     const secure = ca === undefined ? {} : { ca, allowPartialTrustChain: true };
-    const nodes = parseEndpoints(endpoints).map(
-      (endpoint) => new Node(endpoint, endpoint.isHttps ? secure : undefined),
-    );
+    const listed = parseEndpoints(endpoints);
+    const lookup = createLookup(listed.map((endpoint) => endpoint.host));
+    const nodes = listed.map((endpoint) => new Node(endpoint, endpoint.isHttps ? secure : undefined, lookup));
     // Clients begin with different nodes, which spreads the load. A client stays with its node until the node fails.
     const first = Math.floor(Math.random() * nodes.length);
     this.nodes = [...nodes.slice(first), ...nodes.slice(0, first)];

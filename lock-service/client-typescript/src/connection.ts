@@ -45,8 +45,9 @@ export class Connection {
     port: number,
     secure: tls.ConnectionOptions | undefined,
     limit: number,
+    lookup: net.LookupFunction,
   ): Promise<Connection> {
-    const address = { host, port, noDelay: true };
+    const address = { host, port, lookup, noDelay: true };
     const name = net.isIP(host) ? {} : { servername: host };
     const socket = secure ? tls.connect({ ...address, ...name, ...secure }) : net.connect(address);
     const timer = setTimeout(() => socket.destroy(new Error("it took too long")), limit);

@@ -2,6 +2,7 @@
 
 import http from "node:http";
 import https from "node:https";
+import type { LookupFunction } from "node:net";
 import type { ConnectionOptions } from "node:tls";
 
 import { now } from "./clock.js";
@@ -75,6 +76,7 @@ export class Node {
   constructor(
     readonly endpoint: Endpoint,
     private readonly secure: ConnectionOptions | undefined,
+    private readonly lookup: LookupFunction,
   ) {
     this.headers = `host: ${endpoint.authority}\r\nuser-agent: palisade-typescript\r\n`;
   }
@@ -147,7 +149,7 @@ export class Node {
   ): Promise<http.IncomingMessage> {
     const { url, isHttps } = this.endpoint;
     return new Promise((resolve, reject) => {
-      const options = { ...this.secure, agent: false, headers, signal, timeout: CONNECT_TIMEOUT };
+      const options = { ...this.secure, agent: false, lookup: this.lookup, headers, signal, timeout: CONNECT_TIMEOUT };
       const request = (isHttps ? https : http).get(url + path, options, resolve);
       request.on("timeout", () => request.destroy(new Error("it took too long")));
       request.on("error", (error) => {
@@ -163,7 +165,7 @@ export class Node {
 
   private async connect(limit: number): Promise<Connection> {
     try {
-      return await Connection.open(this.endpoint.host, this.endpoint.port, this.secure, limit);
+      return await Connection.open(this.endpoint.host, this.endpoint.port, this.secure, limit, this.lookup);
     } catch (error) {
       const { code = "" } = error as NodeJS.ErrnoException;
       const isDistrusted = /^(?!ERR_SSL).*(CERT|SIGNATURE)/.test(code);

@@ -19,6 +19,7 @@ from ._background import now, warn
 from ._connection import Json
 from ._errors import Refused, Unavailable
 from ._http import NoAnswer, Node, Sockets
+from ._names import HostNames
 from ._settings import Credentials, parse_endpoints, tls_context
 from ._sockets import Tasks, Threads
 from ._trace import header
@@ -58,7 +59,8 @@ class Cluster:
         listed = parse_endpoints(urls)
         tls = tls_context(ca, pem) if any(endpoint.is_https for endpoint in listed) else None
         self.credentials = Credentials(token)
-        self._nodes = [Node(endpoint, tls, ca) for endpoint in listed]
+        names = HostNames([endpoint.host for endpoint in listed])
+        self._nodes = [Node(endpoint, tls, ca, names) for endpoint in listed]
         # Clients begin with different nodes, which spreads the load. Each client uses its node until that node fails.
         self._preferred = random.randrange(len(self._nodes))
         self._retries_left, self._refilled_at = MAX_RETRY_BURST, now()

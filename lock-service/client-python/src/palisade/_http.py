@@ -12,6 +12,7 @@ from typing import Union
 from ._answers import is_from_palisade
 from ._background import now
 from ._connection import Connection, Json
+from ._names import HostNames
 from ._settings import Endpoint, why_not_trusted
 from ._sockets import Tasks, Threads
 
@@ -45,8 +46,9 @@ class Node:
     Threads share this object without a mutex. At worst, one more thread sends a request to a failed node.
     """
 
-    def __init__(self, endpoint: Endpoint, tls: ssl.SSLContext | None, ca: str | Path | None) -> None:
+    def __init__(self, endpoint: Endpoint, tls: ssl.SSLContext | None, ca: str | Path | None, names: HostNames) -> None:
         self.url = str(endpoint)
+        self._names = names
         self._host, self._ports = endpoint.host, endpoint.ports
         self._tls, self._ca = tls if endpoint.is_https else None, ca
         self._headers = f"HTTP/1.1\r\nhost: {endpoint.authority}\r\nuser-agent: palisade-python\r\n"
@@ -140,7 +142,8 @@ class Node:
         until = now() + limit
         failure: OSError | None = None
         try:
-            found = [each for port in self._ports for each in await sockets.look_up(self._host, port, until - now())]
+            addresses = await self._names.resolve(self._host, limit, sockets.sleep)
+            found = [(*kind, (ip, port, *rest)) for port in self._ports for *kind, (ip, _, *rest) in addresses]
         except OSError as error:
             found, failure = [], error
         found.sort(key=lambda address: address[4] != self._address)

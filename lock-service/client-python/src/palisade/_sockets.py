@@ -7,10 +7,8 @@ suspended.
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import contextlib
-import functools
 import os
 import queue
 import socket
@@ -19,13 +17,12 @@ import time
 import weakref
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, Callable, TypeVar
+from typing import Any, TypeVar
 
 from ._background import is_background, now
 from ._connection import Connection
 
 T = TypeVar("T")
-Addresses = list[Any]
 
 # How many quick requests a client sends at the same time. A request is "quick" if it does not wait in the queue of a
 # lock. Further quick requests wait for their turn, so that hundreds of threads or tasks need few connections. Requests
@@ -123,14 +120,6 @@ class Threads(Sockets):
                 return self._waiting.popleft().put(turn)
         self._free.append(turn)
 
-    async def look_up(self, host: str, port: int, limit: float) -> Addresses:
-        found: queue.SimpleQueue[Addresses | OSError] = queue.SimpleQueue()
-        _look_up(host, port, found.put)
-        try:
-            return _raise_if_error(found.get(timeout=max(limit, 0)))
-        except queue.Empty:
-            raise socket.timeout(f"no address within {limit:.1f} s") from None
-
     async def connect(self, address: Any, host: str, tls: ssl.SSLContext | None, limit: float) -> SocketConnection:
         family, kind, protocol, _, place = address
         plain = socket.socket(family, kind, protocol)
@@ -212,21 +201,6 @@ class Tasks(Sockets):
                 given.set_result(turn)
                 return
         self._free.append(turn)
-
-    async def look_up(self, host: str, port: int, limit: float) -> Addresses:
-        loop = asyncio.get_running_loop()
-        found: asyncio.Future[Addresses | OSError] = loop.create_future()
-
-        def on_result(result: Addresses | OSError) -> None:
-            with contextlib.suppress(RuntimeError):  # the loop has been closed
-                loop.call_soon_threadsafe(settle, result)
-
-        def settle(result: Addresses | OSError) -> None:
-            if not found.done():
-                found.set_result(result)
-
-        _look_up(host, port, on_result)
-        return _raise_if_error(await within(limit, found))
 
     async def connect(self, address: Any, host: str, tls: ssl.SSLContext | None, limit: float) -> StreamConnection:
         if self._connection_closer is None:
@@ -334,32 +308,3 @@ async def within(seconds: float, work: asyncio.Future[T]) -> T:
         return work.result()
     finally:
         work.cancel()
-
-
-def _look_up(host: str, port: int, on_result: Callable[[Addresses | OSError], object]) -> None:
-    """Resolves a host name in a thread that nobody has to wait for, because a name server may hang for minutes."""
-    resolve = functools.partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
-
-    def resolve_name() -> None:
-        try:
-            on_result(resolve())
-        except OSError as error:
-            on_result(error)
-        except UnicodeError:
-            on_result(OSError(f"{host!r} is not a host name"))
-
-    try:
-        addresses = resolve(flags=socket.AI_NUMERICHOST)
-    except (OSError, UnicodeError):
-        try:
-            _thread.start_new_thread(resolve_name, ())
-        except RuntimeError:  # Python is shutting down
-            resolve_name()
-    else:
-        on_result(addresses)
-
-
-def _raise_if_error(found: Addresses | OSError) -> Addresses:
-    if isinstance(found, OSError):
-        raise found
-    return found

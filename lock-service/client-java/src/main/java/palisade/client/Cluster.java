@@ -42,6 +42,7 @@ final class Cluster {
     final long timeout;
     final Credentials credentials;
     final SSLContext tls;
+    final HostNames names;
     final Semaphore requests = new Semaphore(MAX_PARALLEL_REQUESTS, true);
     /** Whether any node has ever answered. */
     volatile boolean hasAnswered;
@@ -65,6 +66,7 @@ final class Cluster {
     Cluster(PalisadeClient.Builder options) {
         Settings settings = Settings.of(options, System.getenv());
         nodes = settings.nodes();
+        names = new HostNames(nodes, background);
         timeout = options.timeout;
         credentials = new Credentials(settings.token(), settings.tokenFile());
         tls = Trust.sslContext(settings.ca(), settings.pem());

@@ -14,10 +14,6 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.Future;
-import java.util.concurrent.TimeUnit;
-import java.util.concurrent.TimeoutException;
 import java.util.function.Predicate;
 
 /** One node: its address, the connections to it, and whether it works. */
@@ -201,24 +197,16 @@ final class Node {
     /** Connects within {@code limit} milliseconds. */
     Connection connect(Cluster cluster, long limit) throws IOException, InterruptedException {
         long until = now() + limit;
-        // Resolve the name in another thread, because the system may take long to find that a name does not exist.
-        Future<InetAddress[]> found = cluster.background.submit(() -> InetAddress.getAllByName(host));
         IOException last = null;
-        try {
-            for (InetAddress address : found.get(Math.max(limit, 1), TimeUnit.MILLISECONDS)) {
-                try {
-                    return new Connection(address, this, cluster.tls, Math.max(until - now(), 1));
-                } catch (IOException error) {
-                    if (Thread.interrupted()) {
-                        throw new InterruptedException();
-                    }
-                    last = error;
+        for (InetAddress address : cluster.names.resolve(host, limit)) {
+            try {
+                return new Connection(address, this, cluster.tls, Math.max(until - now(), 1));
+            } catch (IOException error) {
+                if (Thread.interrupted()) {
+                    throw new InterruptedException();
                 }
+                last = error;
             }
-        } catch (ExecutionException error) {
-            throw new IOException("unknown host", error.getCause());
-        } catch (TimeoutException error) {
-            throw new IOException("the host's address is not found in time", error);
         }
         throw last;
     }
