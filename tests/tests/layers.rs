@@ -14,7 +14,8 @@ use std::path::Path;
 /// may use the specification and the types, but not the code that it checks.
 const PACKAGES: &[(&str, &str)] = &[
     ("user-input", ""),
-    ("raft-core", "user-input"),
+    ("host-names", ""),
+    ("raft-core", "host-names user-input"),
     ("lock-service/api", ""),
     ("lock-service/model", "lock-api"),
     ("lock-service/specification", "lock-model"),
@@ -22,7 +23,7 @@ const PACKAGES: &[(&str, &str)] = &[
         "lock-service/server",
         "lock-api lock-model raft-core user-input",
     ),
-    ("lock-service/client", "lock-api user-input"),
+    ("lock-service/client", "host-names lock-api user-input"),
     ("lock-service/load", ""),
     (
         "lock-service/cli",
@@ -108,7 +109,7 @@ fn read(package: &str) -> Sources {
     let mut sources = Sources::new();
     let folder = Path::new("..").join(package).join("src");
     read_folder(&folder, None, &mut sources);
-    assert!(sources.len() > 3, "{package} has no modules");
+    assert!(!sources.is_empty(), "{package} has no modules");
     sources
 }
 

@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use host_names::HostNames;
 use lock_api::DEFAULT_REQUEST_TIMEOUT_MS;
 use tokio_util::task::TaskTracker;
 use user_input::unquote;
 
 use crate::http::{BearerToken, Http};
+use crate::resolver::resolver;
 use crate::transport::Transport;
 use crate::{
     BootClock, Client, Clock, Endpoint, Error, Exchange, StoredClusters, parse_endpoints, tls,
@@ -197,7 +199,8 @@ impl ClientBuilder {
                 }
                 let knows_ca = self.authorities_pem.is_some();
                 let tls = tls::config(authorities.as_deref())?;
-                Box::new(Http::new(self.bearer_token, tls, knows_ca)?)
+                let resolver = resolver(HostNames::default(), &endpoints);
+                Box::new(Http::new(self.bearer_token, tls, knows_ca, resolver)?)
             }
         };
         Ok(Client {

@@ -25,6 +25,14 @@ impl Endpoint {
         &self.0
     }
 
+    /// The host name or IP address. An IPv6 address is in brackets.
+    pub(crate) fn host(&self) -> &str {
+        let authority = self.0.rsplit('/').next().unwrap_or_default();
+        authority
+            .rsplit_once(':')
+            .map_or(authority, |(host, _)| host)
+    }
+
     pub(crate) fn is_https(&self) -> bool {
         self.0.starts_with("https://")
     }

@@ -27,6 +27,7 @@ use tower::util::BoxCloneSyncService;
 
 use crate::access_token::{parse_token, read_token};
 use crate::error::CERTIFICATE_REJECTED;
+use crate::resolver::Resolver;
 use crate::transport::{Check, Exchange, NoReply, WireReply, WireRequest};
 use crate::{Endpoint, Error};
 
@@ -59,13 +60,14 @@ impl Http {
         bearer_token: Option<BearerToken>,
         tls: rustls::ClientConfig,
         knows_ca: bool,
+        resolver: Resolver,
     ) -> Result<Self, Error> {
         let (authorization, token_file) = match bearer_token {
             None => (None, None),
             Some(BearerToken::Text(token)) => (authorization(&token)?, None),
             Some(BearerToken::File(path)) => (authorization(&read_token(&path)?)?, Some(path)),
         };
-        let mut tcp = HttpConnector::new();
+        let mut tcp = HttpConnector::new_with_resolver(resolver);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         let connector = HttpsConnectorBuilder::new()

@@ -58,6 +58,7 @@ mod http;
 mod keep_alive;
 mod local_deadline;
 mod nodes;
+mod resolver;
 mod retry;
 mod session;
 mod session_grants;

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use host_names::HostNames;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::membership_coordinator::MembershipCoordinator;
@@ -68,7 +69,7 @@ impl MembershipCoordinator {
         };
         let heard_at = *self.leader_heard_at.lock();
         let is_gone = leads()
-            && match probe(&address, self.max_silence).await {
+            && match probe(&self.dialer.names, &address, self.max_silence).await {
                 Probe::Listener | Probe::Unknown => false,
                 Probe::NoListener => true,
                 // Perhaps only the probe was lost. Then the leader has sent something in the meantime.
@@ -114,11 +115,10 @@ async fn try_to_connect(address: SocketAddr) -> io::Result<()> {
 
 /// Checks whether a process listens at `address`. `limit` applies to resolving the name, and to each attempt to
 /// connect.
-async fn probe(address: &str, limit: Duration) -> Probe {
-    let Ok(Ok(addresses)) = timeout(limit, lookup_host(address)).await else {
+async fn probe(names: &HostNames, address: &str, limit: Duration) -> Probe {
+    let Ok(Ok(addresses)) = timeout(limit, names.resolve(address)).await else {
         return Probe::Unknown;
     };
-    let addresses: Vec<_> = addresses.collect();
     let mut found = Probe::Unknown;
     for _ in 0..ATTEMPTS {
         let connects = addresses.iter().copied().map(try_to_connect);
@@ -150,21 +150,25 @@ mod tests {
     #[tokio::test]
     async fn probe_distinguishes_listener_refusal_and_silence() {
         let limit = Duration::from_millis(500);
+        let names = HostNames::with_resolver(|_| Err(ErrorKind::NotFound.into()));
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
         let text = address.to_string();
-        assert_eq!(probe(&text, limit).await, Probe::NoListener);
+        assert_eq!(probe(&names, &text, limit).await, Probe::NoListener);
 
         // This listener never accepts, so its queue fills up. Then the kernel does not answer.
         let _busy = socket.listen(16).unwrap();
-        assert_eq!(probe(&text, limit).await, Probe::Listener);
+        assert_eq!(probe(&names, &text, limit).await, Probe::Listener);
         let mut waiting = Vec::new();
         while let Ok(connected) = timeout(limit, TcpStream::connect(address)).await {
             waiting.push(connected.unwrap());
         }
-        assert_eq!(probe(&text, limit).await, Probe::Silence);
+        assert_eq!(probe(&names, &text, limit).await, Probe::Silence);
 
-        assert_eq!(probe("nobody.invalid:1", limit).await, Probe::Unknown);
+        assert_eq!(
+            probe(&names, "nobody.invalid:1", limit).await,
+            Probe::Unknown
+        );
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use host_names::HostNames;
 use rustls::client::verify_server_name;
 use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
@@ -90,12 +91,12 @@ impl Channel {
         }
     }
 
-    /// Connects to `host:port`. The host name is resolved for each connection.
-    pub(super) async fn connect(&self, address: &str) -> io::Result<Stream> {
+    /// Connects to `host:port`. While the host name does not resolve, its last address is used.
+    pub(super) async fn connect(&self, address: &str, names: &HostNames) -> io::Result<Stream> {
         if let Some(host) = simulated_host::current() {
             return Ok(Stream::simulated(host.connect(address).await?));
         }
-        let stream = TcpStream::connect(address).await?;
+        let stream = TcpStream::connect(names.resolve(address).await?.as_slice()).await?;
         set_options(&stream)?;
         match self {
             Self::Plaintext => Ok(Stream::new(stream.into_split(), None)),

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use host_names::HostNames;
 use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::{mpsc, oneshot};
@@ -60,6 +61,7 @@ pub(crate) struct Dialer {
     cluster: Option<ClusterId>,
     channel: Channel,
     refusals: Arc<LogThrottle>,
+    pub names: Arc<HostNames>,
     pub spares: Arc<SpareConnections>,
 }
 
@@ -71,6 +73,7 @@ impl Dialer {
             cluster,
             channel,
             refusals: Arc::default(),
+            names: Arc::default(),
             spares: Arc::default(),
         }
     }
@@ -145,7 +148,7 @@ impl Dialer {
         is_spare: bool,
     ) -> io::Result<(NodeId, Stream)> {
         let open = async {
-            let stream = self.channel.connect(address).await?;
+            let stream = self.channel.connect(address, &self.names).await?;
             self.handshake(stream, address, to, is_spare).await
         };
         let opened = timeout(CONNECT_TIMEOUT, open).await;
