@@ -17,7 +17,7 @@ use crate::planted_bugs;
 use crate::restore::{RestoreArgs, restore};
 use crate::server::{self, ServeError};
 use crate::setting_values::{self, without_empty_variables};
-use crate::setup::{self, RenewArgs, SetupArgs};
+use crate::setup::{self, KubernetesArgs, RenewArgs, SetupArgs};
 use crate::survivor::{BackUpArgs, back_up};
 use crate::traces::{self, SpanRecorder};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -88,6 +88,9 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
+    /// Make or renew the certificates for Kubernetes; for `make-secrets`
+    #[command(hide = true)]
+    KubernetesCertificates(KubernetesArgs),
     /// Write the manual pages into a folder; for packages
     #[command(hide = true)]
     Man {
@@ -170,6 +173,9 @@ pub fn main() -> ExitCode {
         Command::Renew(args) => print(setup::renew(&args)),
         Command::Token(args) => print(create_token(&args)),
         Command::GrantRead { config } => exit_status(FAILED, setup::grant_read(&config)),
+        Command::KubernetesCertificates(args) => {
+            exit_status(FAILED, setup::make_kubernetes_certificates(&args))
+        }
         Command::Man { folder } => {
             exit_status(FAILED, clap_mangen::generate_to(Cli::command(), folder))
         }

@@ -18,6 +18,7 @@ mod failover;
 mod fencing_postgres;
 mod late_messages;
 mod locks;
+mod make_secrets;
 mod membership;
 mod metrics;
 mod one_way;

@@ -37,7 +37,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    fn ca_params(self) -> CertificateParams {
+    pub fn ca_params(self) -> CertificateParams {
         let name = match self {
             Self::Peer => "Palisade peers",
             Self::Http => "Palisade API",
@@ -71,6 +71,22 @@ impl Ca {
             expires: now() + CA_LIFETIME,
             issuer: Issuer::new(params, key),
         })
+    }
+
+    /// A CA with another name than those of [`Ca::generate`]. `params` must describe `certificate`.
+    pub fn from_parts(
+        purpose: Purpose,
+        params: CertificateParams,
+        key: KeyPair,
+        certificate: String,
+    ) -> Self {
+        Self {
+            purpose,
+            certificate,
+            key: key.serialize_pem(),
+            expires: (params.not_after - date_time_ymd(1970, 1, 1)).unsigned_abs(),
+            issuer: Issuer::new(params, key),
+        }
     }
 
     /// Reads a CA that [`Ca::save`] wrote.
@@ -152,7 +168,7 @@ impl Ca {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
         for host in hosts {
-            let name = server_name(&address(host, 1))?;
+            let name = server_name(&address(&host.replace('*', "any"), 1))?;
             verifier.verify_server_cert(issued, &[], &name, &[], UnixTime::now())?;
         }
         Ok(())
@@ -167,7 +183,7 @@ pub fn read_roots(pem: &str) -> Result<RootCertStore, Box<dyn Error>> {
     Ok(roots)
 }
 
-fn cannot_make(error: rcgen::Error) -> String {
+pub fn cannot_make(error: rcgen::Error) -> String {
     format!("cannot make a certificate: {error}")
 }
 

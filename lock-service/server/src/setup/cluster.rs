@@ -54,7 +54,7 @@ pub fn parse_node(text: &str) -> Result<NodeHosts, String> {
     })
 }
 
-fn parse_host(text: &str) -> Result<String, String> {
+pub fn parse_host(text: &str) -> Result<String, String> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     if let Ok(ip) = bare.parse::<IpAddr>() {
         return if ip.is_unspecified() {

@@ -9,6 +9,7 @@ mod certificates;
 mod check;
 mod cluster;
 mod grant_read;
+mod kubernetes;
 mod renew;
 mod settings;
 
@@ -26,6 +27,7 @@ use certificates::{Ca, Purpose};
 pub use check::check;
 use cluster::{Cluster, NodeHosts, parse_node};
 pub use grant_read::grant_read;
+pub use kubernetes::{KubernetesArgs, make_kubernetes_certificates};
 pub use renew::{RenewArgs, renew};
 use settings::{all_settings, settings_of_first_start, settings_to_join};
 
