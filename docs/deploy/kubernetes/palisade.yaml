@@ -203,17 +203,17 @@ spec:
       labels:
         app.kubernetes.io/name: palisade
     spec:
-      # A stop hands the leadership over, lets requests end, and closes the log.
-      terminationGracePeriodSeconds: 30
+      # After the wait in `preStop`, a stop has 30 s to hand the leadership over, let requests end, and close the log.
+      terminationGracePeriodSeconds: 150
       automountServiceAccountToken: false
       # Kubernetes's own variables for services would also begin with PALISADE_.
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
       affinity:
@@ -289,6 +289,26 @@ spec:
               containerPort: 7101
             - name: peer
               containerPort: 7201
+          # A rolling update stops a pod even if another one is not ready. So the node serves on until the cluster can do
+          # without it.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    export PALISADE_CA=/etc/palisade/http/ca.crt PALISADE_TOKEN_FILE=/etc/palisade/stop/token
+                    export PALISADE_ENDPOINTS=https://palisade-0.palisade.svc.cluster.local:7101,https://palisade-1.palisade.svc.cluster.local:7101,https://palisade-2.palisade.svc.cluster.local:7101
+                    end=$(($(date +%s) + 120))
+                    while true; do
+                        said=$(palisade members may-stop "$POD_NAME" 2>&1)
+                        status=$?
+                        echo "preStop: $said" >/proc/1/fd/2
+                        # 1 means no. Do not wait if nobody can be asked, as when an uninstall has deleted the services.
+                        [ $status -eq 1 ] && [ "$(date +%s)" -lt $end ] || exit $status
+                        sleep 2
+                    done
           # Only asks whether the process lives, so losing the majority restarts nothing.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
@@ -313,14 +333,16 @@ spec:
               memory: 512Mi
           securityContext:
             allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
             capabilities:
-              drop: [ALL]
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           volumeMounts:
             - {name: data, mountPath: /var/lib/palisade}
             - {name: peer-tls, mountPath: /etc/palisade/peer, readOnly: true}
             - {name: http-tls, mountPath: /etc/palisade/http, readOnly: true}
             - {name: auth, mountPath: /etc/palisade/auth, readOnly: true}
+            - {name: stop-token, mountPath: /etc/palisade/stop, readOnly: true}
       # Update a secret to replace its files.
       volumes:
         - name: peer-tls
@@ -329,8 +351,17 @@ spec:
           secret: {secretName: palisade-http-tls, defaultMode: 0440}
         - name: auth
           secret: {secretName: palisade-tokens, defaultMode: 0440}
+        # Without this secret, pods start, and stop without waiting.
+        - name: stop-token
+          secret:
+            secretName: palisade-prometheus
+            items: [{key: token, path: token}]
+            defaultMode: 0440
+            optional: true
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes:

@@ -9,12 +9,12 @@ replicaCount: 3
 
 image:
   repository: palisade
-  # By default, the chart's `appVersion`.
+  # By default, the chart's `appVersion`. Put a tag such as "1.10" in quotes, or YAML reads it as 1.1.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# More settings of `palisaded serve`, as environment variables: for example {PALISADE_ELECTION_TIMEOUT_MS: "500"}.
+# More settings of `palisaded serve`, as environment variables: for example {PALISADE_ELECTION_TIMEOUT_MS: 500}.
 settings: {}
 
 resources:
@@ -51,10 +51,24 @@ service:
   type: ClusterIP
   annotations: {}
 
+# Also serve clients that speak the Redis protocol, on port 7301 of the services. They need TLS and an access token.
+redis:
+  enabled: false
+
 networkPolicy:
   enabled: true
-  # Who may connect to port 7101, as in `ingress.from`. By default, everybody. Every request needs an access token.
+  # Who may connect to the ports for clients, as in `ingress.from`. By default, everybody. Every request needs an access token.
   clients: []
+  # Who else may connect to port 7101 if `clients` is set. With `serviceMonitor.enabled`, the default is the pods of the
+  # Prometheus Operator's servers and agents, in all namespaces.
+  prometheus: []
+
+# Before a pod stops, it waits until the cluster keeps a working majority without it. Pods of fewer than three nodes do not wait.
+safeStop:
+  # After this time, the pod stops anyway. 0 turns the wait off.
+  waitSeconds: 120
+  # A secret with an access token of the role `read`. By default, the one that `make-secrets` writes for Prometheus.
+  tokenSecret: {name: "", key: token}
 
 # For the Prometheus Operator.
 serviceMonitor:
@@ -73,5 +87,10 @@ priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
 
-# The domain of your Kubernetes.
+# OpenShift chooses the ids itself: set all three to null there. Other fields are added to the chart's own.
+podSecurityContext: {runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
+# More fields for the security context of the container.
+securityContext: {}
+
+# The domain of your Kubernetes. Pass the same to `make-secrets --cluster-domain`.
 clusterDomain: cluster.local

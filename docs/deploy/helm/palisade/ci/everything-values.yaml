@@ -1,9 +1,18 @@
-# All options at once, for scripts/check-deploy.
+# All options at once, for scripts/check-deploy and scripts/test-kubernetes.
+enabled: true
 fullnameOverride: locks
 replicaCount: 5
-image: {repository: registry.example/palisade, tag: "1", pullPolicy: Always}
+image: {repository: registry.example/palisade, tag: 20270131, pullPolicy: Always}
 imagePullSecrets: [{name: registry}]
-settings: {PALISADE_ELECTION_TIMEOUT_MS: "500", PALISADE_OTLP_ENDPOINT: "http://collector:4318"}
+settings:
+  PALISADE_ELECTION_TIMEOUT_MS: "500"
+  PALISADE_OTLP_ENDPOINT: http://collector:4318
+  PALISADE_REDIS_MUST_EXPIRE: true
+  PALISADE_SNAPSHOT_AFTER_ENTRIES: 1000000
+redis: {enabled: true}
+safeStop: {waitSeconds: 60}
+podSecurityContext: {runAsUser: 1000680000, runAsGroup: null, fsGroup: 1000680000}
+securityContext: {runAsNonRoot: true}
 persistence: {size: 20Gi, storageClass: fast, accessModes: [ReadWriteOncePod]}
 certManager:
   enabled: true

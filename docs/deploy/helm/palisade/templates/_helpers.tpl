@@ -21,3 +21,34 @@ labels:
 {{- define "palisade.domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
+
+{{- /* A value as text. Helm would print the number 1000000 as 1e+06. */}}
+{{- define "palisade.text" }}{{ if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}{{ end }}
+
+{{- /*
+`helm upgrade --reuse-values` ignores values.yaml. So the values below, which older releases lack, have their defaults here too.
+*/}}
+
+{{- /* The port for Redis clients, or nothing. */}}
+{{- define "palisade.redisPort" -}}
+{{- if (.Values.settings).PALISADE_LISTEN_REDIS -}}
+{{ regexFind "[0-9]+$" (toString .Values.settings.PALISADE_LISTEN_REDIS) }}
+{{- else if (.Values.redis).enabled -}}
+7301
+{{- end }}
+{{- end }}
+
+{{- /* How many seconds a pod waits before it stops. With fewer than three nodes, the majority needs every pod. */}}
+{{- define "palisade.stopWait" -}}
+{{ if lt (int .Values.replicaCount) 3 }}0{{ else }}{{ dig "waitSeconds" 120 (.Values.safeStop | default dict) | int }}{{ end }}
+{{- end }}
+
+{{- define "palisade.podSecurityContext" -}}
+{{- $given := dict "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 }}
+{{- if hasKey .Values "podSecurityContext" }}{{ $given = .Values.podSecurityContext }}{{ end }}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- range $field, $value := $given }}
+  {{- if not (kindIs "invalid" $value) }}{{ $_ := set $context $field $value }}{{ end }}
+{{- end }}
+{{- toYaml $context }}
+{{- end }}

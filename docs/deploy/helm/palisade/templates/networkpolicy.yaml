@@ -19,8 +19,26 @@ spec:
               {{- include "palisade.selector" . | nindent 14 }}
     - ports:
         - port: 7101
-      {{- with .Values.networkPolicy.clients }}
+        {{- with include "palisade.redisPort" . }}
+        - port: {{ . }}
+        {{- end }}
+    {{- if .Values.networkPolicy.clients }}
       from:
-        {{- toYaml . | nindent 8 }}
+        {{- toYaml .Values.networkPolicy.clients | nindent 8 }}
+    # Pods that ask whether they may stop, and Prometheus.
+    - ports:
+        - port: 7101
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "palisade.selector" . | nindent 14 }}
+      {{- if .Values.networkPolicy.prometheus }}
+        {{- toYaml .Values.networkPolicy.prometheus | nindent 8 }}
+      {{- else if .Values.serviceMonitor.enabled }}
+        - namespaceSelector: {}
+          podSelector:
+            matchExpressions:
+              - {key: app.kubernetes.io/name, operator: In, values: [prometheus, prometheus-agent]}
       {{- end }}
+    {{- end }}
 {{- end }}

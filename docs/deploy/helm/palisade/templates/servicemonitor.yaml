@@ -31,4 +31,7 @@ spec:
         # The alerts in docs/deploy/prometheus expect it.
         - targetLabel: job
           replacement: palisade
+        # Keeps the alerts of several releases in one Prometheus apart.
+        - targetLabel: cluster
+          replacement: {{ .Release.Namespace }}/{{ include "palisade.name" . }}
 {{- end }}

@@ -1,4 +1,5 @@
 {{- $name := include "palisade.name" . -}}
+{{- $redisPort := include "palisade.redisPort" . -}}
 # Which pods belong together. Its names lead to the pods' own addresses, which change.
 apiVersion: v1
 kind: Service
@@ -16,6 +17,10 @@ spec:
       port: 7201
     - name: http
       port: 7101
+    {{- with $redisPort }}
+    - name: redis
+      port: {{ . }}
+    {{- end }}
 ---
 # For clients: any node that is ready.
 apiVersion: v1
@@ -35,6 +40,10 @@ spec:
     - name: http
       port: 7101
       targetPort: http
+    {{- with $redisPort }}
+    - name: redis
+      port: {{ . }}
+    {{- end }}
 {{- range $pod := until (max 5 .Values.replicaCount | int) }}
 ---
 {{- if eq $pod 0 }}
@@ -56,4 +65,8 @@ spec:
       port: 7201
     - name: http
       port: 7101
+    {{- with $redisPort }}
+    - name: redis
+      port: {{ . }}
+    {{- end }}
 {{- end }}

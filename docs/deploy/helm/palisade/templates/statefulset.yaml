@@ -1,5 +1,9 @@
 {{- $name := include "palisade.name" . -}}
 {{- $domain := include "palisade.domain" . -}}
+{{- $stopWait := include "palisade.stopWait" . | int -}}
+{{- $isAlone := eq (int .Values.replicaCount) 1 -}}
+{{- /* A single node also names three peers. If its volume is lost, it then waits for a backup as three nodes do. */ -}}
+{{- $initialPeers := ternary 3 (min .Values.replicaCount 3 | int) $isAlone -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -30,8 +34,8 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      # A stop hands the leadership over, lets requests end, and closes the log.
-      terminationGracePeriodSeconds: 30
+      # After the wait in `preStop`, a stop has 30 s to hand the leadership over, let requests end, and close the log.
+      terminationGracePeriodSeconds: {{ add $stopWait 30 }}
       automountServiceAccountToken: false
       # Kubernetes's own variables for services would also begin with PALISADE_.
       enableServiceLinks: false
@@ -51,13 +55,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+        {{- include "palisade.podSecurityContext" . | nindent 8 }}
       affinity:
         podAntiAffinity:
         {{- if eq .Values.antiAffinity "required" }}
@@ -85,7 +83,7 @@ spec:
               {{- include "palisade.selector" . | nindent 14 }}
       containers:
         - name: palisaded
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          image: {{ .Values.image.repository }}:{{ include "palisade.text" (.Values.image.tag | default .Chart.AppVersion) }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           # The first pods begin the cluster. Those that are added later join it.
           command: [sh, -c]
@@ -94,6 +92,11 @@ spec:
               if [ "${POD_NAME##*-}" -ge {{ min .Values.replicaCount 3 }} ]; then
                   export PALISADE_JOIN="$PALISADE_INITIAL_PEERS"
                   unset PALISADE_INITIAL_PEERS PALISADE_BOOTSTRAP_UNTIL
+              {{- if $isAlone }}
+              elif [ ! -d "$PALISADE_DATA_DIR/log" ] && [ "$(date +%s)" -lt "$(date -d "$PALISADE_BOOTSTRAP_UNTIL" +%s)" ]; then
+                  # `init` changes nothing if the volume belongs to a cluster.
+                  env -u PALISADE_INITIAL_PEERS -u PALISADE_BOOTSTRAP_UNTIL palisaded init
+              {{- end }}
               fi
               # palisaded is process 1. It reads renewed certificates and tokens.toml again.
               while sleep 3600; do kill -HUP 1; done &
@@ -121,7 +124,7 @@ spec:
               valueFrom:
                 secretKeyRef: {name: {{ include "palisade.tokens" . }}, key: bootstrap-until}
             - name: PALISADE_INITIAL_PEERS
-              value: {{ range $i := until (min .Values.replicaCount 3 | int) }}{{ if $i }},{{ end }}{{ $name }}-{{ $i }}.{{ $domain }}:7201{{ end }}
+              value: {{ range $i := until $initialPeers }}{{ if $i }},{{ end }}{{ $name }}-{{ $i }}.{{ $domain }}:7201{{ end }}
             - name: PALISADE_PEER_CERT
               value: /etc/palisade/peer/tls.crt
             - name: PALISADE_PEER_KEY
@@ -134,15 +137,45 @@ spec:
               value: /etc/palisade/http/tls.key
             - name: PALISADE_AUTH_FILE
               value: /etc/palisade/auth/tokens.toml
+            {{- if and (.Values.redis).enabled (not (.Values.settings).PALISADE_LISTEN_REDIS) }}
+            - name: PALISADE_LISTEN_REDIS
+              value: 0.0.0.0:7301
+            {{- end }}
             {{- range $setting, $value := .Values.settings }}
             - name: {{ $setting }}
-              value: {{ $value | quote }}
+              value: {{ include "palisade.text" $value | quote }}
             {{- end }}
           ports:
             - name: http
               containerPort: 7101
             - name: peer
               containerPort: 7201
+            {{- with include "palisade.redisPort" . }}
+            - name: redis
+              containerPort: {{ . }}
+            {{- end }}
+          {{- if $stopWait }}
+          # A rolling update stops a pod even if another one is not ready. So the node serves on until the cluster can do
+          # without it.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    export PALISADE_CA=/etc/palisade/http/ca.crt PALISADE_TOKEN_FILE=/etc/palisade/stop/token
+                    export PALISADE_ENDPOINTS={{ range $i := until 3 }}{{ if $i }},{{ end }}https://{{ $name }}-{{ $i }}.{{ $domain }}:7101{{ end }}
+                    end=$(($(date +%s) + {{ $stopWait }}))
+                    while true; do
+                        said=$(palisade members may-stop "$POD_NAME" 2>&1)
+                        status=$?
+                        echo "preStop: $said" >/proc/1/fd/2
+                        # 1 means no. Do not wait if nobody can be asked, as when an uninstall has deleted the services.
+                        [ $status -eq 1 ] && [ "$(date +%s)" -lt $end ] || exit $status
+                        sleep 2
+                    done
+          {{- end }}
           # Only asks whether the process lives, so losing the majority restarts nothing.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
@@ -162,15 +195,16 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            {{- $own := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+            {{- mergeOverwrite $own (.Values.securityContext | default dict) | toYaml | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/palisade}
             - {name: peer-tls, mountPath: /etc/palisade/peer, readOnly: true}
             - {name: http-tls, mountPath: /etc/palisade/http, readOnly: true}
             - {name: auth, mountPath: /etc/palisade/auth, readOnly: true}
+            {{- if $stopWait }}
+            - {name: stop-token, mountPath: /etc/palisade/stop, readOnly: true}
+            {{- end }}
       # Update a secret to replace its files.
       volumes:
         - name: peer-tls
@@ -179,8 +213,19 @@ spec:
           secret: {secretName: {{ include "palisade.httpTls" . }}, defaultMode: 0440}
         - name: auth
           secret: {secretName: {{ include "palisade.tokens" . }}, defaultMode: 0440}
+        {{- if $stopWait }}
+        # Without this secret, pods start, and stop without waiting.
+        - name: stop-token
+          secret:
+            secretName: {{ ((.Values.safeStop).tokenSecret).name | default (printf "%s-prometheus" $name) }}
+            items: [{key: {{ ((.Values.safeStop).tokenSecret).key | default "token" }}, path: token}]
+            defaultMode: 0440
+            optional: true
+        {{- end }}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes:
