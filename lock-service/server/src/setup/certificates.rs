@@ -73,22 +73,6 @@ impl Ca {
         })
     }
 
-    /// A CA with another name than those of [`Ca::generate`]. `params` must describe `certificate`.
-    pub fn from_parts(
-        purpose: Purpose,
-        params: CertificateParams,
-        key: KeyPair,
-        certificate: String,
-    ) -> Self {
-        Self {
-            purpose,
-            certificate,
-            key: key.serialize_pem(),
-            expires: (params.not_after - date_time_ymd(1970, 1, 1)).unsigned_abs(),
-            issuer: Issuer::new(params, key),
-        }
-    }
-
     /// Reads a CA that [`Ca::save`] wrote.
     pub fn open(operator: &Path, purpose: Purpose) -> Result<Self, String> {
         let path = |end| operator.join(format!("{purpose}-ca.{end}"));
@@ -119,6 +103,11 @@ impl Ca {
             key,
             expires: validity.end,
         })
+    }
+
+    /// For a CA with another name or key id than those of [`Ca::generate`].
+    pub fn with_issuer(self, issuer: Issuer<'static, KeyPair>) -> Self {
+        Self { issuer, ..self }
     }
 
     /// Writes the certificate and the key for [`Ca::open`].

@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use clap::Args;
 use raft_core::certificate_validity;
-use rcgen::{CertificateParams, DnType, KeyIdMethod, KeyPair, date_time_ymd};
+use rcgen::{CertificateParams, DnType, Issuer, KeyIdMethod, KeyPair, date_time_ymd};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use sha1::{Digest, Sha1};
 
 use super::certificates::{Ca, Purpose, cannot_make};
 use super::cluster::parse_host;
-use crate::new_files::{NewFolder, create_folder, read_file, replace_file};
+use crate::cluster_clock::unix_ms;
+use crate::new_files::{NewFolder, create_folder, read_file, replace_file, write_file};
 
 /// How the extension `keyUsage` begins in a certificate: with its object identifier, 2.5.29.15.
 const KEY_USAGE: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x0f];
@@ -46,36 +47,8 @@ fn parse_host_or_wildcard(text: &str) -> Result<String, String> {
 
 /// Writes both certificates. It changes no file before both are issued. Blocking.
 pub fn make_kubernetes_certificates(args: &KubernetesArgs) -> Result<(), String> {
-    let folder = &args.folder;
-    let issued = NewFolder::create(&folder.join("issued"))?;
-    let mut files = Vec::new();
-    for (purpose, hosts) in [
-        (Purpose::Peer, &args.peer_host),
-        (Purpose::Http, &args.host),
-    ] {
-        let key_file = folder.join(format!("{purpose}-ca.key"));
-        let secret = folder.join(purpose.to_string());
-        let ca = if key_file.exists() {
-            open_ca(purpose, &key_file, &secret.join("ca.crt"))?
-        } else if secret.exists() {
-            return Err(format!(
-                "{} is missing. The nodes would not accept certificates of a new CA",
-                key_file.display()
-            ));
-        } else {
-            let key = KeyPair::generate().map_err(cannot_make)?;
-            files.push((key_file, key.serialize_pem()));
-            let params = ca_params(purpose, &key);
-            let certificate = params.self_signed(&key).map_err(cannot_make)?.pem();
-            Ca::from_parts(purpose, params, key, certificate)
-        };
-        ca.issue("palisade", hosts, issued.path())?;
-        for end in ["crt", "key"] {
-            let text = read_file(&issued.path().join(format!("{purpose}.{end}")))?;
-            files.push((secret.join(format!("tls.{end}")), text));
-        }
-        files.push((secret.join("ca.crt"), ca.certificate));
-    }
+    let mut files = issue(&args.folder, Purpose::Peer, &args.peer_host)?;
+    files.extend(issue(&args.folder, Purpose::Http, &args.host)?);
     for (path, text) in files {
         if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
             create_folder(parent, 0o700)?;
@@ -83,6 +56,46 @@ pub fn make_kubernetes_certificates(args: &KubernetesArgs) -> Result<(), String>
         replace_file(&path, 0o600, &text)?;
     }
     Ok(())
+}
+
+/// Issues one certificate, with the folder's CA or with a new one. Returns the files to write.
+fn issue(
+    folder: &Path,
+    purpose: Purpose,
+    hosts: &[String],
+) -> Result<Vec<(PathBuf, String)>, String> {
+    let key_file = folder.join(format!("{purpose}-ca.key"));
+    let secret = folder.join(purpose.to_string());
+    let ca_file = secret.join("ca.crt");
+    let mut files = Vec::new();
+    let (key, certificate) = if key_file.exists() || secret.exists() {
+        // Drop the parser's message, because it could quote the key.
+        let key = KeyPair::from_pem(&read_file(&key_file)?)
+            .map_err(|_| format!("{} holds no PEM private key", key_file.display()))?;
+        (key, read_file(&ca_file)?)
+    } else {
+        let key = KeyPair::generate().map_err(cannot_make)?;
+        let certificate = ca_params(purpose, &key).self_signed(&key);
+        files.push((key_file, key.serialize_pem()));
+        (key, certificate.map_err(cannot_make)?.pem())
+    };
+    let to_keep = with_key_usage(purpose, &key, &certificate)
+        .map_err(|why| format!("{}: {why}", ca_file.display()))?;
+
+    // `Ca` works with the file names of `palisaded setup`. It gets the CA's old certificate, and so proves that the key
+    // and the name belong to it.
+    let scratch = NewFolder::create(&secret)?;
+    let file = |end| scratch.path().join(format!("{purpose}{end}"));
+    write_file(&file("-ca.crt"), 0o600, &certificate)?;
+    write_file(&file("-ca.key"), 0o600, &key.serialize_pem())?;
+    let issuer = Issuer::new(ca_params(purpose, &key), key);
+    let ca = Ca::open(scratch.path(), purpose)?.with_issuer(issuer);
+    ca.issue("palisade", hosts, scratch.path())?;
+
+    files.push((ca_file, to_keep));
+    files.push((secret.join("tls.crt"), read_file(&file(".crt"))?));
+    files.push((secret.join("tls.key"), read_file(&file(".key"))?));
+    Ok(files)
 }
 
 fn ca_params(purpose: Purpose, key: &KeyPair) -> CertificateParams {
@@ -94,26 +107,22 @@ fn ca_params(purpose: Purpose, key: &KeyPair) -> CertificateParams {
     params
 }
 
-/// Reads a CA. If its certificate lacks `keyUsage`, which Python 3.13 requires, signs the certificate again with it.
-/// Name, key and expiry stay the same, so programs that have the old certificate notice nothing.
-fn open_ca(purpose: Purpose, key_file: &Path, certificate_file: &Path) -> Result<Ca, String> {
-    // Drop the parser's message, because it could quote the key.
-    let read_key = || {
-        KeyPair::from_pem(&read_file(key_file)?)
-            .map_err(|_| format!("{} holds no PEM private key", key_file.display()))
-    };
-    let (key, certificate) = (read_key()?, read_file(certificate_file)?);
-    let damaged = || format!("{} holds no PEM certificate", certificate_file.display());
-    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| damaged())?;
-    let expires: Duration = certificate_validity(&der).ok_or_else(damaged)?.end;
-    let mut params = ca_params(purpose, &key);
-    params.not_after = date_time_ymd(1970, 1, 1) + expires;
-    let mut ca = Ca::from_parts(purpose, params.clone(), read_key()?, certificate);
-    if !der.windows(KEY_USAGE.len()).any(|bytes| bytes == KEY_USAGE) {
-        // First prove that key and name belong to the old certificate. Otherwise the new one would be another CA.
-        let trial = NewFolder::create(key_file)?;
-        ca.issue("palisade", &["localhost".to_owned()], trial.path())?;
-        ca.certificate = params.self_signed(&key).map_err(cannot_make)?.pem();
+/// Signs the CA's certificate again if it lacks `keyUsage`, which Python 3.13 requires. Name, key and expiry stay the
+/// same, so programs that have the old certificate notice nothing.
+fn with_key_usage(purpose: Purpose, key: &KeyPair, certificate: &str) -> Result<String, String> {
+    let damaged = "it holds no PEM certificate";
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| damaged)?;
+    let expires = certificate_validity(&der).ok_or(damaged)?.end;
+    if expires <= Duration::from_millis(unix_ms()) {
+        return Err(
+            "the CA has expired; make a new folder, and apply only its certificates.yaml"
+                .to_owned(),
+        );
     }
-    Ok(ca)
+    if der.windows(KEY_USAGE.len()).any(|bytes| bytes == KEY_USAGE) {
+        return Ok(certificate.to_owned());
+    }
+    let mut params = ca_params(purpose, key);
+    params.not_after = date_time_ymd(1970, 1, 1) + expires;
+    Ok(params.self_signed(key).map_err(cannot_make)?.pem())
 }
