@@ -302,12 +302,12 @@ spec:
                     export PALISADE_ENDPOINTS=https://palisade-0.palisade.svc.cluster.local:7101,https://palisade-1.palisade.svc.cluster.local:7101,https://palisade-2.palisade.svc.cluster.local:7101
                     end=$(($(date +%s) + 120))
                     while true; do
-                        said=$(palisade members may-stop "$POD_NAME" 2>&1)
+                        said=$(palisade members may-stop "$POD_NAME" --wait 3s 2>&1)
                         status=$?
                         echo "preStop: $said" >/proc/1/fd/2
-                        # 1 means no. Do not wait if nobody can be asked, as when an uninstall has deleted the services.
-                        [ $status -eq 1 ] && [ "$(date +%s)" -lt $end ] || exit $status
-                        sleep 2
+                        # 75 means no. Do not wait if nobody can be asked, as when an uninstall has deleted the services.
+                        [ $status -eq 75 ] && [ "$(date +%s)" -lt $end ] || exit $status
+                        sleep 1
                     done
           # Only asks whether the process lives, so losing the majority restarts nothing.
           startupProbe:

@@ -168,12 +168,12 @@ spec:
                     export PALISADE_ENDPOINTS={{ range $i := until 3 }}{{ if $i }},{{ end }}https://{{ $name }}-{{ $i }}.{{ $domain }}:7101{{ end }}
                     end=$(($(date +%s) + {{ $stopWait }}))
                     while true; do
-                        said=$(palisade members may-stop "$POD_NAME" 2>&1)
+                        said=$(palisade members may-stop "$POD_NAME" --wait 3s 2>&1)
                         status=$?
                         echo "preStop: $said" >/proc/1/fd/2
-                        # 1 means no. Do not wait if nobody can be asked, as when an uninstall has deleted the services.
-                        [ $status -eq 1 ] && [ "$(date +%s)" -lt $end ] || exit $status
-                        sleep 2
+                        # 75 means no. Do not wait if nobody can be asked, as when an uninstall has deleted the services.
+                        [ $status -eq 75 ] && [ "$(date +%s)" -lt $end ] || exit $status
+                        sleep 1
                     done
           {{- end }}
           # Only asks whether the process lives, so losing the majority restarts nothing.
