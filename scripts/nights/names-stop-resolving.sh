@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The nodes know each other by name. The names stop resolving, and then the leader dies. Later, the name server hangs, and
-# the next leader dies. Only this night sees its /etc/hosts and its name server.
+# The nodes know each other by name. The names stop resolving, and then the leader dies. Later, the name server hangs,
+# and the next leader dies. Only this night sees its /etc/hosts and its name server.
 names=$'10.0.0.1 a.locks.test\n10.0.0.2 b.locks.test\n10.0.0.3 c.locks.test'
 echo "$names" >hosts
 echo 'nameserver 10.0.0.100' >resolv.conf
@@ -24,7 +24,8 @@ start a
 ready a
 make_leader b
 
-nft 'add table inet dns; add chain inet dns in { type filter hook input priority 0; }; add rule inet dns in udp dport 53 counter drop'
+nft 'add table inet dns; add chain inet dns in { type filter hook input priority 0; }'
+nft 'add rule inet dns in udp dport 53 counter drop'
 : >hosts
 began=$SECONDS
 has_asked() { [[ $(nft list table inet dns) =~ packets\ ([0-9]+) ]] && queries=${BASH_REMATCH[1]} && ((queries > 0)); }
