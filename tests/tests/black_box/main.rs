@@ -19,6 +19,7 @@ mod fencing_postgres;
 mod health;
 mod late_messages;
 mod locks;
+mod make_secrets;
 mod membership;
 mod metrics;
 mod one_way;

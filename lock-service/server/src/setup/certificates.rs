@@ -37,7 +37,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    fn ca_params(self) -> CertificateParams {
+    pub fn ca_params(self) -> CertificateParams {
         let name = match self {
             Self::Peer => "Palisade peers",
             Self::Http => "Palisade API",
@@ -105,6 +105,11 @@ impl Ca {
         })
     }
 
+    /// For a CA with another name or key id than those of [`Ca::generate`].
+    pub fn with_issuer(self, issuer: Issuer<'static, KeyPair>) -> Self {
+        Self { issuer, ..self }
+    }
+
     /// Writes the certificate and the key for [`Ca::open`].
     pub fn save(&self, operator: &Path) -> Result<(), String> {
         let file = |end| operator.join(format!("{}-ca.{end}", self.purpose));
@@ -152,7 +157,7 @@ impl Ca {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
         for host in hosts {
-            let name = server_name(&address(host, 1))?;
+            let name = server_name(&address(&host.replace('*', "any"), 1))?;
             verifier.verify_server_cert(issued, &[], &name, &[], UnixTime::now())?;
         }
         Ok(())
@@ -167,7 +172,7 @@ pub fn read_roots(pem: &str) -> Result<RootCertStore, Box<dyn Error>> {
     Ok(roots)
 }
 
-fn cannot_make(error: rcgen::Error) -> String {
+pub fn cannot_make(error: rcgen::Error) -> String {
     format!("cannot make a certificate: {error}")
 }
 
