@@ -8,17 +8,40 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
+	"regexp"
 	"strings"
 	"sync"
 	"unicode"
 	"unicode/utf16"
 )
 
+const maxFileBytes = 16 << 20
+
+var errTooLong = errors.New("it is longer than 16 MiB")
+
+// commentedMarker matches a comment line that would otherwise begin a certificate.
+var commentedMarker = regexp.MustCompile(`(?m)(^|\r)[ \t]*(#|;|//)[^\r\n]*-----BEGIN[^\r\n]*`)
+
+// readFile is like os.ReadFile, but fails for a file that is too long or has no end, such as /dev/zero.
+func readFile(name string) ([]byte, error) {
+	file, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	content, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
+	if len(content) > maxFileBytes {
+		return nil, &fs.PathError{Op: "read", Path: name, Err: errTooLong}
+	}
+	return content, err
+}
+
 // readText reads a text file. It also accepts a byte-order mark and UTF-16, which some editors write.
 func readText(file string) ([]byte, error) {
-	text, err := os.ReadFile(file)
+	text, err := readFile(file)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +75,7 @@ func newTLS(ca string, text []byte) (*tls.Config, error) {
 	}
 	if text == nil {
 		var err error
-		if text, err = os.ReadFile(ca); err != nil {
+		if text, err = readFile(ca); err != nil {
 			return nil, fmt.Errorf("cannot read CA: %w", err)
 		}
 	}
@@ -80,6 +103,11 @@ func parseCertificates(text []byte) ([]*x509.Certificate, error) {
 		}
 		return c
 	}, string(text))
+	ascii = strings.NewReplacer(`\r`, "", `\n`, "\n").Replace(ascii)
+	// If all line breaks were lost, a comment at the start does not reach to the end.
+	if strings.ContainsAny(strings.TrimSpace(ascii), "\r\n") {
+		ascii = commentedMarker.ReplaceAllString(ascii, "")
+	}
 	parts := strings.Split(ascii, "-----BEGIN CERTIFICATE-----")
 	if len(parts) == 1 {
 		return nil, errors.New("it does not say BEGIN CERTIFICATE")
@@ -87,7 +115,6 @@ func parseCertificates(text []byte) ([]*x509.Certificate, error) {
 	var certificates []*x509.Certificate
 	for _, part := range parts[1:] {
 		encoded, _, _ := strings.Cut(part, "-----END CERTIFICATE-----")
-		encoded = strings.NewReplacer(`\r`, "", `\n`, "").Replace(encoded)
 		der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(encoded), ""))
 		if err != nil {
 			return nil, err

@@ -134,3 +134,12 @@ func TestInputsAreReadAsPeopleSaveAndTypeThem(t *testing.T) {
 		return map[string]any{"endpoints": c.urls(), "token": c.bearer.current()}, nil
 	})
 }
+
+func TestNewRefusesFilesWithoutAnEnd(t *testing.T) {
+	endpoints := []string{"https://127.0.0.1:1"}
+	for _, config := range []Config{{Endpoints: endpoints, CA: "/dev/zero"}, {Endpoints: endpoints, TokenFile: "/dev/zero"}} {
+		if _, err := New(config); err == nil || !strings.Contains(err.Error(), "longer than 16 MiB") {
+			t.Errorf("%+v: %v", config, err)
+		}
+	}
+}

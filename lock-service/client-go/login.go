@@ -87,6 +87,9 @@ func readClusters() (file string, stored storedClusters, err error) {
 	}
 	file = filepath.Join(folder, "palisade", "clusters.json")
 	text, err := readText(file)
+	if errors.Is(err, errTooLong) {
+		return file, stored, err
+	}
 	if err != nil || !filepath.IsAbs(file) {
 		return file, stored, nil
 	}

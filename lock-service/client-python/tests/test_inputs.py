@@ -89,6 +89,12 @@ class Inputs(unittest.TestCase):
 
             self.expect(row, read)
 
+    def test_client_refuses_files_without_an_end(self) -> None:
+        with self.assertRaisesRegex(ValueError, "longer than 16 MiB"):
+            palisade.Client("https://127.0.0.1:1", ca="/dev/zero")
+        with self.assertRaisesRegex(ValueError, "longer than 16 MiB"):
+            palisade.Client("https://127.0.0.1:1", token=Path("/dev/zero"))
+
 
 def _token(client: palisade.Client) -> str | None:
     return client._cluster.credentials.headers()[0].removeprefix("authorization: Bearer ").strip() or None

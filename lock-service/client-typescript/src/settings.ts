@@ -1,9 +1,10 @@
 /** Parses endpoints, access tokens and CA files. tests/inputs lists the spellings and encodings that are accepted. */
 
 import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
+import { closeSync, openSync, readSync } from "node:fs";
 
 const DEFAULT_PORTS = { http: 7101, https: 443 };
+const MAX_FILE_BYTES = 16 << 20;
 
 /** Where a node serves the HTTP API. */
 export interface Endpoint {
@@ -43,16 +44,34 @@ export function withoutQuotes(text: string): string {
   return text.replace(/^[\s"']+|[\s"']+$/g, "");
 }
 
+/** Reads a file. Fails if it is too long or has no end, such as /dev/zero. */
+function readFile(file: string | URL): Buffer {
+  const descriptor = openSync(file, "r");
+  try {
+    const parts: Buffer[] = [];
+    for (let total = 0; total <= MAX_FILE_BYTES;) {
+      const part = Buffer.allocUnsafe(2048);
+      const length = readSync(descriptor, part);
+      if (length === 0) return Buffer.concat(parts);
+      parts.push(part.subarray(0, length));
+      total += length;
+    }
+    throw Object.assign(new RangeError(`${String(file)} is longer than 16 MiB`), { code: "EFBIG" });
+  } finally {
+    closeSync(descriptor);
+  }
+}
+
 /** Reads a text file in UTF-8 or UTF-16. A byte-order mark, which some editors write, selects the encoding. */
 export function readText(file: string | URL): string {
-  const content = readFileSync(file);
+  const content = readFile(file);
   const encoding = content[0] === 0xff ? "utf-16le" : content[0] === 0xfe ? "utf-16be" : "utf-8";
   return new TextDecoder(encoding).decode(content);
 }
 
 /** Reads a file with CAs: PEM, or one certificate in DER. Returns the certificates in PEM. */
 export function readCertificates(file: string | URL): string {
-  const content = readFileSync(file);
+  const content = readFile(file);
   try {
     const isDer = content[0] === 0x30 && !content.includes("-----BEGIN");
     // Keep only ASCII bytes, because comments can have any encoding, and the whole file can be UTF-16.
@@ -65,8 +84,15 @@ export function readCertificates(file: string | URL): string {
 
 /** Parses PEM certificates, even if their line breaks are missing or written as `\n`. */
 export function parseCertificates(text: string): string {
-  const [, ...rest] = text.split("-----BEGIN CERTIFICATE-----");
-  const bodies = rest.map((each) => each.split("-----END CERTIFICATE-----")[0]?.replace(/\s|\\r|\\n/g, "") ?? "");
+  const lines = text
+    .replaceAll("\\r", "")
+    .replaceAll("\\n", "\n")
+    .trim()
+    .split(/[\r\n]/);
+  // Skip certificates that are commented out. If all line breaks were lost, a comment does not reach to the end.
+  const kept = lines.filter((line) => lines.length === 1 || !/^\s*(#|;|\/\/).*-----BEGIN/.test(line));
+  const [, ...rest] = kept.join("\n").split("-----BEGIN CERTIFICATE-----");
+  const bodies = rest.map((each) => each.split("-----END CERTIFICATE-----")[0]?.replace(/\s/g, "") ?? "");
   const isDamaged = bodies.length === 0 || bodies.some((body) => !/^[A-Za-z\d+/]+=*$/.test(body));
   if (isDamaged) throw new TypeError("no certificate");
   return bodies.map((body) => new X509Certificate(Buffer.from(body, "base64")).toString()).join("");

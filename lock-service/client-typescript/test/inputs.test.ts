@@ -109,3 +109,8 @@ void test("the file of palisade login", () => {
     }
   });
 });
+
+void test("files without an end are refused", () => {
+  assert.throws(() => readCertificates("/dev/zero"), /longer than 16 MiB/);
+  assert.throws(() => new Credentials(undefined, "/dev/zero"), /EFBIG/);
+});

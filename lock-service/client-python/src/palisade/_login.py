@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ._settings import PADDING, decode, parse_endpoints
+from ._settings import PADDING, decode, parse_endpoints, read_bytes
 
 
 class Connection(NamedTuple):
@@ -71,7 +71,7 @@ def _read_clusters() -> tuple[Path, dict[str, dict[str, Any]], str | None]:
     folder = next((folder for folder in folders if folder.is_absolute()), None)
     file = Path("clusters.json") if folder is None else folder / "palisade" / "clusters.json"
     try:
-        content = file.read_bytes() if folder else b"{}"
+        content = read_bytes(file) if folder else b"{}"
     except (FileNotFoundError, NotADirectoryError, PermissionError):  # services often run with another user's home
         content = b"{}"
     try:

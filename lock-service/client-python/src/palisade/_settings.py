@@ -19,6 +19,7 @@ HTTP_PORT = 7101
 HTTPS_PORTS = (443, HTTP_PORT)
 # What editors, shells and `docker --env-file` leave around a value.
 PADDING = string.whitespace + "\"'\ufeff\u00a0"
+MAX_FILE_BYTES = 16 << 20
 
 
 class Endpoint(NamedTuple):
@@ -64,6 +65,17 @@ def _parse_endpoint(url: str) -> Endpoint:
     return Endpoint(is_https, host, (port,) if port else HTTPS_PORTS if is_https else (HTTP_PORT,))
 
 
+def read_bytes(file: Path) -> bytes:
+    """Reads a file. Fails if it is too long or has no end, such as /dev/zero."""
+    content = bytearray()
+    with file.open("rb") as stream:
+        while part := stream.read(1 << 16):
+            content += part
+            if len(content) > MAX_FILE_BYTES:
+                raise ValueError(f"{file} is longer than 16 MiB")
+    return bytes(content)
+
+
 def decode(content: bytes) -> str:
     """Decodes a text file. It also accepts a byte-order mark and UTF-16, which some editors write."""
     is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
@@ -95,7 +107,7 @@ class Credentials:
 
 
 def _read_file(file: Path) -> str:
-    content = file.read_bytes()
+    content = read_bytes(file)
     with contextlib.suppress(UnicodeDecodeError):
         return _authorization(decode(content).strip(PADDING), str(file))
     raise ValueError(f"{file} has no access token: it is not a text file")
@@ -111,7 +123,7 @@ def tls_context(ca: str | Path | None, content: bytes | None = None) -> ssl.SSLC
     """Returns a context that trusts the CAs in `content`, or else in the file `ca`, or else those of the machine."""
     if not ca:
         return ssl.create_default_context()
-    content = Path(ca).read_bytes() if content is None else content
+    content = read_bytes(Path(ca)) if content is None else content
     try:
         context = ssl.create_default_context(cadata=_read_certificates(content) or b" ")
     except (ValueError, ssl.SSLError):
@@ -131,8 +143,13 @@ def _read_certificates(content: bytes) -> bytes:
     """
     if content.startswith(b"\x30") and b"-----BEGIN" not in content:
         return content
-    _, *rest = re.sub(rb"[\0\x80-\xff]", b"", content).decode().split("-----BEGIN CERTIFICATE-----")
-    bodies = [re.sub(r"\s|\\r|\\n", "", body.partition("-----END CERTIFICATE-----")[0]) for body in rest]
+    text = re.sub(rb"[\0\x80-\xff]", b"", content).decode().replace("\\r", "").replace("\\n", "\n")
+    lines = text.strip().splitlines()
+    # Skip certificates that are commented out. If all line breaks were lost, a comment does not reach to the end.
+    if len(lines) > 1:
+        lines = [line for line in lines if not re.match(r"\s*(#|;|//).*-----BEGIN", line)]
+    _, *rest = "\n".join(lines).split("-----BEGIN CERTIFICATE-----")
+    bodies = [re.sub(r"\s", "", body.partition("-----END CERTIFICATE-----")[0]) for body in rest]
     return b"".join(base64.b64decode(body, validate=True) for body in bodies)
 
 

@@ -15,6 +15,7 @@ import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.DynamicTest;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestFactory;
 import org.junit.jupiter.api.io.TempDir;
 
@@ -92,6 +93,11 @@ final class InputsTest {
             Trust.sslContext(file, null);
             return (long) Trust.certificates(TextFile.read(file)).size();
         });
+    }
+
+    @Test
+    void read_refuses_a_file_without_an_end() {
+        assertThrows(TextFile.TooLongException.class, () -> TextFile.read(Path.of("/dev/zero")));
     }
 
     @TestFactory

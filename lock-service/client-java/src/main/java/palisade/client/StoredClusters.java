@@ -29,6 +29,8 @@ record StoredClusters(Path file, Map<String, Cluster> clusters, String current) 
         String text;
         try {
             text = file.isAbsolute() ? TextFile.text(file) : "{}";
+        } catch (TextFile.TooLongException error) {
+            throw new IllegalArgumentException("cannot read " + file, error);
         } catch (IOException noFile) {
             text = "{}";
         }

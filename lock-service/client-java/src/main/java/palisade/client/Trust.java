@@ -50,18 +50,24 @@ final class Trust {
      * Parses DER or PEM. The line breaks of PEM may be missing or written as {@code \n}, as in environment variables.
      */
     static List<Certificate> certificates(byte[] content) throws GeneralSecurityException {
-        if (content.length > 0 && content[0] == 0x30) { // The binary format, DER, begins with this byte.
-            return List.of(certificate(content));
-        }
         // Keep only ASCII bytes, because comments can have any encoding, and the whole file can be UTF-16.
         String ascii = new String(content, StandardCharsets.ISO_8859_1).replaceAll("[^\\x01-\\x7f]", "");
+        // The binary format, DER, begins with this byte. In a text, the byte is the digit 0.
+        if (content.length > 0 && content[0] == 0x30 && !ascii.contains("-----BEGIN")) {
+            return List.of(certificate(content));
+        }
+        ascii = ascii.replace("\\r", "").replace("\\n", "\n");
+        // Skip certificates that are commented out. If all line breaks were lost, a comment does not reach to the end.
+        if (ascii.strip().lines().count() > 1) {
+            ascii = ascii.replaceAll("(?m)^[ \\t]*(#|;|//).*-----BEGIN.*", "");
+        }
         String[] parts = ascii.split("-----BEGIN CERTIFICATE-----", -1);
         if (parts.length == 1) {
             throw new IllegalArgumentException("it does not say BEGIN CERTIFICATE");
         }
         List<Certificate> certificates = new ArrayList<>();
         for (String part : List.of(parts).subList(1, parts.length)) {
-            String encoded = part.split("-----END CERTIFICATE-----", 2)[0].replaceAll("\\\\[rn]|\\s", "");
+            String encoded = part.split("-----END CERTIFICATE-----", 2)[0].replaceAll("\\s", "");
             certificates.add(certificate(Base64.getDecoder().decode(encoded)));
         }
         return certificates;
