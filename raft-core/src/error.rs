@@ -26,6 +26,10 @@ pub enum StartError {
     /// This node is no member: the cluster was bootstrapped without it, has rejected it, or has removed it.
     #[error("{0}")]
     NotAMember(String),
+    /// This node was waiting to be added to a cluster, and its peers now have a new cluster, as after a restore. Start
+    /// the node again: it then joins the new cluster.
+    #[error("the peers have a new cluster; start this node again to join it")]
+    ClusterReplaced,
     /// A file, the log or a snapshot cannot be used.
     #[error("{0}")]
     Storage(#[from] io::Error),

@@ -1,5 +1,7 @@
 //! Certificates in PEM or DER.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::ParsedCertificate;
@@ -45,6 +47,16 @@ pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Inva
     }
 }
 
+/// Writes a certificate as PEM that every program reads.
+pub fn to_pem(certificate: &CertificateDer<'_>) -> String {
+    // 48 bytes make a line of 64 characters.
+    let lines: String = certificate
+        .chunks(48)
+        .map(|bytes| STANDARD.encode(bytes) + "\n")
+        .collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+}
+
 /// Whether a file's content is DER and not PEM.
 pub fn is_der(content: &[u8]) -> bool {
     const SEQUENCE: u8 = 0x30;
@@ -55,16 +67,47 @@ pub fn is_der(content: &[u8]) -> bool {
 
 /// Repairs PEM text. Puts each `BEGIN` and `END` marker on its own line, even if line breaks were lost or are written
 /// as `\n`. Removes zero bytes and bytes that are not ASCII, which drops byte-order marks and turns UTF-16 into ASCII.
+/// Leaves out what is commented out with `#`, `;` or `//`.
 pub fn tidy_pem(content: &[u8]) -> String {
     let ascii = content.iter().filter(|byte| (1..=127).contains(*byte));
     let text: String = ascii.map(|byte| char::from(*byte)).collect();
     let text = text.replace("\\r", "").replace("\\n", "\n");
+    let text = without_commented_markers(&text);
     let parts = text.split("-----").map(|part| {
-        if part.starts_with("BEGIN ") || part.starts_with("END ") {
+        if is_marker(part) {
             format!("\n-----{part}-----\n")
         } else {
             part.to_owned()
         }
     });
     parts.collect()
+}
+
+/// Removes the comment lines that have a `BEGIN` marker. What follows such a line is then text outside of any block.
+fn without_commented_markers(text: &str) -> String {
+    let line_ends = ['\r', '\n'];
+    // If all line breaks were lost, a comment at the start does not reach to the end.
+    if !text.trim().contains(line_ends) {
+        return text.to_owned();
+    }
+    let is_comment = |line: &str| {
+        ["#", ";", "//"]
+            .iter()
+            .any(|sign| line.trim_start().starts_with(sign))
+    };
+    text.split_inclusive(line_ends)
+        .filter(|line| !(is_comment(line) && line.contains("-----BEGIN")))
+        .collect()
+}
+
+/// Whether the text between two rows of dashes begins or ends a certificate or a key. Other text is a comment, even if
+/// it begins with `BEGIN`.
+fn is_marker(text: &str) -> bool {
+    let label = text
+        .strip_prefix("BEGIN ")
+        .or_else(|| text.strip_prefix("END "));
+    label.is_some_and(|label| {
+        matches!(label, "CERTIFICATE" | "PKCS7")
+            || (label.ends_with("PRIVATE KEY") && !label.contains('\n'))
+    })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::unquote;
+use crate::{check_unambiguous, unquote};
 
 /// The longest allowed duration, a year, so that sums of durations cannot overflow.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -13,6 +13,13 @@ const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// Returns a message that says what was expected.
 pub fn duration(text: &str) -> Result<Duration, &'static str> {
     let text = unquote(text);
+    // `1.500s` is a usual way to write seconds, but nobody means fractions of a millisecond.
+    let milliseconds = text.strip_suffix("ms").map(str::trim_end);
+    if milliseconds.is_some_and(|number| check_unambiguous(number).is_err()) {
+        return Err(
+            "the point is ambiguous: write milliseconds without a separator, such as 5000ms",
+        );
+    }
     let is_number = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.'));
     // `.5` is 0.5.
     let zero = if text.starts_with('.') { "0" } else { "" };

@@ -1,4 +1,4 @@
-//! Reads text, paths, lists, durations and certificates as people type and save them: with quotes, with byte-order
+//! Reads files, text, paths, lists, durations and certificates as people type and save them: with quotes, with byte-order
 //! marks, in UTF-16, or with line ends of another system. [`printable`] makes text from users safe to show on a
 //! terminal. `tests/inputs/README.md` says which forms all programs and clients accept.
 //!
@@ -6,10 +6,14 @@
 
 mod certificates;
 mod duration;
+mod files;
+mod number;
 mod printable;
 mod text;
 
-pub use certificates::{InvalidCertificates, certificates, is_der, tidy_pem};
+pub use certificates::{InvalidCertificates, certificates, is_der, tidy_pem, to_pem};
 pub use duration::duration;
+pub use files::{InputFile, read_file};
+pub use number::{AmbiguousNumber, check_unambiguous};
 pub use printable::{is_hidden, printable, printable_except};
 pub use text::{NotText, decode_text, path, split_list, unquote};

@@ -658,6 +658,7 @@ fn parse_bench_time(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_rate(text: &str) -> Result<f64, String> {
+    user_input::check_unambiguous(text.trim()).map_err(|error| error.to_string())?;
     let rate = text.parse().ok();
     rate.filter(|rate| (0.1..=1e6).contains(rate))
         .ok_or_else(|| "expected a number from 0.1 to 1000000".to_owned())

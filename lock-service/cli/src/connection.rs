@@ -98,5 +98,5 @@ impl Connection {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+    user_input::read_file(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }

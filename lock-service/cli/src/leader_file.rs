@@ -36,7 +36,7 @@ struct Content {
 
 /// Removes the file if it says that this candidate leads. The watchdog calls this when the leadership ends.
 pub(crate) fn end_leadership(path: &Path) {
-    let content = fs::read(path).unwrap_or_default();
+    let content = user_input::read_file(path).unwrap_or_default();
     let content = serde_json::from_slice::<Content>(&content);
     if content.is_ok_and(|content| content.is_self)
         && let Err(error) = remove_if_exists(path)

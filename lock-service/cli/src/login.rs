@@ -44,9 +44,12 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
         }
     }
     let (endpoints, ca) = (connection.endpoints, connection.authorities);
+    // Store only the certificates, as plain PEM. The file may be binary, or have comments and keys.
+    let ca = ca.as_deref().map(user_input::certificates).transpose();
+    let ca = ca.map_err(|error| Failure::usage(format_args!("the file of --ca {error}")))?;
     let cluster = StoredCluster {
         endpoints: endpoints.iter().map(Endpoint::to_string).collect(),
-        ca: ca.map(|pem| String::from_utf8_lossy(&pem).into_owned()),
+        ca: ca.map(|found| found.iter().map(user_input::to_pem).collect()),
         token: connection.token,
     };
     let stored = StoredClusters::load().and_then(|mut stored| {

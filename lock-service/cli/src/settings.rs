@@ -42,8 +42,16 @@ fn parse(changes: &[String]) -> Result<ChangeSettingsRequest, String> {
             .split_once('=')
             .ok_or_else(|| format!("`{change}`: expected NAME=VALUE, such as ttl_max_ms=2h"))?;
         let is_duration = name.ends_with(MILLISECONDS);
+        let text = user_input::unquote(text);
+        let has_unit = text.contains(char::is_alphabetic);
         let value = match text.parse::<u64>() {
             Ok(number) => number,
+            // As a duration, `5000.0` would be in seconds.
+            Err(_) if is_duration && !has_unit => {
+                return Err(format!(
+                    "`{name}`: expected milliseconds without a point or separators, or a number and a unit, such as 2h"
+                ));
+            }
             Err(_) if is_duration => {
                 let expected =
                     format!("`{name}`: expected milliseconds, or a number and a unit, such as 2h");
@@ -64,12 +72,18 @@ mod tests {
     #[test]
     fn parse_accepts_durations_with_units() {
         let parse = |text: &str| parse(&[text.to_owned()]);
-        for text in ["ttl_max_ms=7200000", "ttl_max_ms=2h"] {
+        for text in [
+            "ttl_max_ms=7200000",
+            "ttl_max_ms=2h",
+            "ttl_max_ms='7200000'",
+        ] {
             assert_eq!(parse(text).unwrap().ttl_max_ms, Some(7_200_000), "{text}");
         }
         for (text, said) in [
             ("ttl_max", "NAME=VALUE"),
             ("ttl_max_ms=x", "such as 2h"),
+            ("ttl_max_ms=5000.0", "without a point"),
+            ("locks_max=5.000", "whole number"),
             ("locks_max=2h", "whole number"),
             ("lok_max=2", "locks_max"),
         ] {

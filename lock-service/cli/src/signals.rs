@@ -12,9 +12,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{self, Failure};
 
-/// The signals that end `palisade bench` and `palisade sidecar`.
-pub(crate) const STOP: [i32; 2] = [libc::SIGINT, libc::SIGTERM];
-
 /// The signals that ask a program to end.
 pub(crate) const END: [i32; 3] = [libc::SIGHUP, libc::SIGINT, libc::SIGTERM];
 

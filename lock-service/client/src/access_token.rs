@@ -1,11 +1,10 @@
 //! Reads access tokens from files and texts, in all the forms in which editors, shells and other tools save them.
 //! `tests/inputs/access-tokens.json` has the rules.
 
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use user_input::{decode_text, unquote};
+use user_input::{InputFile, decode_text, unquote};
 
 use crate::Error;
 
@@ -20,7 +19,7 @@ const TOKEN_LIKE_LENGTH: usize = 20;
 /// [`Error::SetUp`] if the file cannot be read or contains no access token. The error never quotes an access token.
 pub fn read_token(path: &Path) -> Result<String, Error> {
     let shown = path.display();
-    let content = File::open(path).map_err(|error| match error.kind() {
+    let content = InputFile::open(path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename if may_be_token(path) => {
             let advice = "there is no file with the name that was given for the token file. To give the access token itself, \
                           use PALISADE_TOKEN";

@@ -211,7 +211,7 @@ impl ClientBuilder {
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, Error> {
-    let content = std::fs::read(path);
+    let content = user_input::read_file(path);
     content.map_err(|error| Error::SetUp(format!("cannot read {}: {error}", path.display())))
 }
 

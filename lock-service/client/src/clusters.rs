@@ -2,7 +2,7 @@
 //! tokens.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -72,7 +72,7 @@ impl StoredClusters {
     }
 
     fn read(path: &Path) -> Result<Self, Error> {
-        let text = match fs::read(path) {
+        let text = match user_input::read_file(path) {
             // Services often run with the home of another user.
             Err(error)
                 if matches!(
@@ -198,7 +198,7 @@ mod tests {
         let path = folder.path().join("clusters.json");
         let table = include_str!("../../../tests/inputs/clusters-files.json");
         for row in rows(table, "file") {
-            fs::write(&path, &row.content).unwrap();
+            std::fs::write(&path, &row.content).unwrap();
             let stored = StoredClusters::read(&path);
             let shown = stored.and_then(|stored| {
                 let current = stored.get(None)?;

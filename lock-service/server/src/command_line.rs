@@ -17,7 +17,8 @@ use crate::planted_bugs;
 use crate::restore::{RestoreArgs, restore};
 use crate::server::{self, ServeError};
 use crate::setting_values::{self, without_empty_variables};
-use crate::setup::{self, RenewArgs, SetupArgs};
+use crate::setup::{self, RenewArgs, RotateCaArgs, SetupArgs};
+use crate::signals::{HeldHangup, ignore_user_signals};
 use crate::survivor::{BackUpArgs, back_up};
 use crate::traces::{self, SpanRecorder};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -78,6 +79,8 @@ enum Command {
     Check(Box<ServeArgs>),
     /// Issue new certificates for a node of `palisaded setup`
     Renew(RenewArgs),
+    /// Replace a certificate authority (CA) of `palisaded setup`, while the nodes run
+    RotateCa(RotateCaArgs),
     /// Create an access token for clients. Prints the entry for --auth-file on standard output. Prints the access token
     /// on standard error, unless --token-file is given
     Token(TokenArgs),
@@ -130,6 +133,7 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
 
 /// Runs the command in the process's arguments and returns its exit status.
 pub fn main() -> ExitCode {
+    let hangup = HeldHangup::hold();
     let matches = without_empty_variables(Cli::command()).get_matches();
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
@@ -148,8 +152,12 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return fail(USAGE, &error),
     }
+    if !matches!(cli.command, Command::Serve(_)) {
+        // Only a node reloads files. SIGHUP ends the other commands, as it ends any program.
+        hangup.release();
+    }
     match cli.command {
-        Command::Serve(args) => block_on(serve(*args, recorder)),
+        Command::Serve(args) => block_on(serve(*args, recorder, hangup)),
         Command::Init(args) => block_on(init(*args)),
         Command::Dev(args) => block_on(async {
             let _owner = FileOwner::of(&args.data);
@@ -168,6 +176,7 @@ pub fn main() -> ExitCode {
             Err(error) => fail(FAILED, &error),
         },
         Command::Renew(args) => print(setup::renew(&args)),
+        Command::RotateCa(args) => print(setup::rotate_ca(&args)),
         Command::Token(args) => print(create_token(&args)),
         Command::GrantRead { config } => exit_status(FAILED, setup::grant_read(&config)),
         Command::Man { folder } => {
@@ -244,7 +253,16 @@ fn create_token(args: &TokenArgs) -> Result<String, String> {
     Ok(format!("{entry}\n"))
 }
 
-async fn serve(args: ServeArgs, recorder: SpanRecorder) -> ExitCode {
+async fn serve(args: ServeArgs, recorder: SpanRecorder, hangup: HeldHangup) -> ExitCode {
+    let hangups = match (hangup.catch(), ignore_user_signals()) {
+        (Ok(hangups), Ok(ignoring)) => {
+            tokio::spawn(ignoring);
+            hangups
+        }
+        (Err(error), _) | (_, Err(error)) => {
+            return fail(FAILED, &format_args!("cannot handle signals: {error}"));
+        }
+    };
     let config = match args.resolve() {
         Ok(config) => config,
         Err(error) => return fail(USAGE, &error),
@@ -266,7 +284,7 @@ async fn serve(args: ServeArgs, recorder: SpanRecorder) -> ExitCode {
     };
     let data_dir = config.node.data_directory.clone();
     let _owner = FileOwner::of(&data_dir);
-    let served = server::run(config, exposition, &recorder, shutdown);
+    let served = server::run(config, exposition, &recorder, hangups, shutdown);
     end_node(served.await, &data_dir)
 }
 

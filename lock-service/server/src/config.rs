@@ -277,7 +277,9 @@ impl ServeArgs {
     /// Reads the settings in a TOML file as if they were flags, so that the file accepts the same values as the flags.
     fn from_file(path: &Path) -> Result<Self, String> {
         let failed = |why: &dyn Display| format!("--config {}: {why}", path.display());
-        let table: toml::Table = toml_file::read(path).map_err(|error| failed(&error))?;
+        let text = toml_file::read_text(path).map_err(|error| failed(&error))?;
+        let table: BTreeMap<String, toml::Spanned<toml::Value>> =
+            toml_file::parse(&text).map_err(|error| failed(&error))?;
         let command = Self::augment_args(clap::Command::new("palisaded").no_binary_name(true));
         let mut flags = Vec::new();
         for (key, value) in table {
@@ -291,7 +293,10 @@ impl ServeArgs {
                     "unknown setting `{key}`; `palisaded serve --help` lists all"
                 )));
             };
-            let value = match value {
+            let written = text.get(value.span());
+            let value = match value.into_inner() {
+                // Pass a number with a point on as it is written, because `5.000` may mean 5000.
+                toml::Value::Float(_) => written.map(|number| number.replace('_', "")),
                 toml::Value::Array(items) if arg.get_value_delimiter().is_some() => {
                     let items: Option<Vec<_>> = items.into_iter().map(as_text).collect();
                     items.map(|items| items.join(","))

@@ -59,6 +59,7 @@ mod setup;
 #[cfg(test)]
 #[path = "../../../tests/inputs/rows.rs"]
 mod shared_inputs;
+mod signals;
 #[cfg(test)]
 mod simulation;
 mod survivor;

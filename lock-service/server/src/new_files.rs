@@ -7,6 +7,8 @@ use std::path::Path;
 
 use tempfile::{NamedTempFile, TempDir};
 
+use crate::toml_file;
+
 /// A folder that is being written under a temporary name. If it is dropped before it is finished, it is removed.
 pub struct NewFolder(TempDir);
 
@@ -85,7 +87,7 @@ fn write_partial(path: &Path, mode: u32, text: &str) -> io::Result<NamedTempFile
 }
 
 pub fn read_file(path: &Path) -> Result<String, String> {
-    fs::read_to_string(path).map_err(|error| cannot("read", path, &error))
+    toml_file::read_text(path).map_err(|why| format!("cannot read {}: {why}", path.display()))
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {

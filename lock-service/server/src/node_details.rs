@@ -6,8 +6,9 @@ use std::sync::Arc;
 use lock_api::{NodeId, NodeResponse};
 use raft_core::{
     MutualTls, PeerSecurity, Pem, certificate_validity, certificates_with_key,
-    read_certificate_file,
+    check_peer_certificates, read_certificate_file,
 };
+use tracing::subscriber::{NoSubscriber, with_default};
 
 use crate::COMMIT;
 use crate::auth::Auth;
@@ -19,6 +20,7 @@ pub struct NodeDetails {
     settings: BTreeMap<String, String>,
     http_certificate: Option<Arc<Certificate>>,
     peer_tls: Option<MutualTls>,
+    peer_address: String,
 }
 
 impl NodeDetails {
@@ -31,6 +33,7 @@ impl NodeDetails {
             settings: config.common_settings(),
             http_certificate,
             peer_tls,
+            peer_address: config.node.member.peer_address.clone(),
         }
     }
 
@@ -44,7 +47,10 @@ impl NodeDetails {
                 .http_certificate
                 .as_ref()
                 .map(|certificate| certificate.expires_at().as_secs()),
-            peer_certificate_expires: self.peer_tls.as_ref().and_then(certificate_expiry),
+            peer_certificate_expires: self
+                .peer_tls
+                .as_ref()
+                .and_then(|tls| certificate_expiry(tls, &self.peer_address)),
             auth_file_hash: auth.file_fingerprint(),
             settings: self.settings.clone(),
         }
@@ -52,7 +58,12 @@ impl NodeDetails {
 }
 
 /// Returns when the certificate for peers expires, in Unix time, or `None` if its files cannot be used.
-fn certificate_expiry(tls: &MutualTls) -> Option<u64> {
+fn certificate_expiry(tls: &MutualTls, address: &str) -> Option<u64> {
+    // Turn logging off, because this call would repeat a warning of the start.
+    with_default(NoSubscriber::default(), || {
+        check_peer_certificates(tls, address)
+    })
+    .ok()?;
     let read = |pem: &Pem| match pem {
         Pem::Text(text) => Some(text.clone()),
         Pem::File(path) => read_certificate_file("", path).ok(),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use lock_api::END_EARLIER;
 use raft_core::{Node, Start, StartError};
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::Signal;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -89,6 +89,7 @@ pub async fn run(
     config: ServeConfig,
     exposition: Exposition,
     recorder: &SpanRecorder,
+    hangups: Signal,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
     let http_listener = listen(config.listen_http).await?;
@@ -98,7 +99,7 @@ pub async fn run(
     let protection = Protection::open(&config)?;
     // Start the tasks that need no cluster. They end when this function returns.
     let mut background = JoinSet::new();
-    background.spawn(protection.clone().reload_on_hangup());
+    background.spawn(protection.clone().reload_on_hangup(hangups));
     background.spawn(exposition.clone().upkeep());
     let traces = config.traces.clone();
     let trace_ratio = traces.as_ref().map(|traces| traces.ratio);
@@ -272,14 +273,7 @@ impl Protection {
         })
     }
 
-    async fn reload_on_hangup(self) {
-        let mut hangups = match signal(SignalKind::hangup()) {
-            Ok(hangups) => hangups,
-            Err(error) => {
-                tracing::error!(%error, "cannot handle SIGHUP; access tokens and certificate will not be reloaded");
-                return;
-            }
-        };
+    async fn reload_on_hangup(self, mut hangups: Signal) {
         while hangups.recv().await.is_some() {
             let protection = self.clone();
             let reloaded = tokio::task::spawn_blocking(move || protection.reload()).await;
@@ -370,8 +364,16 @@ async fn start_node(
         auth: auth.clone(),
         ..NodeContext::default()
     };
-    let machine = LockMachine::new(context.clone());
-    let clock = ClusterClock::new(context.clock.clone());
-    let node = Node::start(settings, listener, machine, clock).await?;
-    Ok((Arc::new(node), context))
+    let listener = listener.into_std()?;
+    loop {
+        let listener = TcpListener::from_std(listener.try_clone()?)?;
+        let machine = LockMachine::new(context.clone());
+        let clock = ClusterClock::new(context.clock.clone());
+        match Node::start(settings.clone(), listener, machine, clock).await {
+            Err(StartError::ClusterReplaced) => {
+                tracing::info!("the peers have a new cluster; starting again")
+            }
+            started => return Ok((Arc::new(started?), context)),
+        }
+    }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use lock_api::{FencingToken, InvalidHex, TokenHash};
 use toml::value::{Datetime, Offset};
-use user_input::{split_list, unquote};
+use user_input::{check_unambiguous, split_list, unquote};
 
 use crate::auth::FileRole;
 
@@ -34,15 +34,19 @@ pub(crate) fn role() -> impl TypedValueParser<Value = FileRole> {
 }
 
 /// Parses a whole number. Accepts an exponent, because Helm writes large numbers like `2.68435456e+08`.
-pub(crate) fn whole_number<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
+pub(crate) fn whole_number<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
     let text = unquote(text);
+    check_unambiguous(text).map_err(|error| error.to_string())?;
     let with_exponent = || {
         let number: f64 = text.parse().ok()?;
         let is_exact = number.fract() == 0.0 && (0.0..=MAX_EXACT).contains(&number);
         T::try_from(number as u64).ok().filter(|_| is_exact)
     };
     let expected = "expected a whole number without unit or separators, for example 10000";
-    text.parse().ok().or_else(with_exponent).ok_or(expected)
+    text.parse()
+        .ok()
+        .or_else(with_exponent)
+        .ok_or_else(|| expected.to_owned())
 }
 
 /// Parses a date and time. Without an offset, the time is in UTC. A date without a time means the end of that day.

@@ -92,7 +92,8 @@ fn explain(
     };
     writeln!(
         out,
-        "\nOnly if a majority is lost for good, make a new cluster of it: move the contents of {data_dir} away, and run\n    \
+        "\nOnly if a majority is lost for good, make a new cluster of it: stop all nodes, move the contents of {data_dir} \
+         and of the other data directories aside, and run\n    \
          palisaded restore --backup {path} {settings}"
     )
 }

@@ -8,10 +8,16 @@ use user_input::decode_text;
 /// An error does not show an unknown field whose name is longer than this, because the name could be an access token.
 const MAX_SHOWN_FIELD: usize = 32;
 
-/// Reads a file, decodes its text with [`decode_text`], and parses the text with [`parse`]. Blocking.
+/// Reads a file with [`read_text`], and parses the text with [`parse`]. Blocking.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
-    let content = std::fs::read(path).map_err(|error| error.to_string())?;
-    parse(&decode_text(&content).map_err(|error| error.to_string())?)
+    parse(&read_text(path)?)
+}
+
+/// Reads a file, and decodes its text with [`decode_text`]. Blocking.
+pub fn read_text(path: &Path) -> Result<String, String> {
+    let content = user_input::read_file(path).map_err(|error| error.to_string())?;
+    let text = decode_text(&content).map_err(|error| error.to_string())?;
+    Ok(text.into_owned())
 }
 
 /// Parses TOML. Errors name the line and what was expected there. They quote no value, because it could be a secret.

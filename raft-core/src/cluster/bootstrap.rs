@@ -8,9 +8,12 @@
 //! have been a member before it lost its data, and it must not vote as that member. If the peers are empty too, they
 //! begin a cluster only if each of them has [permission](super::bootstrap_permission).
 
+mod newcomer;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use futures::future::{BoxFuture, join_all};
@@ -44,6 +47,8 @@ pub(crate) struct BootstrapState {
     config: Config,
     /// The bootstrap that this node has agreed to. If the node joined later, the list of initial members is empty.
     agreed: watch::Sender<Option<Bootstrap>>,
+    /// Whether this node waits to be added and has stored nothing: see [`newcomer`].
+    is_newcomer: AtomicBool,
     dialer: Dialer,
     waits: LogThrottle,
 }
@@ -62,6 +67,7 @@ impl BootstrapState {
             dialer: Dialer::new(identity.node, None, channel),
             me: InitialMember::new(identity.node, config.member.clone()),
             agreed: watch::Sender::new(identity.bootstrap.clone().or(joined)),
+            is_newcomer: AtomicBool::new(false),
             config: config.clone(),
             waits: LogThrottle::default(),
             permission,
@@ -131,7 +137,7 @@ impl BootstrapState {
         }
         let others = named.iter().filter(|peer| **peer != self.me.peer_address);
         let answers = join_all(others.map(|peer| self.identity_of(peer))).await;
-        // Peers that are stopped or empty can join later.
+        // Peers that are stopped, empty or newcomers can join later.
         let mut clusters = answers.into_iter().flatten();
         let (peer, theirs) = clusters.find_map(|(peer, agreed)| {
             let theirs = agreed?.cluster;
@@ -139,9 +145,10 @@ impl BootstrapState {
         })?;
         Some(format!(
             "there are two clusters, which would grant the same locks: {} ({}) is in cluster {theirs}, and this node has \
-             begun cluster {}, because a backup was restored here or `init` was run. To keep the other cluster, delete the \
-             contents of this node's data directory and start it again: it then joins. To keep the data of this node, stop \
-             the other nodes and delete the contents of their data directories instead",
+             begun cluster {}, because a backup was restored here or `init` was run. To continue with the data of this node, stop \
+             all nodes of the other cluster, move their data aside, and start this node and then the others: they join it. \
+             Only if the other cluster has a majority and is the one that you want, move the data of this node aside \
+             instead, and start it again",
             peer.name, peer.peer_address, began.cluster
         ))
     }
@@ -317,6 +324,7 @@ impl BootstrapState {
                         };
                         self.change_identity(|identity| identity.joined = Some(joined))
                             .await?;
+                        self.is_newcomer.store(true, Ordering::SeqCst);
                         self.agreed.send_replace(Some(joined_bootstrap(cluster)));
                         return Ok(());
                     }
@@ -384,7 +392,10 @@ impl BootstrapState {
     }
 
     /// Returns the identity of the node at this address and what it has agreed to.
-    async fn identity_of(&self, peer: &str) -> Result<(InitialMember, Option<Bootstrap>), String> {
+    pub async fn identity_of(
+        &self,
+        peer: &str,
+    ) -> Result<(InitialMember, Option<Bootstrap>), String> {
         let question = Request::Identify {
             initial_peers: self.initial_peers().to_vec(),
         };
@@ -404,6 +415,9 @@ impl BootstrapState {
     }
 
     fn identify(&self, initial_peers: &[String]) -> Reply {
+        if self.is_newcomer() {
+            return Reply::Failed("it has no data, and waits to be added to a cluster".to_owned());
+        }
         let agreed = self.agreed.borrow().clone();
         if agreed.is_none() && self.permission.refusal(now()).is_some() {
             let why = "it has no data either, and begins no new cluster";

@@ -6,7 +6,8 @@
 //!
 //! - If [`Config::bootstrap_until`] is set, a node has permission until that time.
 //! - Otherwise a node has permission only if it has never belonged to a cluster. The node records its cluster in a
-//!   folder beside its data directory, so that the record remains if the data disk is missing, replaced or erased.
+//!   folder beside its data directory, so that the record remains if the data disk is missing, replaced or erased. It
+//!   does so even while `bootstrap_until` is set, because people delete a setting whose date has passed.
 
 use std::fs;
 use std::io;
@@ -70,23 +71,33 @@ impl BootstrapPermission {
         ))
     }
 
-    /// Records the cluster of this node, if its settings would otherwise let it begin a new cluster. Blocking.
+    /// Records the cluster of this node, if its settings name peers. Blocking.
     pub fn remember(&self, cluster: ClusterId) {
         let cluster = cluster.to_string();
-        let has_initial_peers = matches!(self.config.start, Start::InitialPeers(_));
-        let could_begin = has_initial_peers && self.config.bootstrap_until.is_none();
-        if !could_begin || self.earlier_cluster.as_ref() == Some(&cluster) {
+        let names_peers = matches!(self.config.start, Start::InitialPeers(_) | Start::Join(_));
+        if !names_peers || self.earlier_cluster.as_ref() == Some(&cluster) {
             return;
         }
         let Some(folder) = note_folder(&self.config.data_directory) else {
             return;
         };
-        if let Err(error) = write(&folder, &cluster) {
-            tracing::warn!(
+        let Err(error) = write(&folder, &cluster) else {
+            return;
+        };
+        let why = format!(
+            "this node cannot write a note into {}: {error}",
+            folder.display()
+        );
+        match (&self.config.start, self.config.bootstrap_until) {
+            (Start::InitialPeers(_), None) => tracing::warn!(
                 "set `bootstrap_until` to a date that will soon have passed: if the disks of all nodes were \
-                 missing, they would begin a new cluster, because this node cannot write a note into {}: {error}",
-                folder.display()
-            );
+                 missing, they would begin a new cluster, because {why}"
+            ),
+            (Start::InitialPeers(_), Some(_)) => tracing::info!(
+                "keep the setting `bootstrap_until`: only this setting prevents a new cluster if the disks of all \
+                 nodes are missing, because {why}"
+            ),
+            _ => tracing::debug!("{why}"),
         }
     }
 }
@@ -113,20 +124,23 @@ mod tests {
     use crate::types::Member;
 
     #[test]
-    fn remember_writes_nothing_that_no_start_needs() {
-        let folder = tempfile::tempdir().unwrap();
+    fn remember_outlasts_a_change_of_the_settings() {
         let peers = Start::InitialPeers(vec!["a:1".to_owned(), "b:1".to_owned()]);
-        for (start, bootstrap_until, expected) in [
-            (peers.clone(), Some(SystemTime::UNIX_EPOCH), 0),
-            (Start::Join(Vec::new()), None, 0),
-            (peers, None, 1),
+        for (start, bootstrap_until, is_remembered) in [
+            (peers.clone(), Some(SystemTime::UNIX_EPOCH), true),
+            (Start::Join(Vec::new()), None, true),
+            (peers.clone(), None, true),
+            (Start::Alone, None, false),
         ] {
-            let data = folder.path().join("data/");
-            let mut config = Config::new(data, Member::new("a", "a:1"), start);
-            config.bootstrap_until = bootstrap_until;
-            BootstrapPermission::read(&config).remember(ClusterId(7));
-            let written = fs::read_dir(folder.path()).unwrap().count();
-            assert_eq!(written, expected, "{config:?}");
+            let folder = tempfile::tempdir().unwrap();
+            let config =
+                |start| Config::new(folder.path().join("data/"), Member::new("a", "a:1"), start);
+            let mut first = config(start);
+            first.bootstrap_until = bootstrap_until;
+            BootstrapPermission::read(&first).remember(ClusterId(7));
+            let refusal =
+                BootstrapPermission::read(&config(peers.clone())).refusal(SystemTime::UNIX_EPOCH);
+            assert_eq!(refusal.is_some(), is_remembered, "{first:?}");
         }
     }
 }

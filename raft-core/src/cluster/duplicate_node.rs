@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::membership_coordinator::ask_for_memberships;
 use crate::error::StartError;
+use crate::membership::Membership;
 use crate::network::Dialer;
 use crate::simulated_host;
 use crate::types::{Member, NodeId, StoredMembership};
@@ -25,6 +26,8 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// Also tries this node's own address if that address belongs to another machine, because a copied machine has the same
 /// settings. An address where nobody answers is ignored: this node may have moved.
+///
+/// Also fails if this node has moved to the place of another member: see [`refuse_taken_place`].
 pub(crate) async fn refuse_duplicate(
     dialer: &Dialer,
     me: NodeId,
@@ -36,9 +39,10 @@ pub(crate) async fn refuse_duplicate(
     let stored = stored.map(|(node, member)| (Some(*node), member.peer_address.clone()));
     let (own, others): (BTreeSet<_>, BTreeSet<_>) = stored.partition(|(node, _)| *node == Some(me));
     let answers = ask_for_memberships(dialer, others, MEMBERSHIP_TIMEOUT).await;
-    let answers = answers.into_iter();
-    let answered = answers.filter_map(|(_, mut membership)| membership.members.remove(&me));
-    let mut known: BTreeSet<_> = answered.map(|member| member.peer_address).collect();
+    let answered = answers
+        .iter()
+        .filter_map(|(_, membership)| membership.members.get(&me));
+    let mut known: BTreeSet<_> = answered.map(|member| member.peer_address.clone()).collect();
     known.extend(own.into_iter().map(|(_, address)| address));
     known.retain(|address| !address.is_empty() && *address != member.peer_address);
     for address in &known {
@@ -50,17 +54,54 @@ pub(crate) async fn refuse_duplicate(
             )));
         }
     }
+    let newest = memberships
+        .iter()
+        .flatten()
+        .map(|stored| Membership::new(stored, false))
+        .chain(answers.into_iter().map(|(_, membership)| membership))
+        .max_by_key(|membership| membership.version);
+    if let Some(newest) = newest {
+        refuse_taken_place(me, member, &newest)?;
+    }
     // This node does not answer yet, so any answer comes from another process.
     let own = &member.peer_address;
     let found = async { is_elsewhere(own).await && dialer.open(own, Some(me)).await.is_ok() };
     if timeout(OWN_ADDRESS_TIMEOUT, found).await == Ok(true) {
         return Err(StartError::Configuration(format!(
             "node {me} already runs at {own}, which is another machine: this machine is a copy of it, with its \
-             data and settings. A node must not vote twice. To add this machine as a new node, empty the data \
-             directory, and give it settings and certificates of its own"
+             data and settings. A node must not vote twice. To add this machine as a new node, move the data \
+             aside, and give it settings and certificates of its own"
         )));
     }
     Ok(())
+}
+
+/// Fails if this node has a new peer address, and this address or its new name belongs to another member. The leader
+/// would never record such a move. So the node at the old address could start without finding this one.
+fn refuse_taken_place(
+    me: NodeId,
+    member: &Member,
+    membership: &Membership,
+) -> Result<(), StartError> {
+    let recorded = membership.members.get(&me);
+    let Some(recorded) = recorded.filter(|recorded| recorded.peer_address != member.peer_address)
+    else {
+        return Ok(());
+    };
+    let is_renamed = recorded.name != member.name;
+    let owner = membership.members.values().find(|other| {
+        other.peer_address == member.peer_address || (is_renamed && other.name == member.name)
+    });
+    let Some(owner) = owner else {
+        return Ok(());
+    };
+    Err(StartError::Configuration(format!(
+        "this is the data directory of the member `{}` ({}), but these settings have the name or the address of the \
+         member `{}` ({}). A node must not vote twice, so a copy cannot replace another node. If the disks were mixed \
+         up, give each node its own. If `{2}` has lost its data, move this copy aside, remove `{2}` from the cluster, and \
+         start it with an empty data directory",
+        recorded.name, recorded.peer_address, owner.name, owner.peer_address
+    )))
 }
 
 /// Whether the address resolves, and none of its IP addresses belongs to this machine.

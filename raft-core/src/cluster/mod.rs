@@ -6,7 +6,7 @@
 //!   `duplicate_node` looks for a second process with the same identity.
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
 //!   `lost_leader` begins an election if the leader has gone. `free_space` watches the disk. `peer_requests` serves the
-//!   other members.
+//!   other members. `moved_members` finds members that have new addresses while there is no leader.
 //!
 //! Only the leader changes the membership, so other nodes forward such requests. On the leader,
 //! `membership_coordinator` carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership
@@ -23,6 +23,7 @@ mod leadership_transfer;
 mod lost_leader;
 pub(crate) mod membership_coordinator;
 mod membership_rules;
+pub(crate) mod moved_members;
 pub(crate) mod peer_requests;
 pub(crate) mod self_membership;
 pub(crate) mod survivor;

@@ -37,6 +37,8 @@ pub(crate) enum State {
     Member,
     /// The node cannot join, for this reason. Asking again would not help.
     Refused(String),
+    /// The node was not added, and its peers now have a new cluster. It must start again to join that one.
+    ClusterReplaced,
     /// The node must stop, for this reason: it was removed, or it has found a second cluster.
     Removed(String),
 }
@@ -93,7 +95,10 @@ impl SelfMembership {
                     CHECK_INTERVAL
                 }
             };
-            if matches!(*self.state.borrow(), State::Refused(_) | State::Removed(_)) {
+            if matches!(
+                *self.state.borrow(),
+                State::Refused(_) | State::ClusterReplaced | State::Removed(_)
+            ) {
                 return;
             }
             sleep(pause).await;
@@ -106,6 +111,7 @@ impl SelfMembership {
         // An uncommitted membership may be lost if its leader fails, so only the committed membership counts.
         let committed = self.coordinator.committed_membership();
         if committed.contains(me) {
+            self.bootstrap.mark_added();
             self.last_member_at = self.last_member_at.max(committed.version);
             if !self.is_remembered {
                 let cluster = self.coordinator.identity.cluster;
@@ -171,6 +177,7 @@ impl SelfMembership {
         };
         match self.ask_initial_contacts(change).await {
             Ok(membership) => {
+                self.bootstrap.mark_added();
                 self.last_member_at = membership.version;
                 self.record_progress(move |joined| joined.added = membership.version)
                     .await?;
@@ -180,6 +187,9 @@ impl SelfMembership {
             Err(error @ (MembershipError::Duplicate { .. } | MembershipError::Invalid { .. })) => {
                 let why = format!("the cluster rejects this node: {error}");
                 self.state.send_replace(State::Refused(why));
+            }
+            Err(_) if self.bootstrap.find_new_cluster().await.is_some() => {
+                self.state.send_replace(State::ClusterReplaced);
             }
             Err(error) => self.problems.warn(&format!("waiting to be added: {error}")),
         }

@@ -2,7 +2,6 @@
 //!
 //! Error messages never quote a file, because the file could contain a private key.
 
-use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
@@ -11,7 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{Error, InconsistentKeys};
-use user_input::{is_der, tidy_pem};
+use user_input::{InputFile, is_der, tidy_pem};
 
 const MAX_BYTES: u64 = 1 << 20;
 const P_521_OID: [u8; 7] = [0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
@@ -19,7 +18,7 @@ const P_521_OID: [u8; 7] = [0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
 /// Reads a file of at most 1 MiB. Blocking. `what` is the name of the file in error messages.
 pub fn read_certificate_file(what: &str, path: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
-    File::open(path)
+    InputFile::open(path)
         .and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut content))
         .map_err(|error| format!("{what} cannot be read: {error}"))?;
     if content.len() as u64 > MAX_BYTES {
@@ -115,6 +114,14 @@ mod tests {
         let [escaped, escaped_key] = [&own, &key].map(|text| text.replace('\n', "\\n"));
         let found = read(escaped.as_bytes(), escaped_key.as_bytes());
         assert_eq!(found.as_ref(), Ok(&expected));
+        let commented: String = issue()
+            .2
+            .lines()
+            .map(|line| format!("# {line}\n"))
+            .collect();
+        let with_old_key = format!("BEGIN of the keys\n{commented}{key}");
+        let found = read(own.as_bytes(), with_old_key.as_bytes());
+        assert_eq!(found.as_ref(), Ok(&expected), "an old key in a comment");
         let der_key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         let der = read(&expected[0], der_key.secret_der());
         assert_eq!(der.as_ref(), Ok(&expected), "DER");

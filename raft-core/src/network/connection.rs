@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::channel::{Channel, Stream, WriteHalf};
+use super::detours::Detours;
 use super::frame::{self, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES};
 use super::log_throttle::LogThrottle;
 use super::messages::{Hello, MAGIC, Reply, Request, VERSION, Welcome};
@@ -61,6 +62,7 @@ pub(crate) struct Dialer {
     channel: Channel,
     refusals: Arc<LogThrottle>,
     pub spares: Arc<SpareConnections>,
+    pub detours: Arc<Detours>,
 }
 
 impl Dialer {
@@ -72,6 +74,7 @@ impl Dialer {
             channel,
             refusals: Arc::default(),
             spares: Arc::default(),
+            detours: Arc::default(),
         }
     }
 
@@ -144,6 +147,7 @@ impl Dialer {
         to: Option<NodeId>,
         is_spare: bool,
     ) -> io::Result<(NodeId, Stream)> {
+        let address = &self.detours.address_of(to, address);
         let open = async {
             let stream = self.channel.connect(address).await?;
             self.handshake(stream, address, to, is_spare).await

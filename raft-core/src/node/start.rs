@@ -15,6 +15,7 @@ use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
 use crate::cluster::duplicate_node::refuse_duplicate;
 use crate::cluster::membership_coordinator::MembershipCoordinator;
+use crate::cluster::moved_members::follow_moved_members;
 use crate::cluster::peer_requests::PeerRequests;
 use crate::cluster::self_membership::{SelfMembership, State};
 use crate::config::Config;
@@ -71,6 +72,7 @@ impl RaftNode {
             let settled = state.wait_for(|state| *state != State::Joining).await;
             match settled.map(|state| state.clone()) {
                 Ok(State::Refused(why)) => Err(StartError::NotAMember(why)),
+                Ok(State::ClusterReplaced) => Err(StartError::ClusterReplaced),
                 // A removed node also starts successfully. `failed` reports the removal immediately afterwards.
                 Ok(_) => {
                     self.wait_for_own_address().await;
@@ -121,8 +123,7 @@ async fn start_parts(
         &config,
         channel.clone(),
     ));
-    let cluster = bootstrap.run(&acceptor).await?;
-    let identity = NodeIdentity { node, cluster };
+    let mut cluster = bootstrap.run(&acceptor).await?;
 
     // Open what the node has stored, and make sure that no second cluster or process uses the same identity.
     let pending = Arc::new(Pending::new(node, rand::random()));
@@ -132,6 +133,10 @@ async fn start_parts(
         .change_identity(|identity| identity.log_made = true)
         .await?;
     let in_snapshot = snapshots.current().map(|(meta, _)| meta.last_membership);
+    if log.is_blank() && in_snapshot.is_none() {
+        cluster = bootstrap.follow_peers(&acceptor).await?.unwrap_or(cluster);
+    }
+    let identity = NodeIdentity { node, cluster };
     let memberships = [log.found_membership(), in_snapshot];
     if !has_other_members(&memberships, node) {
         bootstrap.refuse_second_cluster(&acceptor).await?;
@@ -211,6 +216,7 @@ async fn start_parts(
     let member = SelfMembership::new(coordinator.clone(), bootstrap.clone(), config.member);
     let self_membership = member.state.subscribe();
     tasks.spawn(member.run());
+    tasks.spawn(follow_moved_members(coordinator.clone(), bootstrap.clone()));
     let free_space = coordinator.clone();
     tasks.spawn(free_space.watch_free_space(config.data_directory, config.free_space_floor_bytes));
     tasks.spawn(update_gauges(router.clone(), log.backlog()));

@@ -317,7 +317,7 @@ impl DataDirectory {
     ) -> Result<(), StartError> {
         if path.join(IDENTITY).exists() {
             return Err(StartError::Configuration(format!(
-                "the directory {} is a node's data directory already: restore into an empty one",
+                "the directory {} is a node's data directory already: move its contents aside, or restore into an empty one",
                 path.display()
             )));
         }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
-use tests::{Acquire, Cluster, run_palisaded, until};
+use tests::{Acquire, Cluster, run_palisaded, run_to_end, until};
 
 use crate::backup::{back_up, restore};
 
@@ -185,11 +185,99 @@ async fn restored_backup_makes_no_second_cluster() {
     }
     cluster.restart_and_wait(0).await;
     cluster.restart(1);
-    let advice = ["two clusters", "n1", "delete the contents"];
+    let advice = ["two clusters", "n1", "move the data of this node aside"];
     cluster.wait_failure(1, &advice).await;
     // Follow the advice in the message.
     cluster.wipe(1);
     cluster.restart_all_and_wait().await;
+}
+
+#[tokio::test]
+async fn emptied_nodes_join_the_restored_last_node() {
+    let mut cluster = Cluster::start().await;
+    let held = Acquire::new("job").granted(&cluster.http(2)).await;
+    // After a restart, the last node cannot believe that it still leads.
+    cluster.kill9_all();
+    cluster.restart(2);
+    for node in [0, 1] {
+        cluster.wipe(node);
+        cluster.restart(node);
+        cluster.until_logged(node, &["waiting to be added"]).await;
+    }
+    // One of the empty nodes continues to run during the restore, and the other starts again after it.
+    cluster.terminate(1).await;
+    cluster.terminate(2).await;
+    let (data, backup) = (
+        cluster.files(2).data.clone(),
+        cluster.folder().join("last.backup"),
+    );
+    run_palisaded(
+        &format!("backup --data-dir {} {}", data.display(), backup.display()),
+        0,
+    )
+    .await;
+    cluster.wipe(2);
+    restore(&backup, &data, "--hold-ms 0", 0).await;
+    cluster.restart_and_wait(2).await;
+    cluster.restart_all_and_wait().await;
+    for node in [0, 1] {
+        assert_eq!(
+            cluster_id(&cluster, node).await,
+            cluster_id(&cluster, 2).await
+        );
+    }
+    let next = Acquire::new("job").granted(&cluster.http(0)).await;
+    assert!(next.token > held.token);
+}
+
+#[tokio::test]
+async fn nodes_remember_their_cluster_without_bootstrap_until() {
+    let is_set = Arc::new(AtomicBool::new(true));
+    let has_setting = is_set.clone();
+    let builder = Cluster::builder(3).customise(move |_, command| {
+        if has_setting.load(Ordering::SeqCst) {
+            command.env("PALISADE_BOOTSTRAP_UNTIL", "9999-12-30");
+        }
+    });
+    let mut cluster = builder.start().await;
+    until("all nodes remember their cluster", async || {
+        let note = |node| cluster.files(node).data.with_extension("cluster");
+        (0..3).all(|node| note(node).join("cluster_id").exists())
+    })
+    .await;
+    cluster.kill9_all();
+    is_set.store(false, Ordering::SeqCst);
+    for node in 0..3 {
+        cluster.wipe(node);
+        cluster.restart(node);
+        cluster.until_logged(node, &["begins no new cluster"]).await;
+    }
+}
+
+#[tokio::test]
+async fn data_of_one_member_does_not_start_as_another() {
+    let mut cluster = Cluster::start().await;
+    let held = Acquire::new("job").granted(&cluster.http(2)).await;
+    cluster.terminate(1).await;
+    cluster.terminate(2).await;
+    cluster.wipe(1);
+    let mut copy = tokio::process::Command::new("cp");
+    copy.arg("-a")
+        .args([&cluster.files(2).data, &cluster.files(1).data]);
+    run_to_end(&mut copy, 0).await;
+    // The original is stopped, so the copy cannot find it.
+    cluster.restart(1);
+    let advice = [
+        "data directory of the member `n3`",
+        "remove `n2` from the cluster",
+    ];
+    cluster.wait_failure(1, &advice).await;
+    cluster.restart_and_wait(2).await;
+    // Follow the advice in the message.
+    cluster.wipe(1);
+    cluster.run_palisade("members remove n2", 0).await;
+    cluster.restart_and_wait(1).await;
+    held.assert_held(&cluster.http(1)).await;
 }
 
 #[tokio::test]

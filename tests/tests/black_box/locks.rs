@@ -479,3 +479,26 @@ async fn secret_of_a_lease_appears_nowhere() {
         }
     }
 }
+
+#[tokio::test]
+async fn acquire_says_that_it_has_shortened_the_wait() {
+    let cluster = Cluster::start().await;
+    let http = cluster.http(0);
+    Acquire::new("job").granted(&http).await;
+    let for_ever = Acquire::new("job").wait_ms(u64::MAX);
+    let reply = for_ever.send(&http.with_timeout_ms(2_000)).await;
+    let problem = reply.expect_problem(409, "still_waiting");
+    let said = format!("`wait_ms` was shortened from {} to 86400000", u64::MAX);
+    assert!(
+        problem["detail"].as_str().unwrap().contains(&said),
+        "{problem}"
+    );
+
+    cluster.run_palisade("settings wait_max_ms=100", 0).await;
+    for (wait_ms, is_shortened) in [(100, false), (101, true)] {
+        let reply = Acquire::new("job").wait_ms(wait_ms).send(&http).await;
+        let problem = reply.expect_problem(409, "wait_timeout");
+        let detail = problem["detail"].as_str().unwrap();
+        assert_eq!(detail.contains("`wait_max_ms`"), is_shortened, "{problem}");
+    }
+}

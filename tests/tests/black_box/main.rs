@@ -26,6 +26,7 @@ mod peer_tls;
 mod redis;
 mod rust_client;
 mod sidecar;
+mod start_up;
 mod storage_faults;
 mod tokens;
 mod traces;

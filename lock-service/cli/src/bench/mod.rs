@@ -68,7 +68,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Outcome {
     let bench = Bench::new(connection, arguments).map_err(Failure::usage)?;
-    let mut signals = Signals::catch(&signals::STOP)?;
+    let mut signals = Signals::catch(&signals::END)?;
     let mut received = None;
     let mut results = Results {
         mode: format!("{:?}", arguments.mode).to_lowercase(),

@@ -73,7 +73,7 @@ impl Sidecar {
                 "cannot serve HTTP on {address}: {error}; choose with --http"
             ))
         })?;
-        let signals = Signals::catch(&signals::STOP)?;
+        let signals = Signals::catch(&signals::END)?;
         let health = Health::start(&arguments).map_err(Failure::usage)?;
         let election = client.election(arguments.election.clone());
         let mut candidate = election.candidate(arguments.id.clone());

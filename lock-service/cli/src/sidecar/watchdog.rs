@@ -193,7 +193,7 @@ impl Term {
         let event = self.link.wait(limit)?;
         // `kill $PPID` in a hook is meant for the sidecar.
         if let Event::Signal { number, .. } = event
-            && signals::STOP.contains(&number)
+            && signals::END.contains(&number)
             && getppid() == self.sidecar
         {
             // This fails only if the sidecar has just ended.

@@ -14,6 +14,7 @@ use crate::support::{palisade_of, stderr};
 
 const ACCESS_TOKENS: &str = include_str!("../../../../tests/inputs/access-tokens.json");
 const FILE_NAMES: &str = include_str!("../../../../tests/inputs/file-names.json");
+const CA_FILES: &str = include_str!("../../../../tests/inputs/ca-files.json");
 
 /// Starts a cluster that refuses every request, so that each command ends quickly.
 fn cluster() -> FakeServer {
@@ -96,5 +97,29 @@ fn names_of_files_are_read_as_in_the_shared_table() {
             &mut seen,
             &output.unwrap(),
         ));
+    }
+}
+
+#[test]
+fn login_stores_ca_files_of_the_shared_table_as_plain_pem() {
+    let (home, server) = (tempfile::tempdir().unwrap(), cluster());
+    let (home, file) = (home.path(), home.path().join("ca"));
+    for row in rows(CA_FILES, "file") {
+        std::fs::write(&file, &row.content).unwrap();
+        let mut login = palisade_of(home);
+        login.args(["login", &server.endpoint, "--name", "main", "--ca"]);
+        let output = login
+            .arg(&file)
+            .env("PALISADE_TOKEN", "any")
+            .output()
+            .unwrap();
+        if !output.status.success() {
+            row.check::<usize>(Err(stderr(&output)));
+            continue;
+        }
+        let stored = std::fs::read(home.join(".config/palisade/clusters.json")).unwrap();
+        let stored: Value = serde_json::from_slice(&stored).unwrap();
+        let ca = stored["clusters"]["main"]["ca"].as_str().unwrap();
+        row.check(Ok(ca.matches("-----BEGIN").count()));
     }
 }

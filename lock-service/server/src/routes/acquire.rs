@@ -47,6 +47,7 @@ pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
             has_other_token: app.auth.has_token(&caller, is_allowed),
         }
     };
+    let wait_ms = request.wait_ms;
     let (principal, locks) = (caller.principal(), targets.clone());
     let granted = service
         .acquire(
@@ -58,7 +59,8 @@ pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
             denial,
         )
         .await
-        .map_err(|failure| add_obstacle(failure, service, &targets, &caller))?;
+        .map_err(|failure| add_obstacle(failure, service, &targets, &caller))
+        .map_err(|failure| add_wait_limit(failure, service, wait_ms))?;
     Ok(Json::at(granted.position, &granted))
 }
 
@@ -87,6 +89,23 @@ fn add_obstacle(
             ),
         };
         return blocked(*problem, obstacle).into();
+    }
+    Failure(problem)
+}
+
+/// Tells a client that asked for a longer wait than the cluster allows. Such a request is not rejected, because clients
+/// send a very large `wait_ms` to wait for as long as possible.
+fn add_wait_limit(Failure(mut problem): Failure, service: &Service, wait_ms: u64) -> Failure {
+    if matches!(
+        problem.code,
+        ErrorCode::StillWaiting | ErrorCode::WaitTimeout
+    ) {
+        let wait_max_ms = service.table().settings().wait_max_ms;
+        if wait_ms > wait_max_ms {
+            problem.detail += &format!(
+                ". `wait_ms` was shortened from {wait_ms} to {wait_max_ms}, the cluster's setting `wait_max_ms`"
+            );
+        }
     }
     Failure(problem)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use humantime::format_rfc3339_seconds;
-use raft_core::{certificate_validity, server_name};
+use raft_core::{certificate_validity, read_certificate_file, server_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -16,7 +16,8 @@ use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use user_input::{tidy_pem, to_pem};
 
 use crate::cluster_clock::unix_ms;
 use crate::new_files::{read_file, write_file};
@@ -28,11 +29,12 @@ const NODE_LIFETIME: Duration = DAY.saturating_mul(365);
 const BACKDATED: Duration = DAY;
 
 /// What a CA's certificates are for. The purpose is part of the file names, such as `peer.crt` and `peer-ca.crt`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, clap::ValueEnum)]
 #[strum(serialize_all = "lowercase")]
 pub enum Purpose {
     /// Connections between nodes. Everybody with such a certificate is a peer.
     Peer,
+    /// Connections from clients.
     Http,
 }
 
@@ -54,9 +56,11 @@ impl Purpose {
 pub struct Ca {
     purpose: Purpose,
     issuer: Issuer<'static, KeyPair>,
-    /// The certificate in PEM format.
+    /// The certificate in PEM format. During a rotation, the old CA follows it.
     pub certificate: String,
-    key: String,
+    /// The same certificates, to verify with.
+    pub roots: RootCertStore,
+    pub key: String,
     expires: Duration,
 }
 
@@ -64,9 +68,11 @@ impl Ca {
     pub fn generate(purpose: Purpose) -> Result<Self, String> {
         let params = purpose.ca_params();
         let key = KeyPair::generate().map_err(cannot_make)?;
+        let certificate = params.self_signed(&key).map_err(cannot_make)?;
         Ok(Self {
             purpose,
-            certificate: params.self_signed(&key).map_err(cannot_make)?.pem(),
+            certificate: certificate.pem(),
+            roots: roots(&[certificate.der().clone()])?,
             key: key.serialize_pem(),
             expires: now() + CA_LIFETIME,
             issuer: Issuer::new(params, key),
@@ -76,22 +82,27 @@ impl Ca {
     /// Reads a CA that [`Ca::save`] wrote.
     pub fn open(operator: &Path, purpose: Purpose) -> Result<Self, String> {
         let path = |end| operator.join(format!("{purpose}-ca.{end}"));
-        let certificate = read_file(&path("crt"))?;
+        let certificates = read_certificates(&path("crt"))?;
         let key = read_file(&path("key"))?;
         // Drop the parser's message, because it could quote the key.
-        let key_pair = KeyPair::from_pem(&key).map_err(|_| {
-            let path = path("key");
-            format!("{} holds no PEM private key", path.display())
-        })?;
-        let path = path("crt");
-        let validity = CertificateDer::from_pem_slice(certificate.as_bytes())
+        let key_pair = PrivateKeyDer::from_pem_slice(tidy_pem(key.as_bytes()).as_bytes())
             .ok()
-            .and_then(|certificate| certificate_validity(&certificate))
+            .and_then(|der| KeyPair::try_from(&der).ok())
+            .ok_or_else(|| {
+                format!(
+                    "{} holds no PEM private key in the format PKCS#8; `openssl pkey` converts to it",
+                    path("key").display()
+                )
+            })?;
+        let path = path("crt");
+        let validity = certificates
+            .first()
+            .and_then(|certificate| certificate_validity(certificate))
             .ok_or_else(|| format!("{} holds no PEM certificate", path.display()))?;
         if validity.end <= now() {
             return Err(format!(
-                "the CA in {} expired at {}, so nobody accepts what it issues. docs/operating/security.md says how \
-                 to replace a CA",
+                "the CA in {} expired at {}, so nobody accepts what it issues. Replace it with \
+                 `palisaded rotate-ca {purpose}`",
                 path.display(),
                 format_rfc3339_seconds(std::time::UNIX_EPOCH + validity.end)
             ));
@@ -99,7 +110,8 @@ impl Ca {
         Ok(Self {
             purpose,
             issuer: Issuer::new(purpose.ca_params(), key_pair),
-            certificate,
+            certificate: certificates.iter().map(to_pem).collect(),
+            roots: roots(&certificates)?,
             key,
             expires: validity.end,
         })
@@ -148,7 +160,7 @@ impl Ca {
     /// Verifies the issued certificate with the CA's certificate. This fails if the operator has replaced the CA's
     /// files, and its key and its certificate do not belong together.
     fn verify(&self, issued: &CertificateDer<'_>, hosts: &[String]) -> Result<(), Box<dyn Error>> {
-        let roots = Arc::new(read_roots(&self.certificate)?);
+        let roots = Arc::new(self.roots.clone());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
         for host in hosts {
@@ -159,10 +171,19 @@ impl Ca {
     }
 }
 
-pub fn read_roots(pem: &str) -> Result<RootCertStore, Box<dyn Error>> {
+/// Reads the certificates in a file. There is at least one.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let name = path.display().to_string();
+    let content = read_certificate_file(&name, path)?;
+    user_input::certificates(&content).map_err(|error| format!("{name} {error}"))
+}
+
+pub fn roots(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        roots.add(root?)?;
+    for authority in authorities {
+        roots
+            .add(authority.clone())
+            .map_err(|error| format!("a CA cannot be used: {error}"))?;
     }
     Ok(roots)
 }

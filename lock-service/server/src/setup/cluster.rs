@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, TokenHash};
 use raft_core::server_name;
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,7 @@ pub struct NodeHosts {
 pub fn parse_node(text: &str) -> Result<NodeHosts, String> {
     let (name, hosts) = text
         .split_once('=')
-        .ok_or("expected NAME=HOST, for example a=10.0.0.1")?;
+        .ok_or("expected NAME=HOST, for example a=db1.example")?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let name = name.trim();
     if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.chars().all(is_plain) {
@@ -46,7 +47,9 @@ pub fn parse_node(text: &str) -> Result<NodeHosts, String> {
     let hosts = hosts.split(',').map(str::trim).filter(|it| !it.is_empty());
     let hosts: Vec<String> = hosts.map(parse_host).collect::<Result<_, _>>()?;
     if hosts.is_empty() {
-        return Err(format!("`{name}` has no host, for example {name}=10.0.0.1"));
+        return Err(format!(
+            "`{name}` has no host, for example {name}=db1.example"
+        ));
     }
     Ok(NodeHosts {
         name: name.to_owned(),
@@ -128,8 +131,8 @@ impl Cluster {
         for NodeHosts { name, hosts } in nodes {
             if self.nodes.contains_key(name) {
                 return Err(format!(
-                    "there are two nodes with the name `{name}`. To replace a lost node under its old name, first \
-                     remove its folder, and its line in {OPERATOR}/{FILE}"
+                    "there are two nodes with the name `{name}`. To give a node another address, use --move. To replace \
+                     a lost node under its old name, first remove its folder, and its line in {OPERATOR}/{FILE}"
                 ));
             }
             for (other, other_hosts) in &self.nodes {
@@ -153,6 +156,27 @@ impl Cluster {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// The hosts of a node. Never empty.
+    pub fn hosts_of(&self, node: &str) -> Result<&[String], String> {
+        match self.nodes.get(node) {
+            Some(hosts) if hosts.is_empty() => {
+                Err(format!("`{node}` has no host in {OPERATOR}/{FILE}"))
+            }
+            Some(hosts) => Ok(hosts),
+            None => Err(format!(
+                "there is no node `{node}`, only {}",
+                self.nodes.keys().join(", ")
+            )),
+        }
+    }
+
+    /// The name of each node, and the host that it advertises.
+    pub fn first_hosts(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.nodes
+            .iter()
+            .filter_map(|(name, hosts)| Some((name.as_str(), hosts.first()?.as_str())))
     }
 
     pub fn addresses(&self, purpose: Purpose) -> Vec<String> {

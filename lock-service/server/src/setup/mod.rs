@@ -2,15 +2,20 @@
 //!
 //! `palisaded setup` ([`run`]) writes a folder for each node, with the node's [`settings`] and [`certificates`]. It
 //! also writes the operator's folder, with the keys of the CAs and a list of the nodes ([`cluster`]). `palisaded renew`
-//! issues new certificates with these keys. On a node, `palisaded check` finds problems that would prevent the start,
-//! and [`grant_read`] lets the service read the files that root has copied.
+//! issues new certificates with these keys, [`move_nodes`] issues them for new hosts, and `palisaded rotate-ca` replaces
+//! a CA. [`trust`] checks the CAs against what a [`running_node`] uses. On a node, `palisaded check` finds problems that
+//! would prevent the start, and [`grant_read`] lets the service read the files that root has copied.
 
 mod certificates;
 mod check;
 mod cluster;
 mod grant_read;
+mod move_nodes;
 mod renew;
+mod rotate_ca;
+mod running_node;
 mod settings;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,6 +32,7 @@ pub use check::check;
 use cluster::{Cluster, NodeHosts, parse_node};
 pub use grant_read::grant_read;
 pub use renew::{RenewArgs, renew};
+pub use rotate_ca::{RotateCaArgs, rotate_ca};
 use settings::{all_settings, settings_of_first_start, settings_to_join};
 
 /// The name of the operator's folder, which is not copied to any node.
@@ -51,6 +57,14 @@ pub struct SetupArgs {
     #[arg(long, conflicts_with_all = ["single", "config_dir", "data_dir"])]
     add: bool,
 
+    /// With --add: do not ask the running nodes whether they accept the new certificates
+    #[arg(long, requires = "add")]
+    offline: bool,
+
+    /// Give these nodes of the cluster in --out new host names or IP addresses
+    #[arg(long = "move", conflicts_with_all = ["add", "single", "config_dir", "data_dir"])]
+    moves: bool,
+
     /// Set up a cluster of one node, which does not survive the loss of its machine
     #[arg(long)]
     single: bool,
@@ -70,12 +84,13 @@ pub struct SetupArgs {
 
 /// Writes the folders, and returns instructions for the operator. If it fails, it leaves no files. Blocking.
 pub fn run(args: &SetupArgs) -> Result<String, String> {
-    let cluster = if args.add {
-        add_nodes(args)
-    } else {
-        create_cluster(args)
-    };
-    Ok(next_steps(args, &cluster?))
+    if args.moves {
+        return move_nodes::move_nodes(&args.out, &args.nodes);
+    }
+    if args.add {
+        return add_nodes(args);
+    }
+    Ok(next_steps(args, &create_cluster(args)?))
 }
 
 fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
@@ -142,9 +157,10 @@ fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
     Ok(cluster)
 }
 
-fn add_nodes(args: &SetupArgs) -> Result<Cluster, String> {
+fn add_nodes(args: &SetupArgs) -> Result<String, String> {
     let operator = args.out.join(OPERATOR);
-    let mut cluster = Cluster::open(&operator)?;
+    let before = Cluster::open(&operator)?;
+    let mut cluster = before.clone();
     let start = settings_to_join(cluster.addresses(Purpose::Peer));
     cluster.add(&args.nodes)?;
     let ca = Authorities {
@@ -159,6 +175,22 @@ fn add_nodes(args: &SetupArgs) -> Result<Cluster, String> {
         ca.write_node(&cluster, node, &start, folder.path())?;
         folders.push((folder, path));
     }
+    let unchecked = match folders.first() {
+        Some((folder, _)) if !args.offline => {
+            trust::check_nodes_accept(&before, &operator, &ca.peers, folder.path())?
+        }
+        _ => String::new(),
+    };
+    finish_folders(folders, &cluster, &operator)?;
+    Ok(unchecked + &next_steps(args, &cluster))
+}
+
+/// Gives the folders their names, and stores the changed list of nodes. If it fails, it leaves none of the folders.
+fn finish_folders(
+    folders: Vec<(NewFolder, PathBuf)>,
+    cluster: &Cluster,
+    operator: &Path,
+) -> Result<(), String> {
     let mut finished = Vec::new();
     let finish = folders.into_iter().try_for_each(|(folder, path)| {
         folder.finish(&path, 0o750)?;
@@ -166,14 +198,13 @@ fn add_nodes(args: &SetupArgs) -> Result<Cluster, String> {
         Ok(())
     });
     finish
-        .and_then(|()| cluster.replace(&operator))
+        .and_then(|()| cluster.replace(operator))
         .inspect_err(|_| {
             for path in &finished {
                 // Ignore a failure here, and report the earlier error.
                 let _ = std::fs::remove_dir_all(path);
             }
-        })?;
-    Ok(cluster)
+        })
 }
 
 /// What all nodes share: the CAs, which decide who belongs to the cluster, and the access tokens for its users.
@@ -223,16 +254,30 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
     }
     text += "    systemctl enable --now palisaded\n";
     if !args.add {
-        let endpoints = cluster.addresses(Purpose::Http).into_iter();
-        let endpoints: Vec<_> = endpoints.map(|it| format!("https://{it}")).collect();
-        text += &format!(
-            "\nUse the cluster from here:\n    \
-             palisade login {} --ca {folder}/{OPERATOR}/http-ca.crt < {folder}/{OPERATOR}/{ADMIN_TOKEN}\n    \
-             palisade status\n",
-            endpoints.join(",")
-        );
+        let login = login_command(&args.out, cluster);
+        text += &format!("\nUse the cluster from here:\n    {login}\n    palisade status\n");
     }
     text
+}
+
+fn login_command(out: &Path, cluster: &Cluster) -> String {
+    let endpoints = cluster.addresses(Purpose::Http).into_iter();
+    let endpoints: Vec<_> = endpoints.map(|it| format!("https://{it}")).collect();
+    let operator = out.join(OPERATOR);
+    let operator = operator.display();
+    format!(
+        "palisade login {} --ca {operator}/http-ca.crt < {operator}/{ADMIN_TOKEN}",
+        endpoints.join(",")
+    )
+}
+
+/// The option with which a printed command finds the folder `out`, with a space before it. Empty for the default.
+fn out_option(out: &Path) -> String {
+    if out == Path::new("palisade-cluster") {
+        String::new()
+    } else {
+        format!(" --out {}", out.display())
+    }
 }
 
 fn scp_target(host: &str) -> String {

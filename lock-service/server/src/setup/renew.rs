@@ -1,32 +1,34 @@
 //! `palisaded renew`: issues new certificates for a node, before its old certificates expire.
+//!
+//! A running node ignores certificates that it cannot use, but it cannot start with them. So this command asks the
+//! running nodes whether the CAs in the operator's folder are still theirs, and `--confirm` checks both certificates.
 
-use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
-use itertools::Itertools;
-use raft_core::server_name;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, ClientConnection};
+use raft_core::certificate_validity;
 
-use super::certificates::{Ca, Purpose, address, read_roots};
-use super::cluster::{Cluster, port};
-use super::{OPERATOR, scp_target};
+use super::certificates::{Ca, Purpose, read_certificates};
+use super::cluster::Cluster;
+use super::running_node::{
+    PeerCertificate, ProbeError, details, http_certificate, peer_certificate,
+};
+use super::trust::{check_nodes_accept, other_ca_error};
+use super::{ADMIN_TOKEN, OPERATOR, SETTINGS, out_option, scp_target};
 use crate::new_files::{NewFolder, read_file};
-
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct RenewArgs {
     /// Name of the node
     node: String,
 
-    /// Issue nothing; check that the node uses the new certificate
+    /// Issue nothing; check that the node uses the new certificates
     #[arg(long)]
     confirm: bool,
+
+    /// Do not ask the running nodes whether they accept the new certificates
+    #[arg(long, conflicts_with = "confirm")]
+    offline: bool,
 
     /// Folder that `palisaded setup` wrote
     #[arg(long, value_name = "DIR", default_value = "palisade-cluster")]
@@ -36,75 +38,129 @@ pub struct RenewArgs {
 /// Issues certificates with new keys, or checks that the node uses them. Returns what to do next. Blocking.
 /// If it fails, it has written nothing.
 pub fn renew(args: &RenewArgs) -> Result<String, String> {
-    let RenewArgs { node, out, .. } = args;
-    let operator = out.join(OPERATOR);
+    let operator = args.out.join(OPERATOR);
     let cluster = Cluster::open(&operator)?;
-    let hosts = cluster.nodes.get(node).ok_or_else(|| {
-        let known = cluster.nodes.keys().join(", ");
-        format!("there is no node `{node}`, only {known}")
-    })?;
-    let path = out.join(format!("{node}.renewed"));
-    let host = &hosts[0];
+    let renewal = Renewal {
+        node: &args.node,
+        hosts: cluster.hosts_of(&args.node)?,
+        cluster: &cluster,
+        peers: Ca::open(&operator, Purpose::Peer)?,
+        clients: Ca::open(&operator, Purpose::Http)?,
+        folder: args.out.join(format!("{}.renewed", args.node)),
+        operator,
+    };
     if args.confirm {
-        let new = read_file(&path.join("http.crt"))?;
-        let ca = read_file(&operator.join("http-ca.crt"))?;
-        let address = address(host, port(Purpose::Http));
-        let used = http_certificate(&address, &ca)
-            .map_err(|why| format!("cannot see the certificate of {address}: {why}"))?;
-        let new = CertificateDer::from_pem_slice(new.as_bytes());
-        return if new.is_ok_and(|new| new == used) {
-            Ok(format!(
-                "`{node}` uses the new certificate. You can remove {}\n",
-                path.display()
-            ))
-        } else {
-            Err(format!(
-                "`{node}` still uses another certificate. Copy {} to it, and run `systemctl reload palisaded` there",
-                path.display()
-            ))
-        };
+        renewal.confirm()
+    } else {
+        renewal.issue(args)
     }
-    let peers = Ca::open(&operator, Purpose::Peer)?;
-    let clients = Ca::open(&operator, Purpose::Http)?;
-    let folder = NewFolder::create_new(&path)?;
-    peers.issue(node, hosts, folder.path())?;
-    clients.issue(node, hosts, folder.path())?;
-    folder.finish(&path, 0o750)?;
-    Ok(format!(
-        "Copy the new certificates to the node, load them there, and confirm that it uses them:\n    \
-         scp -r {}/. {}:{}\n    \
-         systemctl reload palisaded    # on the node\n    \
-         palisaded renew {node} --confirm{}\n",
-        path.display(),
-        scp_target(host),
-        cluster.config_dir.display(),
-        if out == Path::new("palisade-cluster") {
-            String::new()
-        } else {
-            format!(" --out {}", out.display())
-        }
-    ))
 }
 
-/// Connects to a node as a client, and returns the node's certificate. Fails if `ca` does not verify the certificate.
-fn http_certificate(
-    address: &str,
-    ca: &str,
-) -> Result<CertificateDer<'static>, Box<dyn std::error::Error>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(read_roots(ca)?)
-        .with_no_client_auth();
-    let mut tls = ClientConnection::new(Arc::new(config), server_name(address)?)?;
-    let to = address.to_socket_addrs()?.next();
-    let to = to.ok_or("the name has no address")?;
-    let mut tcp = TcpStream::connect_timeout(&to, TIMEOUT)?;
-    tcp.set_read_timeout(Some(TIMEOUT))?;
-    tcp.set_write_timeout(Some(TIMEOUT))?;
-    while tls.is_handshaking() {
-        tls.complete_io(&mut tcp)?;
+struct Renewal<'a> {
+    node: &'a str,
+    hosts: &'a [String],
+    cluster: &'a Cluster,
+    peers: Ca,
+    clients: Ca,
+    operator: PathBuf,
+    /// The folder for the new certificates.
+    folder: PathBuf,
+}
+
+impl Renewal<'_> {
+    fn issue(&self, args: &RenewArgs) -> Result<String, String> {
+        let folder = NewFolder::create_new(&self.folder)?;
+        self.peers.issue(self.node, self.hosts, folder.path())?;
+        self.clients.issue(self.node, self.hosts, folder.path())?;
+        let unchecked = if args.offline {
+            String::new()
+        } else {
+            self.ask_nodes(folder.path())?
+        };
+        folder.finish(&self.folder, 0o750)?;
+        let config_dir = self.cluster.config_dir.display();
+        Ok(format!(
+            "{unchecked}Copy the new certificates to the node, check and load them there, and confirm that it uses them:\n    \
+             scp -r {}/. {}:{config_dir}\n    \
+             palisaded check --config {config_dir}/{SETTINGS}    # on the node\n    \
+             systemctl reload palisaded    # on the node\n    \
+             palisaded renew {} --confirm{}\n",
+            self.folder.display(),
+            scp_target(&self.hosts[0]),
+            self.node,
+            out_option(&args.out)
+        ))
     }
-    let chain = tls.peer_certificates().and_then(<[_]>::first);
-    Ok(chain.ok_or("it has none")?.clone().into_owned())
+
+    /// Fails if a running node shows that the new certificates in `folder` would not work. Returns a paragraph that
+    /// names the nodes that could not be asked, if any.
+    fn ask_nodes(&self, folder: &Path) -> Result<String, String> {
+        let unchecked = check_nodes_accept(self.cluster, &self.operator, &self.peers, folder)?;
+        match http_certificate(&self.hosts[0], &self.clients.roots) {
+            Err(ProbeError::OtherCa) => {
+                Err(other_ca_error(&self.operator, self.node, Purpose::Http))
+            }
+            _ => Ok(unchecked),
+        }
+    }
+
+    fn confirm(&self) -> Result<String, String> {
+        let (node, folder) = (self.node, self.folder.display());
+        let new = read_certificates(&self.folder.join("http.crt"))?;
+        let used = http_certificate(&self.hosts[0], &self.clients.roots).map_err(|why| {
+            format!(
+                "cannot see the certificate of `{node}` at {}: {why}",
+                self.hosts[0]
+            )
+        })?;
+        if new.first() != Some(&used) {
+            return Err(format!(
+                "`{node}` still uses another certificate. Copy {folder} to it, and run `systemctl reload palisaded` there"
+            ));
+        }
+        if !self.uses_new_peer_certificate()? {
+            return Err(format!(
+                "`{node}` does not use the new certificate for peers, and may be unable to start again. Do not stop it \
+                 before {} finds no failure there. {folder} has the new files",
+                self.check_command()
+            ));
+        }
+        Ok(format!(
+            "`{node}` uses the new certificates. You can remove {folder}\n"
+        ))
+    }
+
+    fn uses_new_peer_certificate(&self) -> Result<bool, String> {
+        let (host, new) = (&self.hosts[0], PeerCertificate::read(&self.folder)?);
+        let on_peer_port = match peer_certificate(host, &self.peers.roots, &new) {
+            Ok(used) => return Ok(new.chain.first() == Some(&used)),
+            Err(ProbeError::OtherCa | ProbeError::Untrusted) => return Ok(false),
+            Err(ProbeError::Unknown(why)) => why,
+        };
+        // Firewalls often open the port for peers only to the other nodes. The API tells when the certificate for peers
+        // expires, provided that the node can use it.
+        let access_token = read_file(&self.operator.join(ADMIN_TOKEN));
+        let details = access_token
+            .and_then(|token| details(host, &self.clients.roots, token.trim()).map_err(|error| error.to_string()))
+            .map_err(|on_api| {
+                format!(
+                    "`{}` uses the new certificate for clients, but its certificate for peers cannot be seen from here: \
+                     not on the port for peers ({on_peer_port}), and not with {OPERATOR}/{ADMIN_TOKEN} ({on_api}). \
+                     Run {} there",
+                    self.node,
+                    self.check_command()
+                )
+            })?;
+        let validity = new.chain.first().and_then(|own| certificate_validity(own));
+        Ok(validity.is_some_and(|validity| {
+            details.peer_certificate_expires == Some(validity.end.as_secs())
+        }))
+    }
+
+    fn check_command(&self) -> String {
+        format!(
+            "`palisaded check --config {}/{SETTINGS}`",
+            self.cluster.config_dir.display()
+        )
+    }
 }

@@ -30,6 +30,29 @@ pub fn settings_to_join(peers: Vec<String>) -> String {
     )
 }
 
+/// Returns the lines that must change when a node moves from the hosts `old` to the hosts `new`.
+pub fn settings_after_move(cluster: &Cluster, old: &[String], new: &[String]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for purpose in [Purpose::Http, Purpose::Peer] {
+        if listen_ip(old) != listen_ip(new) {
+            let listen = SocketAddr::new(listen_ip(new), port(purpose));
+            lines.push(format!("listen_{purpose} = \"{listen}\""));
+        }
+        lines.push(format!(
+            "advertise_{purpose} = \"{}\"",
+            address(&new[0], port(purpose))
+        ));
+    }
+    // With these addresses, nodes that move together find each other. Unlike `initial_peers`, they never begin a cluster.
+    if cluster.nodes.len() > 1 {
+        lines.push(format!(
+            "join = {}",
+            Value::from(cluster.addresses(Purpose::Peer))
+        ));
+    }
+    lines
+}
+
 /// Returns the text of the whole file, which ends with `first_start`.
 pub fn all_settings(cluster: &Cluster, node: &NodeHosts, first_start: &str) -> String {
     let file = |name: &str| toml_path(&cluster.config_dir.join(name));

@@ -20,7 +20,8 @@ fn parse<A: Args>(out: &Path, words: &str) -> Result<A, String> {
 }
 
 fn setup(out: &Path, words: &str) -> Result<String, String> {
-    run(&parse(out, words)?)
+    // No nodes run at the addresses in these tests.
+    run(&parse(out, &words.replace("--add", "--add --offline"))?)
 }
 
 /// Sets up a cluster in a temporary folder. Returns the temporary folder and the path of the cluster's folder.
@@ -130,6 +131,9 @@ fn setup_names_mistakes_and_changes_nothing() {
         cluster a=10.0.0.1 b=10.0.0.2 c=10.0.0.3  | exists already
         cluster --add c=10.0.0.4                  | two nodes with the name `c`
         cluster --add d=10.0.0.4 e=10.0.0.3       | same address 10.0.0.3
+        cluster --move d=10.0.0.4                 | no node `d`, only a, b, c
+        cluster --move a=10.0.0.2 b=10.0.0.1      | Move `b` first
+        cluster --move a=10.0.0.4 b=10.0.0.4      | same address 10.0.0.4
         no/such a=10.0.0.1 b=10.0.0.2             | cannot create";
     for case in cases.trim().lines() {
         let (typed, expected) = case.trim().split_once(" | ").unwrap();
@@ -203,7 +207,7 @@ fn grant_read_changes_only_copied_files() {
 #[test]
 fn renew_writes_a_new_folder() {
     let (_folder, out) = new_cluster("a=10.0.0.1 --single");
-    let renew = |words: &str| super::renew(&parse(&out, words).unwrap());
+    let renew = |node: &str| super::renew(&parse(&out, &format!("{node} --offline")).unwrap());
     assert!(renew("b").unwrap_err().contains("no node `b`, only a"));
     let before = files(&out);
     let next = renew("a").unwrap();
@@ -216,4 +220,37 @@ fn renew_writes_a_new_folder() {
     }
     assert!(before.iter().all(|(path, file)| after[path] == *file));
     assert!(renew("a").unwrap_err().contains("exists already"));
+}
+
+#[test]
+fn move_issues_certificates_for_the_new_host_from_then_on() {
+    let (_folder, out) = new_cluster("a=10.0.0.1 b=10.0.0.2");
+    let printed = setup(&out, "--move b=db2.example").unwrap();
+    for line in [
+        r#"advertise_peer = "db2.example:7201""#,
+        r#"join = ["10.0.0.1:7201", "db2.example:7201"]"#,
+    ] {
+        assert!(printed.contains(line), "{printed}");
+    }
+    renew(&parse(&out, "b --offline").unwrap()).unwrap();
+    for file in ["b.moved/peer.crt", "b.moved/http.crt", "b.renewed/peer.crt"] {
+        let issued = certificates::read_certificates(&out.join(file)).unwrap();
+        crate::certificate::check_host(&issued[0], "db2.example:1").unwrap();
+    }
+}
+
+#[test]
+fn rotate_ca_lets_new_nodes_trust_both_cas() {
+    let (_folder, out) = new_cluster("a=10.0.0.1 --single");
+    let read = |file| certificates::read_certificates(&out.join(file)).unwrap();
+    let old = read("a/peer-ca.crt");
+    let rotate = || rotate_ca(&parse(&out, "peer").unwrap());
+    rotate().unwrap();
+    setup(&out, "--add b=10.0.0.2").unwrap();
+    let trusted = read("b/peer-ca.crt");
+    assert_eq!(trusted[1..], old);
+    // A second rotation would lose the key of the first.
+    let before = files(&out);
+    assert!(rotate().unwrap_err().contains("has begun already"));
+    assert_eq!(files(&out), before);
 }

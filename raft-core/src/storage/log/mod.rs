@@ -127,6 +127,12 @@ impl LogStore {
         self.shared.state.read().found_membership.clone()
     }
 
+    /// Whether the log has never had an entry, and has no vote for any term.
+    pub fn is_blank(&self) -> bool {
+        let state = self.shared.state.read();
+        state.last.is_none() && state.vote.is_none_or(|vote| vote.leader_id.term == 0)
+    }
+
     /// Checks that a snapshot up to `snapshot` covers all entries that were purged.
     pub fn check_covered_by(&self, snapshot: Option<u64>) -> io::Result<()> {
         check_snapshot(self.shared.state.read().purged, snapshot)

@@ -1,6 +1,5 @@
 //! The access token and the CAs with which clients reach a Palisade cluster that already runs.
 
-use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
@@ -69,7 +68,7 @@ impl Access {
 
 fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
-    File::open(user_input::path(path)?)
+    user_input::InputFile::open(&user_input::path(path)?)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut content))
         .map_err(|error| format!("cannot be read: {error}"))?;
     if content.len() as u64 > MAX_FILE_BYTES {

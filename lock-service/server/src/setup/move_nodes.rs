@@ -1,0 +1,70 @@
+//! `palisaded setup --move`: issues certificates for the new hosts of nodes, and says which settings to change.
+//!
+//! It writes no new `palisaded.toml`, because the operator may have changed other settings in that file.
+
+use std::path::{Path, PathBuf};
+
+use super::certificates::{Ca, Purpose};
+use super::cluster::{Cluster, NodeHosts};
+use super::settings::settings_after_move;
+use super::{OPERATOR, SETTINGS, finish_folders, login_command, scp_target};
+use crate::new_files::NewFolder;
+
+/// Writes a folder with certificates for each node, and returns what to do. If it fails, it leaves no files. Blocking.
+pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> Result<String, String> {
+    let operator = out.join(OPERATOR);
+    let before = Cluster::open(&operator)?;
+    let mut cluster = before.clone();
+    for NodeHosts { name, hosts } in nodes {
+        before.hosts_of(name)?;
+        // A node refuses to start at an address that the membership has for another node.
+        if let Some((other, host)) = before
+            .first_hosts()
+            .find(|(other, host)| other != name && *host == hosts[0])
+        {
+            return Err(format!(
+                "`{name}` cannot move to {host} while the cluster knows `{other}` at this address. Move `{other}` first, \
+                 or give the nodes host names"
+            ));
+        }
+        cluster.nodes.remove(name);
+    }
+    cluster.add(nodes)?;
+    let authorities = [
+        Ca::open(&operator, Purpose::Peer)?,
+        Ca::open(&operator, Purpose::Http)?,
+    ];
+    let config_dir = cluster.config_dir.display();
+    let mut text = format!(
+        "Stop each of these nodes. If it gets another machine, move {config_dir} and {} there, and never start it on the \
+         old machine again.\n",
+        cluster.data_dir.display()
+    );
+    let mut folders: Vec<(NewFolder, PathBuf)> = Vec::new();
+    for node in nodes {
+        let path = out.join(format!("{}.moved", node.name));
+        let folder = NewFolder::create_new(&path)?;
+        for ca in &authorities {
+            ca.issue(&node.name, &node.hosts, folder.path())?;
+        }
+        text += &format!(
+            "\nCopy the new certificates to `{}`:\n    scp -r {}/. {}:{config_dir}\n\
+             In its {SETTINGS}, remove `initial_peers`, and set:\n",
+            node.name,
+            path.display(),
+            scp_target(&node.hosts[0])
+        );
+        for line in settings_after_move(&cluster, before.hosts_of(&node.name)?, &node.hosts) {
+            text += &format!("    {line}\n");
+        }
+        folders.push((folder, path));
+    }
+    finish_folders(folders, &cluster, &operator)?;
+    Ok(format!(
+        "{text}\nThen check and start each of them:\n    \
+         palisaded check --config {config_dir}/{SETTINGS}\n    \
+         systemctl enable --now palisaded\n\n\
+         Give your clients the new addresses. Here:\n    {}\n",
+        login_command(out, &cluster)
+    ))
+}

@@ -1,0 +1,166 @@
+//! Asks a running node which certificates it uses and accepts. All functions are blocking.
+
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_api::{NodeResponse, path};
+use raft_core::{certificates_with_key, server_name};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+};
+
+use super::certificates::{Purpose, address};
+use super::cluster::port;
+use crate::new_files::read_file;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_ANSWER_BYTES: u64 = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ProbeError {
+    #[error("its certificate is from another CA")]
+    OtherCa,
+    #[error("it does not trust the CA")]
+    Untrusted,
+    /// Nothing is known about the CAs of the node. For example, it is stopped, or its certificate has expired.
+    #[error("{0}")]
+    Unknown(io::Error),
+}
+
+impl From<io::Error> for ProbeError {
+    fn from(error: io::Error) -> Self {
+        match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            )) => Self::OtherCa,
+            Some(rustls::Error::AlertReceived(
+                AlertDescription::UnknownCA | AlertDescription::DecryptError,
+            )) => Self::Untrusted,
+            _ => Self::Unknown(error),
+        }
+    }
+}
+
+/// A certificate for peers with its key. A node's port for peers talks only to callers that have one.
+pub struct PeerCertificate {
+    pub chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl PeerCertificate {
+    /// Reads `peer.crt` and `peer.key` in a folder.
+    pub fn read(folder: &Path) -> Result<Self, String> {
+        let (certificate, key) = (folder.join("peer.crt"), folder.join("peer.key"));
+        let (chain, key) = certificates_with_key(
+            (
+                &certificate.display().to_string(),
+                read_file(&certificate)?.as_bytes(),
+            ),
+            (&key.display().to_string(), read_file(&key)?.as_bytes()),
+        )?;
+        Ok(Self { chain, key })
+    }
+}
+
+/// Returns the certificate that the node at `host` shows to clients. Fails unless one of `roots` has issued it.
+pub fn http_certificate(
+    host: &str,
+    roots: &RootCertStore,
+) -> Result<CertificateDer<'static>, ProbeError> {
+    let stream = connect(host, Purpose::Http, roots, None)?;
+    Ok(shown_certificate(&stream.conn)?)
+}
+
+/// Returns the certificate that the node at `host` shows to peers. Fails unless one of `roots` has issued it, and the
+/// node accepts a caller with the certificate `ours`.
+pub fn peer_certificate(
+    host: &str,
+    roots: &RootCertStore,
+    ours: &PeerCertificate,
+) -> Result<CertificateDer<'static>, ProbeError> {
+    let mut stream = connect(host, Purpose::Peer, roots, Some(ours))?;
+    // In TLS 1.3, a caller learns only after its handshake that its certificate was rejected.
+    stream.conn.send_close_notify();
+    match stream.read(&mut [0]) {
+        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error.into()),
+        _ => Ok(shown_certificate(&stream.conn)?),
+    }
+}
+
+/// Asks the node at `host` for its details, with an access token.
+pub fn details(host: &str, roots: &RootCertStore, access_token: &str) -> io::Result<NodeResponse> {
+    let mut stream = connect(host, Purpose::Http, roots, None)?;
+    let request = format!(
+        "GET {} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {access_token}\r\nconnection: close\r\n\r\n",
+        path::NODE,
+        address(host, port(Purpose::Http))
+    );
+    stream.write_all(request.as_bytes())?;
+    let mut answer = Vec::new();
+    match stream.take(MAX_ANSWER_BYTES).read_to_end(&mut answer) {
+        // If the answer is incomplete, it is not valid JSON.
+        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+        _ => {}
+    }
+    let answer = String::from_utf8_lossy(&answer);
+    match answer.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(serde_json::from_str(body)?),
+        _ => Err(io::Error::other(format!(
+            "it answers `{}`",
+            answer.lines().next().unwrap_or_default()
+        ))),
+    }
+}
+
+/// Connects to the port of a node, and does the handshake.
+fn connect(
+    host: &str,
+    purpose: Purpose,
+    roots: &RootCertStore,
+    ours: Option<&PeerCertificate>,
+) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
+    let address = address(host, port(purpose));
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .with_root_certificates(roots.clone());
+    let config = match ours {
+        Some(ours) => builder
+            .with_client_auth_cert(ours.chain.clone(), ours.key.clone_key())
+            .map_err(io::Error::other)?,
+        None => builder.with_no_client_auth(),
+    };
+    let mut tls = ClientConnection::new(Arc::new(config), server_name(&address)?)
+        .map_err(io::Error::other)?;
+    let mut tcp = connect_tcp(&address)?;
+    tcp.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    tcp.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+    while tls.is_handshaking() {
+        tls.complete_io(&mut tcp)?;
+    }
+    Ok(StreamOwned::new(tls, tcp))
+}
+
+/// Tries each IP address of the host, because a node may listen on only one of them.
+fn connect_tcp(address: &str) -> io::Result<TcpStream> {
+    let mut failure = io::Error::other("the name has no address");
+    for to in address.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&to, CONNECT_TIMEOUT) {
+            Ok(tcp) => return Ok(tcp),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+fn shown_certificate(tls: &ClientConnection) -> io::Result<CertificateDer<'static>> {
+    let own = tls.peer_certificates().and_then(<[_]>::first);
+    own.cloned()
+        .ok_or_else(|| io::Error::other("it has no certificate"))
+}

@@ -1,0 +1,36 @@
+//! The new addresses of members that have moved, for as long as the membership has their old ones.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+use crate::types::NodeId;
+
+pub(crate) struct Detour {
+    /// The address in the membership.
+    pub old: String,
+    /// The address at which the member answers.
+    pub new: String,
+}
+
+#[derive(Default)]
+pub(crate) struct Detours(Mutex<BTreeMap<NodeId, Detour>>);
+
+impl Detours {
+    pub fn replace(&self, detours: BTreeMap<NodeId, Detour>) {
+        *self.0.lock() = detours;
+    }
+
+    /// Returns the address to call for `node`, if the caller has the address `known` for it.
+    pub(super) fn address_of(&self, node: Option<NodeId>, known: &str) -> String {
+        match self
+            .0
+            .lock()
+            .iter()
+            .find(|(moved, _)| Some(**moved) == node)
+        {
+            Some((_, detour)) if detour.old == known => detour.new.clone(),
+            _ => known.to_owned(),
+        }
+    }
+}

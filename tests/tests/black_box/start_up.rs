@@ -1,0 +1,78 @@
+//! Tests what reaches a program while it starts: files without an end, pipes, and signals.
+
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+
+use nix::sys::signal::Signal;
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
+use tests::{Cluster, eventually, palisade_command, run_palisaded, run_to_end, send_signal};
+
+#[tokio::test]
+async fn programs_refuse_files_without_an_end() {
+    let folder = tempfile::tempdir().unwrap();
+    let pipe = folder.path().join("pipe");
+    mkfifo(&pipe, Mode::S_IRWXU).unwrap();
+    let data = folder.path().join("data");
+    let serve = format!(
+        "serve --listen-http 127.0.0.1:0 --listen-peer 127.0.0.1:0 --data-dir {}",
+        data.display()
+    );
+    let cases = [
+        ("/dev/zero", "longer than"),
+        (pipe.to_str().unwrap(), "nobody writes"),
+    ];
+    for (file, words) in cases {
+        let of_node = async |options: &str| {
+            let (_, said) = run_palisaded(&format!("{serve} {options} {file}"), 2).await;
+            assert!(said.contains(words), "{options} {file}: {said}");
+        };
+        let of_client = async |option: &str| {
+            let mut palisade = palisade_command();
+            palisade.args(["status", "--endpoints", "https://127.0.0.1:1", option, file]);
+            let (_, said) = run_to_end(&mut palisade, 2).await;
+            assert!(said.contains(words), "{option} {file}: {said}");
+        };
+        tokio::join!(
+            of_node("--config"),
+            of_node("--auth-file"),
+            of_node("--http-key /dev/null --http-cert"),
+            of_client("--ca"),
+            of_client("--token-file"),
+        );
+    }
+}
+
+#[tokio::test]
+async fn signals_that_ask_for_no_stop_do_not_end_a_node() {
+    // The node reads its settings from a pipe, so it cannot finish its start before the signals have arrived.
+    let folder = tempfile::tempdir().unwrap();
+    let pipe = folder.path().join("pipe");
+    mkfifo(&pipe, Mode::S_IRWXU).unwrap();
+    let config = pipe.clone();
+    let builder = Cluster::builder(3).customise(move |files, command| {
+        if files.number == 0 {
+            command.arg("--config").arg(&config);
+        }
+    });
+    let mut cluster = builder.prepare();
+    cluster.restart_all();
+    let mut settings = eventually("the node opens its settings", async || {
+        let mut options = std::fs::File::options();
+        options
+            .write(true)
+            .custom_flags(nix::libc::O_NONBLOCK)
+            .open(&pipe)
+            .ok()
+    })
+    .await;
+    for signal in [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2] {
+        send_signal(cluster.pid(0), signal);
+    }
+    settings.write_all(b"keep_entries = 5000").unwrap();
+    drop(settings);
+    cluster.wait_ready().await;
+    cluster
+        .until_logged(0, &["ignored SIGUSR1", "ignored SIGUSR2"])
+        .await;
+}
