@@ -18,7 +18,8 @@ use crate::planted_bugs;
 use crate::restore::{RestoreArgs, restore};
 use crate::server::{self, ServeError};
 use crate::setting_values::{self, without_empty_variables};
-use crate::setup::{self, KubernetesArgs, RenewArgs, SetupArgs};
+use crate::setup::{self, KubernetesArgs, RenewArgs, RotateCaArgs, SetupArgs};
+use crate::signals::{HeldHangup, ignore_user_signals};
 use crate::survivor::{BackUpArgs, back_up};
 use crate::traces::{self, SpanRecorder};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -82,6 +83,8 @@ enum Command {
     Check(Box<ServeArgs>),
     /// Issue new certificates for a node of `palisaded setup`
     Renew(RenewArgs),
+    /// Replace a certificate authority (CA) of `palisaded setup`, while the nodes run
+    RotateCa(RotateCaArgs),
     /// Create an access token for clients. Prints the entry for --auth-file on standard output. Prints the access token
     /// on standard error, unless --token-file is given
     Token(TokenArgs),
@@ -137,6 +140,7 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
 
 /// Runs the command in the process's arguments and returns its exit status.
 pub fn main() -> ExitCode {
+    let hangup = HeldHangup::hold();
     let matches = without_empty_variables(Cli::command()).get_matches();
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
@@ -146,14 +150,19 @@ pub fn main() -> ExitCode {
     let queue = matches!(cli.command, Command::Serve(_)).then(|| LogQueue::start(log_output()));
     let recorder = init_logging(queue.as_ref());
     let dropped_lines = queue.as_ref().map(|queue| queue.writer.error_counter());
-    let status = run(cli.command, recorder, dropped_lines);
+    let status = run(cli.command, recorder, hangup, dropped_lines);
     if let Some(queue) = queue {
         queue.flush();
     }
     status
 }
 
-fn run(command: Command, recorder: SpanRecorder, dropped_lines: Option<ErrorCounter>) -> ExitCode {
+fn run(
+    command: Command,
+    recorder: SpanRecorder,
+    hangup: HeldHangup,
+    dropped_lines: Option<ErrorCounter>,
+) -> ExitCode {
     #[cfg(feature = "planted-bugs")]
     match planted_bugs::plant() {
         Ok(bug) => {
@@ -166,8 +175,12 @@ fn run(command: Command, recorder: SpanRecorder, dropped_lines: Option<ErrorCoun
         }
         Err(error) => return fail(USAGE, &error),
     }
+    if !matches!(command, Command::Serve(_)) {
+        // Only a node reloads files. SIGHUP ends the other commands, as it ends any program.
+        hangup.release();
+    }
     match command {
-        Command::Serve(args) => block_on(serve(*args, recorder, dropped_lines)),
+        Command::Serve(args) => block_on(serve(*args, recorder, hangup, dropped_lines)),
         Command::Init(args) => block_on(init(*args)),
         Command::Dev(args) => block_on(async {
             let _owner = FileOwner::of(&args.data);
@@ -186,6 +199,7 @@ fn run(command: Command, recorder: SpanRecorder, dropped_lines: Option<ErrorCoun
             Err(error) => fail(FAILED, &error),
         },
         Command::Renew(args) => print(setup::renew(&args)),
+        Command::RotateCa(args) => print(setup::rotate_ca(&args)),
         Command::Token(args) => print(create_token(&args)),
         Command::GrantRead { config } => exit_status(FAILED, setup::grant_read(&config)),
         Command::KubernetesCertificates(args) => {
@@ -268,8 +282,18 @@ fn create_token(args: &TokenArgs) -> Result<String, String> {
 async fn serve(
     args: ServeArgs,
     recorder: SpanRecorder,
+    hangup: HeldHangup,
     dropped_lines: Option<ErrorCounter>,
 ) -> ExitCode {
+    let hangups = match (hangup.catch(), ignore_user_signals()) {
+        (Ok(hangups), Ok(ignoring)) => {
+            tokio::spawn(ignoring);
+            hangups
+        }
+        (Err(error), _) | (_, Err(error)) => {
+            return fail(FAILED, &format_args!("cannot handle signals: {error}"));
+        }
+    };
     let config = match args.resolve() {
         Ok(config) => config,
         Err(error) => return fail(USAGE, &error),
@@ -294,7 +318,7 @@ async fn serve(
     };
     let data_dir = config.node.data_directory.clone();
     let _owner = FileOwner::of(&data_dir);
-    let served = server::run(config, exposition, &recorder, shutdown);
+    let served = server::run(config, exposition, &recorder, hangups, shutdown);
     end_node(served.await, &data_dir)
 }
 

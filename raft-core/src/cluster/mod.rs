@@ -7,6 +7,7 @@
 //! - **As long as a node runs:** `self_membership` asks the leader to add the node, and keeps its addresses up to date.
 //!   `lost_leader` begins an election if the leader has gone. `free_space` watches the disk. `peer_requests` serves the
 //!   other members. `health` finds members that are alive but useless. `heartbeats` runs on the leader.
+//!   `moved_members` finds members that have new addresses while there is no leader.
 //! - **When a disk has gone back in time:** `rolled_back_follower` lets a follower get its lost entries again.
 //!   `divergence` stops a node whose data contradicts the data of the others.
 //!
@@ -28,6 +29,7 @@ mod leadership_transfer;
 mod lost_leader;
 pub(crate) mod membership_coordinator;
 mod membership_rules;
+pub(crate) mod moved_members;
 pub(crate) mod peer_requests;
 mod rolled_back_follower;
 pub(crate) mod self_membership;

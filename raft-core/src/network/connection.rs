@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::channel::{Channel, Stream, WriteHalf};
+use super::detours::Detours;
 use super::frame::{self, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES};
 use super::log_throttle::LogThrottle;
 use super::messages::{Hello, MAGIC, Reply, Request, VERSION, Welcome};
@@ -63,6 +64,7 @@ pub(crate) struct Dialer {
     refusals: Arc<LogThrottle>,
     pub names: Arc<HostNames>,
     pub spares: Arc<SpareConnections>,
+    pub detours: Arc<Detours>,
 }
 
 impl Dialer {
@@ -75,6 +77,7 @@ impl Dialer {
             refusals: Arc::default(),
             names: Arc::default(),
             spares: Arc::default(),
+            detours: Arc::default(),
         }
     }
 
@@ -147,6 +150,7 @@ impl Dialer {
         to: Option<NodeId>,
         is_spare: bool,
     ) -> io::Result<(NodeId, Stream)> {
+        let address = &self.detours.address_of(to, address);
         let open = async {
             let stream = self.channel.connect(address, &self.names).await?;
             self.handshake(stream, address, to, is_spare).await

@@ -29,6 +29,7 @@ mod redis;
 mod rollback;
 mod rust_client;
 mod sidecar;
+mod start_up;
 mod storage_faults;
 mod tokens;
 mod traces;
