@@ -4,7 +4,9 @@
 . "$REPOSITORY/scripts/nights/sicknesses.bash"
 cluster_with_sick_disks
 touch c.hangs
-! palisade members transfer c 2>/dev/null || fail "c becomes the leader"
+# `palisade members transfer` would wait a minute for c.
+to_c=$(api a /v1/cluster | jq -c '.members[] | select(.name == "c") | {to_node_id: .node_id}')
+[[ $(api a /v1/cluster/transfer --data "$to_c" | jq -r .code) == member_not_ready ]] || fail "c may become the leader"
 ! palisade members remove b --yes 2>/dev/null || fail "the last working follower is removed"
 may_not_stop b || fail "b may be stopped"
 within 10 "locks are granted" grants

@@ -15,6 +15,7 @@ round_trip_ms 120
 sleep 3
 within 10 "locks are granted after an idle time" grants
 within 10 "one node may fail" status_says "may fail 1 more node"
+timeout 20 palisade members transfer >/dev/null || fail "the leadership cannot be transferred"
 round_trip_ms 250
 within 15 "the log names the setting" logs a "Raise election_timeout_ms"
 within 15 "status names the setting" status_says "raise election_timeout_ms"

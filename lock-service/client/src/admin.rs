@@ -17,8 +17,8 @@ use lock_api::{
 use crate::transport::WireRequest;
 use crate::{Client, Error};
 
-/// How long a node may take to find out whether the cluster commits.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(6);
+/// The least time for one attempt of a call that waits for several round trips between the nodes.
+const PATIENT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Operations for administrators. [`Error::Refused`] says why the cluster rejected a request. After [`Error::Unknown`],
 /// or if the future is dropped, the cluster may still complete the change.
@@ -31,9 +31,13 @@ impl Client {
     /// Like [`Client::cluster`], after a node has tested whether the cluster commits, and which members take part. This
     /// takes a few seconds if the cluster is sick. Older nodes refuse it with `not_found`.
     pub async fn health(&self) -> Result<ClusterResponse, Error> {
+        self.patient().read(path::HEALTH, &()).await
+    }
+
+    fn patient(&self) -> Self {
         let mut patient = self.clone();
-        patient.attempt_timeout = self.attempt_timeout.max(HEALTH_TIMEOUT);
-        patient.read(path::HEALTH, &()).await
+        patient.attempt_timeout = self.attempt_timeout.max(PATIENT_ATTEMPT_TIMEOUT);
+        patient
     }
 
     /// Returns the version, certificates and settings of one node. To choose the node, use a client with one endpoint.
@@ -48,12 +52,12 @@ impl Client {
 
     /// Removes a member permanently. Repeating is harmless.
     pub async fn remove_member(&self, body: &MemberRequest) -> Result<MembershipResponse, Error> {
-        self.write(path::REMOVE, body).await
+        self.patient().write(path::REMOVE, body).await
     }
 
     /// Removes a voter and makes a learner a voter, in one change. Repeating is harmless.
     pub async fn replace_member(&self, body: &ReplaceRequest) -> Result<MembershipResponse, Error> {
-        self.write(path::REPLACE, body).await
+        self.patient().write(path::REPLACE, body).await
     }
 
     /// Changes the name or the addresses of a member. Nodes announce their own addresses, so this is rarely needed.
@@ -82,7 +86,7 @@ impl Client {
         &self,
         body: &TransferRequest,
     ) -> Result<TransferResponse, Error> {
-        self.write(path::TRANSFER, body).await
+        self.patient().write(path::TRANSFER, body).await
     }
 
     /// Ends the lease that holds a lock. All locks of the lease stay blocked until the holder has had time to notice

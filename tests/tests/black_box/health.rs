@@ -183,7 +183,7 @@ async fn round_trips_beyond_the_election_timeout_name_the_setting() {
 
 #[tokio::test]
 async fn may_stop_refuses_the_only_node_without_waiting() {
-    let cluster = Cluster::builder(1).start().await;
+    let cluster = Cluster::builder(1).init().await;
     let line = "members may-stop n1 --wait 1h";
     let (answer, _) = cluster.run_palisade(line, 75).await;
     assert!(answer.starts_with("no: n1 is the only voter"), "{answer}");
