@@ -100,10 +100,14 @@ async fn check_older_node(
         sleep(OLD_COMMIT_TIME).await;
         cluster = client.cluster().await?;
     }
-    for member in cluster.members.iter_mut().filter(|it| is_behind(it)) {
+    let is_committed = find_leader(&cluster).is_some_and(|it| it.committed_index >= index);
+    for member in cluster
+        .members
+        .iter_mut()
+        .filter(|it| is_committed && is_behind(it))
+    {
         member.sickness.get_or_insert(MemberSickness::Behind);
     }
-    let is_committed = find_leader(&cluster).is_some_and(|it| it.committed_index >= index);
     cluster.commits = Some(is_confirmed && is_committed);
     let voters = || cluster.members.iter().filter(|member| member.voter);
     let spare =
