@@ -91,8 +91,8 @@ impl Membership {
         self.members.contains_key(&node)
     }
 
-    /// How many of the `working` voters may fail, so that a majority is left. `None` if they are no majority. In a joint
-    /// membership, the set with fewer spare voters counts.
+    /// How many of the `working` voters may fail, so that a majority is left. `None` if they are no majority. In a
+    /// joint membership, the set with fewer spare voters counts.
     pub fn spare_voters(&self, working: &BTreeSet<NodeId>) -> Option<usize> {
         let spare = |voters: &BTreeSet<NodeId>| {
             let majority = voters.len() / 2 + 1;

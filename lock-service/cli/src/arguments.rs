@@ -384,8 +384,8 @@ pub(crate) enum MembersCommand {
     List,
     /// Say whether a member may be stopped now
     ///
-    /// Tests that the cluster commits, and that a majority of the voters works without this member. The exit status is 0
-    /// for yes, 75 for no, and 69 if no node answers. Stop only one member after each yes.
+    /// Tests that the cluster commits, and that a majority of the voters works without this member. The exit status
+    /// is 0 for yes, 75 for no, and 69 if no node answers. Stop only one member after each yes.
     #[command(
         after_help = "Example: palisade members may-stop a --wait 2m && systemctl restart palisaded"
     )]
@@ -393,7 +393,7 @@ pub(crate) enum MembersCommand {
         /// Name or id of the member
         member: String,
         /// How long to keep asking while the answer is not yes
-        #[arg(long, value_name = "DURATION", default_value = "0", hide_default_value = true, value_parser = duration::parse)]
+        #[arg(long, value_name = "DURATION", default_value = "0", value_parser = duration::parse)]
         wait: Duration,
     },
     /// Promote a learner to a voter, once it has caught up

@@ -81,7 +81,7 @@ impl Checked {
         progress: &NodeProgress,
         leader: &raft_core::Health,
     ) -> Option<Sickness> {
-        // A member's log also has entries that are not synced yet. Leaders of older builds do not report more than that.
+        // A member's log also has entries that are not synced yet. Older leaders report nothing better.
         let stored_index = leader.member(node).map(|seen| seen.stored_index);
         if stored_index.unwrap_or(progress.last_log_index) < self.index {
             Some(Sickness::Behind)

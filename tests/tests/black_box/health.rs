@@ -154,6 +154,8 @@ fn round_trip(ms: u64) -> Rule {
 async fn round_trips_may_be_longer_than_the_heartbeat_interval() {
     // Heartbeats are sent every 250 ms.
     let (cluster, links) = start_with_links(Cluster::builder(3).arguments(STABLE_LEADER)).await;
+    let term = async || cluster.http(0).cluster().await["term"].clone();
+    let first_term = term().await;
     links.set(0..3, round_trip(400));
     // Let the leader's last quick confirmation, which lasts for 2 s, run out.
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -163,9 +165,7 @@ async fn round_trips_may_be_longer_than_the_heartbeat_interval() {
     })
     .await;
     Load::start(8, nodes).until_acknowledged(40).await;
-    for node in 0..3 {
-        assert!(!cluster.log(node).contains("gives up the leadership"));
-    }
+    assert_eq!(term().await, first_term, "the leader has changed");
 }
 
 #[tokio::test]
