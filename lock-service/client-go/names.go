@@ -15,6 +15,8 @@ const (
 	// Until a lookup is this old, callers prefer its result to the last addresses.
 	lookupPatience = 100 * time.Millisecond
 	longestLookup  = 30 * time.Second
+	// How long an address may take to answer before the next one is tried too. net.Dialer waits as long.
+	nextAddressDelay = 300 * time.Millisecond
 )
 
 // hostNames resolves the host names of the nodes, and keeps their last addresses for the time when DNS fails.
@@ -49,7 +51,7 @@ func isIPAddress(host string) bool {
 	return err == nil
 }
 
-// DialContext is like that of net.Dialer. Each address of the host gets an equal share of the remaining time.
+// DialContext is like that of net.Dialer.
 func (h *hostNames) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil || h.names[host] == nil {
@@ -59,18 +61,50 @@ func (h *hostNames) DialContext(ctx context.Context, network, address string) (n
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
+	return dialAny(ctx, addresses, func(ctx context.Context, ip string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, network, net.JoinHostPort(ip, port))
+	})
+}
+
+// dialAny returns the first connection to one of the addresses. It tries the next address when the last has failed or
+// is slow, and keeps waiting for the slow ones.
+func dialAny(
+	ctx context.Context, addresses []string, dial func(context.Context, string) (net.Conn, error),
+) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	returned := make(chan struct{})
+	defer close(returned)
+	connected, failed := make(chan net.Conn), make(chan error, len(addresses))
+	try := func(address string) {
+		conn, err := dial(ctx, address)
+		if err != nil {
+			failed <- err
+			return
+		}
+		select {
+		case connected <- conn:
+		case <-returned:
+			conn.Close()
+		}
+	}
 	var firstErr error
-	for i, ip := range addresses {
-		var dialer net.Dialer
-		if deadline, ok := ctx.Deadline(); ok {
-			dialer.Timeout = time.Until(deadline) / time.Duration(len(addresses)-i)
+	for begun, failures := 0, 0; failures < len(addresses); {
+		var next <-chan time.Time
+		if begun < len(addresses) {
+			go try(addresses[begun])
+			begun++
+			next = time.After(nextAddressDelay)
 		}
-		conn, err := dialer.DialContext(ctx, network, net.JoinHostPort(ip, port))
-		if err == nil {
+		select {
+		case conn := <-connected:
 			return conn, nil
-		}
-		if firstErr == nil {
-			firstErr = err
+		case err := <-failed:
+			failures++
+			if firstErr == nil {
+				firstErr = err
+			}
+		case <-next:
 		}
 	}
 	return nil, firstErr

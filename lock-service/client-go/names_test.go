@@ -126,3 +126,25 @@ func TestDialReportsAnUnknownNameAsNotSent(t *testing.T) {
 		t.Errorf("%+v", failure)
 	}
 }
+
+func TestDialAnyKeepsWaitingForASlowAddress(t *testing.T) {
+	lastFailed := make(chan struct{})
+	conn, err := dialAny(context.Background(), []string{"silent", "slow", "refusing"},
+		func(ctx context.Context, address string) (net.Conn, error) {
+			switch address {
+			case "silent":
+				<-ctx.Done()
+			case "slow":
+				<-lastFailed
+				conn, _ := net.Pipe()
+				return conn, nil
+			default:
+				close(lastFailed)
+			}
+			return nil, net.ErrClosed
+		})
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn.Close()
+}

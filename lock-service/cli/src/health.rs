@@ -119,7 +119,7 @@ async fn check_older_node(
 /// Whether locks can be granted, as the member that answered sees it. Ignores the wait after a restore.
 pub(crate) fn can_grant(cluster: &ClusterResponse) -> bool {
     let has_leader = find_leader(cluster).is_some_and(|leader| leader.reachable);
-    let has_space = |member: &MemberView| member.voter && member.reachable && !member.low_on_space;
+    let has_space = |member: &MemberView| member.voter && works(member) && !member.low_on_space;
     cluster.commits != Some(false)
         && has_quorum(cluster)
         && has_leader
@@ -226,6 +226,16 @@ mod tests {
         cluster.commits = Some(false);
         assert!(!can_grant(&cluster));
         assert!(describe(&cluster).starts_with("commits  NO"));
+    }
+
+    #[test]
+    fn can_grant_needs_space_on_a_voter_that_works() {
+        let (full, hung) = (
+            json!({"low_on_space": true}),
+            json!({"sickness": "disk_hangs"}),
+        );
+        assert!(can_grant(&cluster([full.clone(), full.clone(), json!({})])));
+        assert!(!can_grant(&cluster([full.clone(), full, hung])));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use itertools::Itertools;
-use lock_api::{ClusterResponse, MemberView};
+use lock_api::{ClusterResponse, MemberSickness, MemberView};
 use lock_client::Client;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -81,6 +81,10 @@ fn judge(cluster: &ClusterResponse, member: &MemberView) -> Verdict {
     let name = &member.name;
     if !member.voter {
         return Verdict::new(true, format!("{name} is a learner, which has no vote"));
+    }
+    if member.sickness == Some(MemberSickness::DiskHangs) && !can_grant(cluster) {
+        let reason = format!("the cluster grants no locks now, and {name} has a disk that hangs");
+        return Verdict::new(true, reason);
     }
     let voters = || cluster.members.iter().filter(|member| member.voter);
     let (all, majority) = (voters().count(), voters().count() / 2 + 1);
@@ -169,6 +173,16 @@ mod tests {
             assert!(answer.starts_with(&may_stop.to_string()), "{answer}");
             assert!(answer.contains(words), "{answer}");
         }
+    }
+
+    #[test]
+    fn judge_lets_a_hung_node_stop_during_an_outage() {
+        let (hung, down) = (
+            json!({"sickness": "disk_hangs"}),
+            json!({"reachable": false}),
+        );
+        let answer = answer([&hung, &json!({}), &down], |it| it.commits = Some(false));
+        assert!(answer.starts_with("true"), "{answer}");
     }
 
     #[test]

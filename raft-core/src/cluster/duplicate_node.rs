@@ -98,8 +98,9 @@ fn refuse_taken_place(
     Err(StartError::Configuration(format!(
         "this is the data directory of the member `{}` ({}), but these settings have the name or the address of the \
          member `{}` ({}). A node must not vote twice, so a copy cannot replace another node. If the disks were mixed \
-         up, give each node its own. If `{2}` has lost its data, move this copy aside, remove `{2}` from the cluster, and \
-         start it with an empty data directory",
+         up, give each node its own. If the machines have only exchanged their addresses, keep the data, and let the \
+         nodes advertise host names. If this is a copy and `{2}` has lost its data, move the copy aside, remove `{2}` from \
+         the cluster, and start it with an empty data directory",
         recorded.name, recorded.peer_address, owner.name, owner.peer_address
     )))
 }

@@ -51,6 +51,7 @@ impl MembershipCoordinator {
         let mut group = self.leader_view();
         self.remove_unresponsive(&mut group, deadline).await;
         group.successor(to)?;
+        group.heard.retain(|node| group.membership.is_voter(*node));
         self.remove_those_not_storing(&mut group, deadline).await?;
         let successor = group.successor(to)?;
         self.commit_last_command(deadline).await?;
@@ -79,7 +80,10 @@ impl MembershipCoordinator {
                 peers.progress_of(node, limit.min(ANSWER_TIMEOUT)).await?
             };
             // A member that catches up stays, so that the rules can say by how much it lags.
-            let lags = group.lag_entries.get(&node) > Some(&CAUGHT_UP_ENTRIES);
+            let lags = group
+                .lag_entries
+                .get(&node)
+                .is_none_or(|lag| *lag > CAUGHT_UP_ENTRIES);
             let is_catching_up = lags && !group.membership.is_voter(node);
             (is_catching_up || report.sickness(node, &own.health).is_none()).then_some(node)
         }));

@@ -36,8 +36,10 @@ pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> Result<String, String> {
     ];
     let config_dir = cluster.config_dir.display();
     let mut text = format!(
-        "Stop each of these nodes. If it gets another machine, move {config_dir} and {} there, and never start it on the \
-         old machine again.\n",
+        "Stop each of these nodes, so that it does not start at the next boot:\n    \
+         systemctl disable --now palisaded\n\
+         If it gets another machine, move {config_dir} and {} there. Leave no copy on the old machine: \
+         copies of a majority would form a second cluster, which grants the same locks.\n",
         cluster.data_dir.display()
     );
     let mut folders: Vec<(NewFolder, PathBuf)> = Vec::new();

@@ -51,6 +51,11 @@ impl StepDown {
         if has_just_tried || !can_replace_leader(&status.membership, reports, purged_index) {
             return;
         }
+        // If a command takes long to apply, it does so on the next leader too.
+        let is_ahead = |report: &NodeProgress| report.applied_index > status.progress.applied_index;
+        if sickness == Sickness::Stuck && !reports.values().any(is_ahead) {
+            return;
+        }
         tracing::warn!(
             term,
             "this node gives up the leadership, because it {sickness}"
