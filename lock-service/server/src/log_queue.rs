@@ -39,7 +39,7 @@ impl LogQueue {
     /// Writes the remaining lines, unless that takes too long.
     pub fn flush(self) {
         // Dropping the guard flushes. If that fails, the guard prints to standard output, which may be blocked too.
-        let (done, wait) = mpsc::channel::<()>();
+        let (done, wait) = mpsc::sync_channel::<()>(0);
         std::thread::spawn(move || drop((self.thread, done)));
         // The channel closes when the guard is gone. There is nothing else to do, whichever happens first.
         let _ = wait.recv_timeout(FLUSH_TIMEOUT);
