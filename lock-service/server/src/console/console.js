@@ -687,12 +687,27 @@ function leadership({ leaders, interval_ms: interval }) {
     h('div', { class: 'axis' }, h('span', null, ago(slots * interval)), h('span', null, 'now')));
 }
 
+const SICKNESSES = new Map([
+  ['disk_hangs', 'has a disk that hangs'],
+  ['drops_large_packets', 'has a network link that drops large packets'],
+  ['commits_nothing', 'leads, but commits nothing'],
+  ['behind', 'has not stored the newest entries'],
+  ['stuck', 'does not apply committed entries'],
+]);
+
+// Why the cluster cannot rely on this member, if the reason is known. The text continues the member's name.
+function sickness(member) {
+  if (member.diverged) return "has stopped, because its data contradicts the cluster's";
+  return member.sickness && (SICKNESSES.get(member.sickness) ?? `is sick (${member.sickness})`);
+}
+
 function drawCluster(data) {
   const { cluster } = state;
   const rate = data.requests.map((requests) => (requests * 1000) / data.interval_ms);
   const member = (node) => {
     const leads = node.node_id === cluster.leader?.node_id;
-    const role = !node.reachable ? h('span', { class: 'bad' }, 'does not answer') : leads ? h('b', null, 'leads') : node.voter ? 'follows' : 'learns, without a vote';
+    const trouble = sickness(node) || (!node.reachable && 'does not answer');
+    const role = trouble ? h('span', { class: 'bad' }, trouble) : leads ? h('b', null, 'leads') : node.voter ? 'follows' : 'learns, without a vote';
     const behind = cluster.members.reduce((most, other) => Math.max(most, other.committed_index ?? 0), 0) - (node.applied_index ?? 0);
     return h('tr', null,
       h('td', null, node.name), h('td', null, role),
@@ -737,22 +752,24 @@ function health() {
   if (!cluster) return ['quiet', 'Connecting…'];
   const voters = cluster.members.filter((member) => member.voter);
   const majority = Math.floor(voters.length / 2) + 1;
-  const silent = cluster.members.filter((member) => !member.reachable);
-  const up = voters.filter((member) => member.reachable).length;
+  const silent = cluster.members.filter((member) => !member.reachable && !member.diverged);
+  const sick = cluster.members.filter(sickness).map((member) => `${member.name} ${sickness(member)}.`);
+  const up = voters.filter((member) => member.reachable && !member.sickness).length;
   const time = (member) => duration(performance.now() - (state.silentSince.get(member.node_id) ?? performance.now()));
   const [first, ...others] = silent.map((member) => [member.name, time(member)]);
   const silence = first && `${first[0]} has not answered for ${first[1]}${others.map(([name, silent]) => `, ${name} for ${silent}`).join('')}.`;
+  const troubles = [...sick, silence].filter(Boolean).join(' ');
   if (up < majority) {
-    return ['bad', `${silence} Nobody can acquire, renew or release a lock until ${majority} of ${voters.length} nodes answer.`];
+    return ['bad', `${troubles} Nobody can acquire, renew or release a lock until ${majority} of ${voters.length} nodes ${sick.length > 0 ? 'work' : 'answer'}.`];
   }
-  if (!cluster.leader) return ['warn', `${silence || ''} The nodes are choosing a leader. Until then, locks cannot be acquired or released.`];
+  if (!cluster.leader) return ['warn', `${troubles} The nodes are choosing a leader. Until then, locks cannot be acquired or released.`];
   if (state.status?.restore_hold_ms > 0) {
     return ['warn', `The cluster was restored from a backup. It grants nothing for another ${duration(left(state.status.restore_hold_ms, state.status.at))}.`];
   }
   const spare = up - majority;
-  if (silence) {
+  if (troubles) {
     const then = spare === 0 ? 'If one more fails, nobody can acquire, renew or release a lock.' : `Locks work, and would with ${count(spare, 'more failure', 'more failures')}.`;
-    return ['warn', `${silence} ${then}`];
+    return ['warn', `${troubles} ${then}`];
   }
   const blocked = blockedConnections(cluster.members);
   if (blocked) return ['warn', blocked];
