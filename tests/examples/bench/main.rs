@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::print_stdout, reason = "the figures are its output")]
 
+mod comparison;
 mod distant;
 mod failover;
 mod load;
@@ -15,6 +16,7 @@ use clap::Parser;
 /// Measures a cluster of Palisade
 #[derive(Parser)]
 enum Benchmark {
+    Comparison(comparison::Arguments),
     Distant(distant::Arguments),
     Failover(failover::Arguments),
     Peers(peers::Arguments),
@@ -23,6 +25,10 @@ enum Benchmark {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let measured = match Benchmark::parse() {
+        Benchmark::Comparison(arguments) => {
+            comparison::run(arguments).await;
+            Ok(())
+        }
         Benchmark::Distant(arguments) => distant::run(&arguments).await,
         Benchmark::Failover(arguments) => {
             failover::run(arguments).await;

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 use tests::raw::{RawConnection, RawReply, get, post, post_json};
-use tests::{Acquire, Cluster};
+use tests::{Acquire, Cluster, Scrape};
 
 const INVALID: &str = "invalid_request";
 const JSON: &str = "content-type: application/json\r\n";
@@ -22,7 +22,7 @@ struct Fixture {
     cluster: tests::PooledCluster,
     connection: RawConnection,
     lease: String,
-    token: u64,
+    grants: f64,
     before: [Vec<Value>; 2],
 }
 
@@ -38,10 +38,10 @@ impl Fixture {
         let connection = RawConnection::open(cluster.http_address(1)).await;
         Self {
             before: cluster.http(0).state().await,
+            grants: count_grants(&cluster).await,
             connection: connection.unwrap(),
             cluster,
             lease: held.request.lease().to_owned(),
-            token: held.token,
         }
     }
 
@@ -72,9 +72,15 @@ impl Fixture {
         for http in self.cluster.each() {
             assert_eq!(http.state().await, self.before, "{}", http.base);
         }
-        let next = Acquire::new("next").granted(&self.cluster.http(0)).await;
-        assert_eq!(next.token, self.token + 1, "an invalid request took one");
+        Acquire::new("next").granted(&self.cluster.http(0)).await;
+        let grants = count_grants(&self.cluster).await - self.grants;
+        assert_eq!(grants, 1.0, "an invalid request was granted");
     }
+}
+
+async fn count_grants(cluster: &Cluster) -> f64 {
+    let scrape = Scrape::of(&cluster.http(0)).await;
+    scrape.get("palisade_grants_total", &[]).unwrap()
 }
 
 /// Route, body, and the field that is wrong. `LEASE` stands for the secret of a lease that holds a lock.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, Granted, Http, eventually, holder, others, until};
+use tests::{Acquire, Cluster, Granted, Http, Scrape, eventually, holder, others, until};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -25,6 +25,13 @@ async fn waiters_are_granted_once_when_the_leader_dies() {
     for death in ["before", "amid", "after"] {
         let leader = cluster.leader().await;
         let [through, other] = others(leader).map(|node| cluster.http(node));
+        let grants = async || {
+            Scrape::of(&other)
+                .await
+                .get("palisade_grants_total", &[])
+                .unwrap()
+        };
+        let earlier_grants = grants().await;
         let held = Acquire::new("job").granted(&through).await;
         // The first waiter waits in a single request. The second waiter polls.
         let parked = Acquire::new("job").wait_ms(120_000);
@@ -67,9 +74,13 @@ async fn waiters_are_granted_once_when_the_leader_dies() {
         let second = polls.await.unwrap().token;
         let again = polling.granted_by_any(&nodes).await;
         assert_eq!(again.token, second);
-        // There was no other grant.
-        assert_eq!(second, first + 1);
+        assert!(second > first);
         again.release(&other).await.expect(200);
+        assert_eq!(
+            grants().await - earlier_grants,
+            3.0,
+            "there was another grant"
+        );
         assert_eq!(other.state().await.concat(), [Value::Null; 0]);
         cluster.restart_all_and_wait().await;
     }

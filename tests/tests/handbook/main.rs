@@ -43,6 +43,7 @@ pages! {
     the_recipe_for_redis_users_runs => "docs/recipes/from-redis.md",
     setting_up_a_cluster_runs => "docs/operating/cluster.md",
     changing_the_members_runs => "docs/operating/members.md",
+    comparing_the_members_runs => "docs/operating/disk-snapshots.md",
     backup_and_restore_run => "docs/operating/backup.md",
     certificates_and_tokens_run => "docs/operating/security.md",
     the_console_page_runs => "docs/operating/console.md",

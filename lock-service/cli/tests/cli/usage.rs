@@ -50,7 +50,7 @@ fn status_warns_of_endpoints_of_different_clusters() {
 fn output_is_lost_only_for_a_closed_pipe() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/locks?prefix=" => answer(json!({"locks": [], "position": "1.0"})),
-        "/v1/cluster" => answer(cluster_of(&["a"])),
+        "/v1/cluster" | "/v1/cluster/health" => answer(cluster_of(&["a"])),
         other => panic!("nobody should ask for {other}"),
     });
     for arguments in [&["locks"][..], &["locks", "--json"], &["status"], &["man"]] {
