@@ -30,7 +30,7 @@ use crate::consensus::log_retention::limit_log;
 use crate::consensus::pending::Pending;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::answer_reads;
-use crate::error::StartError;
+use crate::error::{StartError, corrupt_data};
 use crate::machine::{ErasedMachine, Stamper};
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
@@ -59,7 +59,11 @@ impl RaftNode {
     ) -> LocalBoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             let node = start_parts(config, listener, machine, stamper).await?;
-            let joined = node.join_cluster().await;
+            let mut joined = node.join_cluster().await;
+            // The leader's first message can stop openraft before the start is over. Report the real reason.
+            if joined.is_err() && node.divergence.is_found() {
+                joined = Err(corrupt_data(node.failed().await).into());
+            }
             if joined.is_err()
                 && let Err(error) = node.stop().await
             {

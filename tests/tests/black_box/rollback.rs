@@ -68,9 +68,7 @@ async fn assert_tables_are_equal(cluster: &Cluster) {
 /// Starts `node`, which has alice's grant, beside two nodes that have granted the same lock to bob.
 async fn assert_stops_for_good(cluster: &mut Cluster, node: usize) {
     cluster.restart(node);
-    cluster
-        .wait_failure(node, &[CONTRADICTS, "it has committed"])
-        .await;
+    cluster.wait_failure(node, &[CONTRADICTS]).await;
     for other in others(node) {
         cluster
             .until_logged(other, &["this member has stopped"])
