@@ -209,7 +209,9 @@ mod tests {
         let mut preload = Preload::new(&data, true, false).unwrap();
         std::fs::write(data.join("restored"), "x").unwrap();
         preload.accept_data(&data).unwrap();
-        let mut node = Command::new("true");
+        // A sync waits for the disk, so the process cannot end before the disk knows of it. This one syncs no data.
+        let mut node = Command::new("sync");
+        node.arg(folder.path());
         preload.prepare(&mut node);
         assert!(node.status().unwrap().success());
         preload.disk().unwrap().apply().unwrap();

@@ -11,7 +11,8 @@ use std::time::Duration;
 use power_cut::{Cut, Fsync};
 use serde_json::{Value, json};
 use tests::{
-    Acquire, Cluster, ClusterBuilder, Granted, Load, eventually, others, run_palisaded, until,
+    Acquire, Cluster, ClusterBuilder, Granted, Load, Scrape, eventually, others, run_palisaded,
+    until,
 };
 
 /// Checks that this node shows every lock as it was granted.
@@ -159,6 +160,19 @@ async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
     assert_eq!(tokens.len(), written.0.len(), "a token was given twice");
 }
 
+/// The highest value of a metric on the nodes other than `paused`.
+async fn highest(cluster: &Cluster, paused: usize, metric: &str) -> f64 {
+    let mut highest = 0.0;
+    for http in cluster.clients(others(paused)) {
+        highest = Scrape::of(&http)
+            .await
+            .get(metric, &[])
+            .unwrap()
+            .max(highest);
+    }
+    highest
+}
+
 /// The follower gets snapshots while it still writes older entries. See the workarounds in `docs/internals/decisions.md`.
 #[tokio::test]
 async fn paused_follower_survives_snapshots_under_load() {
@@ -174,6 +188,12 @@ async fn paused_follower_survives_snapshots_under_load() {
         for _ in 0..40 {
             load.until_acknowledged(100).await;
         }
+        // openraft delays a purge while it still waits for the follower's replies.
+        let last = highest(&cluster, follower, "raft_last_log_index").await;
+        until("the entries of the pause are purged", async || {
+            highest(&cluster, follower, "raft_purged_index").await >= last
+        })
+        .await;
         cluster.cont(follower);
         cluster.wait_node_ready(follower).await;
     }
