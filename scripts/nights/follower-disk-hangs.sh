@@ -12,7 +12,7 @@ may_not_stop b || fail "b may be stopped"
 within 10 "locks are granted" grants
 within 10 "status names the disk" status_says "c has a disk that hangs"
 within 5 "the log names the disk" logs c "the disk hangs"
-within 5 "c is not ready" is_not_ready c
+within 5 "c is not ready" not is_ready c
 eventually "an alert names the disk" fires PalisadeDiskHangs
 is_leader a || fail "the leader has changed"
 rm c.hangs

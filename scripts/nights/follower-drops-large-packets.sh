@@ -9,7 +9,7 @@ may_not_stop b || fail "b may be stopped"
 ! palisade members remove b --yes 2>/dev/null || fail "the last working follower is removed"
 within 10 "locks are granted" grants
 within 10 "the log of c names the cause" logs c "large packets"
-within 5 "c is not ready" is_not_ready c
+within 5 "c is not ready" not is_ready c
 within 15 "status names the cause" status_says "c has a network link that drops large packets"
 eventually "an alert says that no node may fail" fires PalisadeNoSpareNode
 eventually "an alert says that c is stuck" fires PalisadeNodeStuck

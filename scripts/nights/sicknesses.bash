@@ -37,7 +37,6 @@ send_large_value() {
 
 may_stop() { palisade members may-stop "$1" >/dev/null; }
 may_not_stop() { [[ $(palisade members may-stop "$1") == no:* ]]; }
-is_not_ready() { ! is_ready "$1"; }
 is_replaced() { is_leader b || is_leader c; }
 
 status_fails() {

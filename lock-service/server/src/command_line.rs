@@ -10,7 +10,7 @@ use crate::auth::{self, FileRole};
 use crate::config::ServeArgs;
 use crate::dev::{self, DevArgs};
 use crate::file_owner::{self, FileOwner};
-use crate::log_queue::{LogQueue, count_dropped_lines};
+use crate::log_queue::{ALWAYS, LogQueue, count_dropped_lines};
 use crate::metrics::Exposition;
 use crate::new_files::write_file;
 use crate::offline::{self, VerifyArgs};
@@ -40,8 +40,6 @@ const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10)
 /// openraft warns about every failed heartbeat, and logs errors during a clean stop. The node itself logs openraft's
 /// real failures.
 const DEFAULT_LOG: &str = "info,openraft=off";
-/// The log target for messages that every filter lets through, such as the reason why the process ends.
-const ALWAYS: &str = "palisaded";
 
 /// The version of this build, and its commit if it is a release.
 static VERSION: LazyLock<String> = LazyLock::new(|| {

@@ -10,6 +10,8 @@ use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuild
 
 use crate::metrics::DROPPED_LOG_LINES;
 
+/// The log target for messages that every filter lets through, such as the reason why the process ends.
+pub const ALWAYS: &str = "palisaded";
 const MAX_LINES: usize = 10_000;
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// When the process ends, the lines in the queue have this long to be written.
@@ -31,7 +33,7 @@ impl LogQueue {
             .finish(output);
         std::panic::set_hook(Box::new(|panic| {
             let backtrace = std::backtrace::Backtrace::capture();
-            tracing::error!(target: "palisaded", %backtrace, "{panic}");
+            tracing::error!(target: ALWAYS, %backtrace, "{panic}");
         }));
         Self { writer, thread }
     }

@@ -23,13 +23,9 @@ impl Detours {
 
     /// Returns the address to call for `node`, if the caller has the address `known` for it.
     pub(super) fn address_of(&self, node: Option<NodeId>, known: &str) -> String {
-        match self
-            .0
-            .lock()
-            .iter()
-            .find(|(moved, _)| Some(**moved) == node)
-        {
-            Some((_, detour)) if detour.old == known => detour.new.clone(),
+        let detours = self.0.lock();
+        match node.and_then(|node| detours.get(&node)) {
+            Some(detour) if detour.old == known => detour.new.clone(),
             _ => known.to_owned(),
         }
     }

@@ -100,7 +100,7 @@ fn add_wait_limit(Failure(mut problem): Failure, service: &Service, wait_ms: u64
         problem.code,
         ErrorCode::StillWaiting | ErrorCode::WaitTimeout
     ) {
-        let wait_max_ms = service.table().settings().wait_max_ms;
+        let wait_max_ms = service.read(|table| table.settings().wait_max_ms);
         if wait_ms > wait_max_ms {
             problem.detail += &format!(
                 ". `wait_ms` was shortened from {wait_ms} to {wait_max_ms}, the cluster's setting `wait_max_ms`"

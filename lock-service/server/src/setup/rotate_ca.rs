@@ -6,14 +6,15 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use raft_core::certificates_with_key;
 use user_input::to_pem;
 
 use super::certificates::{Ca, Purpose, read_certificates, roots};
 use super::cluster::Cluster;
-use super::running_node::{PeerCertificate, ProbeError, http_certificate, peer_certificate};
+use super::running_node::{
+    PeerCertificate, ProbeError, http_certificate, peer_certificate, read_with_key,
+};
 use super::{OPERATOR, out_option, scp_target};
-use crate::new_files::{NewFolder, read_file, replace_file};
+use crate::new_files::{NewFolder, replace_file};
 
 #[derive(Args, Clone, Debug)]
 pub struct RotateCaArgs {
@@ -71,11 +72,7 @@ fn begin(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> Result<String, 
 }
 
 fn finish(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> Result<String, String> {
-    let key = file.with_extension("key");
-    let (mut authorities, _) = certificates_with_key(
-        (&file.display().to_string(), read_file(file)?.as_bytes()),
-        (&key.display().to_string(), read_file(&key)?.as_bytes()),
-    )?;
+    let (mut authorities, _) = read_with_key(file)?;
     // The first CA is the one that belongs to the key.
     authorities.truncate(1);
     let new_roots = roots(&authorities)?;

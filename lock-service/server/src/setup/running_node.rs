@@ -55,16 +55,20 @@ pub struct PeerCertificate {
 impl PeerCertificate {
     /// Reads `peer.crt` and `peer.key` in a folder.
     pub fn read(folder: &Path) -> Result<Self, String> {
-        let (certificate, key) = (folder.join("peer.crt"), folder.join("peer.key"));
-        let (chain, key) = certificates_with_key(
-            (
-                &certificate.display().to_string(),
-                read_file(&certificate)?.as_bytes(),
-            ),
-            (&key.display().to_string(), read_file(&key)?.as_bytes()),
-        )?;
+        let (chain, key) = read_with_key(&folder.join("peer.crt"))?;
         Ok(Self { chain, key })
     }
+}
+
+/// Reads `NAME.crt`, and `NAME.key` beside it. The certificate of that key comes first.
+pub fn read_with_key(
+    file: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
+    let key = file.with_extension("key");
+    certificates_with_key(
+        (&file.display().to_string(), read_file(file)?.as_bytes()),
+        (&key.display().to_string(), read_file(&key)?.as_bytes()),
+    )
 }
 
 /// Returns the certificate that the node at `host` shows to clients. Fails unless one of `roots` has issued it.
