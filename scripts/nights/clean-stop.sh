@@ -4,7 +4,8 @@ cluster
 stop a
 within 10 "locks are granted" grants
 eventually "an alert says that a node is lost" fires PalisadeNodeLost
-(($(grep --count "a leader was elected" b.log) > 1)) || fail "the election is not logged"
+has_logged_an_election() { (($(grep --count "a leader was elected" b.log) > 1)); }
+eventually "the election is logged" has_logged_an_election
 stop b
 eventually "the log says that the majority is lost" logs c "is not part of a majority"
 eventually "an alert says so" fires PalisadeNoQuorum

@@ -14,9 +14,8 @@ start_prometheus
 eventually "an alert says that lines are dropped" fires PalisadeLogNotRead
 stop b
 within 10 "locks are granted" grants
-timeout 3 cat <&3 >a.log || true
-logs a "log lines were dropped" || fail "the log does not say that it has a gap"
-step "when the log is read again, it says that it has a gap"
+tells_of_the_gap() { timeout 1 cat <&3 >>a.log || true; logs a "log lines were dropped"; }
+eventually "when the log is read again, it says that it has a gap" tells_of_the_gap
 within 10 "the pipe is full again" not timeout 1 dd if=/dev/zero of=a.pipe bs=4096 count=1 status=none
 kill "$(cat a.pid)"
 within 20 "the node ends on SIGTERM" has_ended a

@@ -302,7 +302,8 @@ impl Cluster {
         &self.nodes[node].files
     }
 
-    /// The log of all starts of this node.
+    /// The log of all starts of this node. A running node writes its log in the background, so wait for a line that
+    /// must be there, for example with [`Cluster::until_logged`].
     pub fn log(&self, node: usize) -> String {
         self.nodes[node].process.log()
     }

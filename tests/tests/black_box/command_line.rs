@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 use tests::measure::is_alive;
-use tests::{Acquire, Authority, Cluster, Http, Links, PATIENCE, eventually, make_token};
+use tests::{Acquire, Authority, Cluster, Http, Links, PATIENCE, eventually, make_token, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
@@ -236,7 +236,7 @@ async fn force_release_blocks_the_lock_until_it_is_freed() {
     let is_hour = ["free in 59m", "free in 60m0s"].map(|it| ended.contains(it));
     assert!(is_hour.contains(&true), "{ended}");
     let is_logged = |node| cluster.log(node).contains("force release of stuck");
-    assert!((0..3).any(is_logged));
+    until("a node logs it", async || (0..3).any(is_logged)).await;
     let problem = held.renew(&http).await.expect_problem(409, "lease_ended");
     let detail = problem["detail"].as_str().unwrap();
     assert!(detail.contains("an administrator released"), "{detail}");

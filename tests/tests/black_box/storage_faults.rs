@@ -199,8 +199,9 @@ async fn paused_follower_survives_snapshots_under_load() {
     }
     let written = load.finish().await;
     written.assert_kept(&cluster.http(follower)).await;
+    let is_logged = async || cluster.log(follower).contains("snapshot installed");
+    until("the follower logs its snapshot", is_logged).await;
     let log = cluster.log(follower);
-    assert!(log.contains("snapshot installed"), "{log}");
     assert!(!log.contains("panicked"), "{log}");
 }
 

@@ -95,11 +95,14 @@ async fn access_token_changes_apply_on_all_nodes_at_once() {
         assert_eq!(removed["unconfirmed"], json!([]), "{removed}");
         assert_eq!(statuses(&cluster, &name).await, [401; 3]);
     }
-    let log = cluster.log(0);
-    let audit = log.lines().filter(|line| line.contains("\"audit\""));
-    let audited = audit.filter(|line| line.contains("\"by\":\"admin\"") && line.contains("t0"));
-    assert_eq!(audited.count(), 2, "{log}");
-    assert!(!log.contains(ADMIN));
+    let is_audit = |line: &&str| {
+        ["\"audit\"", "\"by\":\"admin\"", "t0"]
+            .iter()
+            .all(|it| line.contains(it))
+    };
+    let is_audited = async || cluster.log(0).lines().filter(is_audit).count() == 2;
+    until("both changes are in the log", is_audited).await;
+    assert!(!cluster.log(0).contains(ADMIN));
 }
 
 #[tokio::test]
@@ -189,7 +192,10 @@ async fn end_restore_hold_lets_a_restored_cluster_grant() {
     assert!(ready["held_back_ms"].as_u64() > Some(0), "{ready}");
     let (status, _) = run(&cluster, "status", 0).await;
     let [refused, ready] = [problem, ready].map(|body| body["detail"].to_string());
-    for text in [restored, cluster.log(0), refused, ready, status] {
+    cluster
+        .until_logged(0, &["palisade end-restore-hold"])
+        .await;
+    for text in [restored, refused, ready, status] {
         assert!(text.contains("palisade end-restore-hold"), "{text}");
     }
 

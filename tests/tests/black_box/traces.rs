@@ -197,7 +197,9 @@ async fn hanging_collector_delays_no_request() {
         scrape.get("palisade_dropped_spans_total", &[]) > Some(0.0)
     })
     .await;
-    assert!(cluster.log(0).contains("traces are lost: no answer in 3s"));
+    cluster
+        .until_logged(0, &["traces are lost: no answer in 3s"])
+        .await;
     granted.renew(&http).await.expect(200);
     let stopping = tokio::time::timeout(Duration::from_secs(8), cluster.terminate(0));
     stopping.await.expect("a node stops without the collector");
