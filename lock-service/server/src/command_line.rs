@@ -182,7 +182,8 @@ fn run(
         Command::Init(args) => block_on(init(*args)),
         Command::Dev(args) => block_on(async {
             let _owner = FileOwner::of(&args.data);
-            let ended = dev::run(args, terminated()).await;
+            let shutdown = told_to_stop(args.stop_with_stdin);
+            let ended = dev::run(args, shutdown).await;
             ended.map_or_else(fail_io, |()| ExitCode::SUCCESS)
         }),
         Command::Verify(args) => {
@@ -307,13 +308,7 @@ async fn serve(
     if let Some(dropped_lines) = dropped_lines {
         tokio::spawn(count_dropped_lines(dropped_lines));
     }
-    let stop_with_stdin = config.stop_with_stdin;
-    let shutdown = async move {
-        tokio::select! {
-            () = terminated() => {}
-            () = stdin_ended(), if stop_with_stdin => {}
-        }
-    };
+    let shutdown = told_to_stop(config.stop_with_stdin);
     let data_dir = config.node.data_directory.clone();
     let _owner = FileOwner::of(&data_dir);
     let served = server::run(config, exposition, &recorder, hangups, shutdown);
@@ -450,6 +445,13 @@ fn level_name(level: &str) -> &str {
         "err" | "critical" | "fatal" => "error",
         "information" => "info",
         _ => level,
+    }
+}
+
+async fn told_to_stop(stop_with_stdin: bool) {
+    tokio::select! {
+        () = terminated() => {}
+        () = stdin_ended(), if stop_with_stdin => {}
     }
 }
 

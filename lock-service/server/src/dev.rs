@@ -20,6 +20,7 @@ use hyper_util::rt::TokioExecutor;
 use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, DEFAULT_REDIS_PORT, path};
 use serde::{Deserialize, Serialize};
+use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
@@ -57,39 +58,39 @@ pub struct DevArgs {
     #[arg(long, value_name = "DIR", default_value = "./palisade-data")]
     pub data: PathBuf,
 
-    /// HTTP port of the first node; the other nodes use the following ports
-    #[arg(
-        long,
-        default_value_t = DEFAULT_HTTP_PORT,
-        value_parser = clap::value_parser!(u16).range(1..)
-    )]
+    /// HTTP port of the first node; the other nodes use the following ports. With 0, the operating system chooses free
+    /// ports, and 0 is also the default of the other two kinds of ports
+    #[arg(long, default_value_t = DEFAULT_HTTP_PORT)]
     pub http_port: u16,
 
-    /// Peer port of the first node; the other nodes use the following ports
-    #[arg(
-        long,
-        default_value_t = DEFAULT_PEER_PORT,
-        value_parser = clap::value_parser!(u16).range(1..)
-    )]
+    /// Peer port of the first node; the other nodes use the following ports. 0 for any free ports
+    #[arg(long, default_value_t = DEFAULT_PEER_PORT, default_value_if("http_port", "0", "0"))]
     pub peer_port: u16,
 
-    /// Port of the first node for clients that speak the Redis protocol; the other nodes use the following ports
-    #[arg(
-        long,
-        default_value_t = DEFAULT_REDIS_PORT,
-        value_parser = clap::value_parser!(u16).range(1..)
-    )]
+    /// Port of the first node for clients that speak the Redis protocol; the other nodes use the following ports. 0 for
+    /// any free ports
+    #[arg(long, default_value_t = DEFAULT_REDIS_PORT, default_value_if("http_port", "0", "0"))]
     pub redis_port: u16,
+
+    /// Stop when standard input is closed. With a pipe as standard input, the cluster never outlives the test that has
+    /// started it
+    #[arg(long)]
+    pub stop_with_stdin: bool,
 }
 
 /// Starts the nodes, prints their addresses, and stops them when `shutdown` resolves.
 pub async fn run(args: DevArgs, shutdown: impl Future<Output = ()>) -> io::Result<()> {
     // Make sure that the ports and the data directory belong to this cluster.
-    let http = args.addresses(args.http_port)?;
-    let peer = args.addresses(args.peer_port)?;
-    let redis = args.addresses(args.redis_port)?;
+    let mut reservations = Vec::new();
+    let http = args.addresses(args.http_port, &mut reservations)?;
+    let mut peer = args.addresses(args.peer_port, &mut reservations)?;
+    let redis = args.addresses(args.redis_port, &mut reservations)?;
     check_ports_are_free(&args, [&http, &peer, &redis].into_iter().flatten())?;
-    let _lock = lock_data_dir(&args)?;
+    let (_lock, earlier_peers) = lock_data_dir(&args, &peer)?;
+    if let Some(earlier) = earlier_peers {
+        check_ports_are_free(&args, earlier.iter())?;
+        peer = earlier;
+    }
     let (nodes, data) = (args.nodes, args.data.display());
     say!("Palisade, {nodes} nodes, data in {data}");
     // Start the nodes.
@@ -152,8 +153,26 @@ fn invalid(why: impl Into<String>) -> io::Error {
 }
 
 impl DevArgs {
-    /// Returns the addresses of all nodes. `first` is the port of the first node.
-    fn addresses(&self, first: u16) -> io::Result<Vec<SocketAddr>> {
+    /// Returns the addresses of all nodes. `first` is the port of the first node. If it is 0, the ports are free ones,
+    /// and the operating system gives them to nobody else while `reservations` exists.
+    fn addresses(
+        &self,
+        first: u16,
+        reservations: &mut Vec<TcpSocket>,
+    ) -> io::Result<Vec<SocketAddr>> {
+        if first == 0 {
+            return (0..self.nodes)
+                .map(|_| {
+                    let socket = TcpSocket::new_v4()?;
+                    socket.bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
+                    // Lets the node bind the same port, because this socket does not listen.
+                    socket.set_reuseaddr(true)?;
+                    let address = socket.local_addr();
+                    reservations.push(socket);
+                    address
+                })
+                .collect();
+        }
         let ports = (0..self.nodes).map(|number| first.checked_add(number));
         let addresses = ports.map(|port| Some(SocketAddr::from(([127, 0, 0, 1], port?))));
         addresses
@@ -163,15 +182,22 @@ impl DevArgs {
 }
 
 /// The settings of an existing cluster that cannot be changed.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct FixedSettings {
     nodes: u16,
     peer_port: u16,
+    /// The addresses that the operating system chose, if `peer_port` is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    chosen_peers: Option<Vec<SocketAddr>>,
 }
 
 /// Creates the data directory, or checks that the settings match the cluster in it. The directory is locked
-/// until the returned file is dropped.
-fn lock_data_dir(args: &DevArgs) -> io::Result<File> {
+/// until the returned file is dropped. If that cluster began with `--peer-port 0`, also returns its peer addresses,
+/// which replace `peers`.
+fn lock_data_dir(
+    args: &DevArgs,
+    peers: &[SocketAddr],
+) -> io::Result<(File, Option<Vec<SocketAddr>>)> {
     let data = args.data.display();
     std::fs::create_dir_all(&args.data)
         .map_err(|error| io::Error::new(error.kind(), format!("--data {data}: {error}")))?;
@@ -197,24 +223,28 @@ fn lock_data_dir(args: &DevArgs) -> io::Result<File> {
     let requested = FixedSettings {
         nodes: args.nodes,
         peer_port: args.peer_port,
+        chosen_peers: (args.peer_port == 0).then(|| peers.to_vec()),
     };
     let mut text = String::new();
     file.read_to_string(&mut text).map_err(in_file)?;
     let has_run = args.data.join("n1").exists();
     match serde_json::from_str::<FixedSettings>(&text) {
-        Ok(found @ FixedSettings { nodes, peer_port }) if has_run && found != requested => {
+        Ok(FixedSettings {
+            nodes, peer_port, ..
+        }) if has_run && (nodes, peer_port) != (args.nodes, args.peer_port) => {
             Err(invalid(format!(
                 "{data} contains a cluster of {nodes} nodes with peer ports from {peer_port} on. Continue it \
                  with --nodes {nodes} --peer-port {peer_port}, or use another --data"
             )))
         }
+        Ok(found) if has_run => Ok((file, found.chosen_peers)),
         // The file is incomplete, or an older version wrote it.
-        Err(_) if has_run => Ok(file),
+        Err(_) if has_run => Ok((file, None)),
         _ => {
             let text = serde_json::to_vec(&requested)?;
             file.set_len(0).map_err(in_file)?;
             file.write_all_at(&text, 0).map_err(in_file)?;
-            Ok(file)
+            Ok((file, None))
         }
     }
 }

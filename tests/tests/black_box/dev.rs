@@ -36,6 +36,7 @@ struct Dev {
 
 struct DevNode {
     http: Http,
+    url: String,
     pid: u32,
 }
 
@@ -49,8 +50,16 @@ impl Dev {
 
     /// Starts three nodes and waits for the line with their addresses.
     async fn launch(data: &Path, http_port: u16, peer_port: u16) -> Self {
-        let mut process = dev(data, &ports(http_port, peer_port))
-            .stdin(Stdio::null())
+        let dev = Self::launch_with(data, &ports(http_port, peer_port)).await;
+        for (node, port) in dev.nodes.iter().zip(http_port..) {
+            assert_eq!(node.url, format!("http://127.0.0.1:{port}"));
+        }
+        dev
+    }
+
+    async fn launch_with(data: &Path, options: &str) -> Self {
+        let mut process = dev(data, options)
+            .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
             .spawn()
@@ -61,13 +70,14 @@ impl Dev {
             output,
             nodes: Vec::new(),
         };
-        for port in http_port..http_port + 3 {
-            let url = format!("http://127.0.0.1:{port}");
-            let line = dev.says(&url).await;
+        for _ in 0..3 {
+            let line = dev.says("http://").await;
+            let url = line.split_whitespace().nth(1).unwrap().to_owned();
             let pid = line.split("pid ").nth(1).unwrap().split_whitespace().next();
             let pid = pid.unwrap().parse().unwrap();
             dev.nodes.push(DevNode {
-                http: Http::new(url),
+                http: Http::new(url.clone()),
+                url,
                 pid,
             });
         }
@@ -85,8 +95,12 @@ impl Dev {
     }
 
     /// Ends `palisaded dev` as Ctrl-C does.
-    async fn interrupt(mut self) {
+    async fn interrupt(self) {
         tests::send_signal(self.process.id().unwrap(), Signal::SIGINT);
+        self.wait_end().await;
+    }
+
+    async fn wait_end(mut self) {
         let status = eventually("dev ends", async || self.process.try_wait().unwrap()).await;
         assert!(status.success(), "{status}");
         for node in &self.nodes {
@@ -107,6 +121,28 @@ async fn dev_keeps_its_data_after_ctrl_c() {
     let dev = Dev::start(folder.path(), http_port, peer_port).await;
     held.assert_held(&dev.nodes[1].http).await;
     dev.interrupt().await;
+}
+
+#[tokio::test]
+async fn dev_chooses_free_ports_and_stops_with_stdin() {
+    let options = "--http-port 0 --stop-with-stdin";
+    let start = async |data: &Path| {
+        let mut dev = Dev::launch_with(data, options).await;
+        dev.says("ready").await;
+        dev
+    };
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (mut first, second) = tokio::join!(start(folders[0].path()), start(folders[1].path()));
+    let job = Acquire::new("job").ttl_ms(600_000);
+    let held = job.granted(&first.nodes[0].http).await;
+    Acquire::new("job").granted(&second.nodes[0].http).await;
+    second.interrupt().await;
+    drop(first.process.stdin.take());
+    first.wait_end().await;
+
+    let again = start(folders[0].path()).await;
+    held.assert_held(&again.nodes[1].http).await;
+    again.interrupt().await;
 }
 
 #[tokio::test]
@@ -164,7 +200,7 @@ async fn dev_refuses_the_ports_and_the_data_of_another() {
     let overlapping = format!("--http-port {http_port} --peer-port {}", http_port + 1);
     for (arguments, words) in [
         (&*overlapping, "apart"),
-        ("--http-port 0", "--http-port"),
+        ("--http-port 65536", "--http-port"),
         ("--http-port 65535", "65535"),
     ] {
         let said = refused(&new, arguments, 2).await;
