@@ -19,6 +19,15 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 MAX_PROCESSES = 30
+# The fields of the request `open`, and the variables from which `palisade` reads them.
+VARIABLES = {
+    "endpoints": "PALISADE_ENDPOINTS",
+    "ca": "PALISADE_CA",
+    "proxy": "PALISADE_PROXY",
+    "certificate": "PALISADE_CLIENT_CERT",
+    "key": "PALISADE_CLIENT_KEY",
+    "path_prefix": "PALISADE_PATH_PREFIX",
+}
 
 
 class Calls:
@@ -53,7 +62,9 @@ class CommandLine:
         self.held: list[subprocess.Popen[str]] = []
 
     def open(self, request: dict[str, Any]) -> dict[str, Any]:
-        os.environ["PALISADE_ENDPOINTS"] = request["endpoints"]
+        os.environ.update({variable: request[field] for field, variable in VARIABLES.items() if field in request})
+        headers = request.get("headers", {})
+        os.environ["PALISADE_HEADERS"] = "\n".join(f"{name}: {value}" for name, value in headers.items())
         return {}
 
     def tasks(self, request: dict[str, Any]) -> dict[str, Any]:

@@ -17,6 +17,7 @@ use crate::duration;
 
 /// The help heading for the options that all commands share. It makes a command's own options appear first.
 const COMMON: &str = "Options of all commands";
+const GATEWAY: &str = "Proxies and gateways";
 
 /// The version of this build, and its commit if it is a release.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -69,6 +70,40 @@ pub(crate) struct ConnectionArguments {
     /// PEM file of the CAs to trust for https [default: the machine's]
     #[arg(long, env = "PALISADE_CA", global = true, help_heading = COMMON, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) gateway: GatewayArguments,
+}
+
+/// What stands between this program and the nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+pub(crate) struct GatewayArguments {
+    /// Send all requests through this proxy: http://[USER:PASSWORD@]HOST:PORT [default: none, whatever HTTP_PROXY says]
+    #[arg(long, env = "PALISADE_PROXY", hide_env_values = true, global = true, help_heading = GATEWAY, value_name = "URL")]
+    pub(crate) proxy: Option<String>,
+
+    /// PEM file of the certificate, if a gateway asks clients for one
+    #[arg(long, env = "PALISADE_CLIENT_CERT", global = true, help_heading = GATEWAY, value_name = "FILE")]
+    pub(crate) client_cert: Option<PathBuf>,
+
+    /// PEM file of this certificate's key [default: the file of --client-cert]
+    #[arg(long, env = "PALISADE_CLIENT_KEY", global = true, help_heading = GATEWAY, value_name = "FILE")]
+    pub(crate) client_key: Option<PathBuf>,
+
+    /// Add this header to every request. Repeat the option, or give one header per line
+    #[arg(
+        long = "header",
+        env = "PALISADE_HEADERS",
+        hide_env_values = true,
+        global = true,
+        help_heading = GATEWAY,
+        value_name = "NAME: VALUE"
+    )]
+    pub(crate) headers: Vec<String>,
+
+    /// The path under which a gateway serves the API, such as /locks
+    #[arg(long, env = "PALISADE_PATH_PREFIX", global = true, help_heading = GATEWAY, value_name = "PATH")]
+    pub(crate) path_prefix: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]

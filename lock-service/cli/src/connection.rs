@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use lock_api::MemberView;
-use lock_client::{Client, Endpoint, Error, InvalidEndpoint, StoredClusters, read_token, token_in};
+use lock_client::{
+    Client, ClientBuilder, Endpoint, Error, InvalidEndpoint, StoredClusters, read_token, token_in,
+};
 
-use crate::arguments::ConnectionArguments;
+use crate::arguments::{ConnectionArguments, GatewayArguments};
 
 pub(crate) struct Connection {
     pub(crate) endpoints: Vec<Endpoint>,
@@ -13,6 +15,7 @@ pub(crate) struct Connection {
     token_file: Option<PathBuf>,
     /// The certificate authorities, as the content of a PEM file.
     pub(crate) authorities: Option<Vec<u8>>,
+    gateway: GatewayArguments,
 }
 
 impl Connection {
@@ -62,6 +65,7 @@ impl Connection {
             token,
             token_file: arguments.token_file.clone(),
             authorities: arguments.ca.as_deref().map(read).transpose()?,
+            gateway: arguments.gateway.clone(),
         })
     }
 
@@ -80,10 +84,39 @@ impl Connection {
         let address = member.http_address.rsplit("://").next();
         let endpoint = format!("{scheme}://{}", address.unwrap_or_default()).parse();
         let endpoint = endpoint.map_err(|error: InvalidEndpoint| error.to_string())?;
-        self.client_of(&[endpoint])
+        // A member's own address may need the proxy, but does not lead to the gateway.
+        let builder = self.builder(&[endpoint]);
+        builder.build().map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn is_direct(&self) -> bool {
+        self.gateway == GatewayArguments::default()
     }
 
     pub(crate) fn client_of(&self, endpoints: &[Endpoint]) -> Result<Client, String> {
+        let mut builder = self.builder(endpoints);
+        let gateway = &self.gateway;
+        match (&gateway.client_cert, &gateway.client_key) {
+            (Some(certificate), key) => {
+                let key = key.as_ref().unwrap_or(certificate);
+                builder = builder.client_certificate(read(certificate)?, read(key)?);
+            }
+            (None, Some(_)) => return Err("--client-key needs --client-cert".to_owned()),
+            (None, None) => {}
+        }
+        let lines = gateway.headers.iter().flat_map(|text| text.lines());
+        for line in lines.filter(|line| !line.trim().is_empty()) {
+            // The error does not quote the line, which may be a secret.
+            let (name, value) = line.split_once(':').ok_or("--header must be NAME: VALUE")?;
+            builder = builder.header(name.trim(), value);
+        }
+        if let Some(prefix) = &gateway.path_prefix {
+            builder = builder.path_prefix(prefix);
+        }
+        builder.build().map_err(|error| error.to_string())
+    }
+
+    fn builder(&self, endpoints: &[Endpoint]) -> ClientBuilder {
         let mut builder = Client::builder().endpoints(endpoints.iter().map(Endpoint::as_str));
         if let Some(path) = &self.token_file {
             builder = builder.bearer_token_file(path);
@@ -93,7 +126,10 @@ impl Connection {
         if let Some(authorities) = &self.authorities {
             builder = builder.certificate_authorities(authorities.clone());
         }
-        builder.build().map_err(|error| error.to_string())
+        if let Some(proxy) = &self.gateway.proxy {
+            builder = builder.proxy(proxy);
+        }
+        builder
     }
 }
 

@@ -13,6 +13,7 @@ use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
 use crate::keep_alive::{KeepAlive, NewLease, check_ttl};
+use crate::observer::Wait;
 use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::session_grants::Grant;
@@ -145,6 +146,13 @@ impl<L> LockRequest<L> {
         self
     }
 
+    fn begin_wait(&self, client: &Client) -> Wait {
+        Wait::begin(
+            client,
+            self.locks.iter().map(|lock| lock.name.clone()).collect(),
+        )
+    }
+
     /// Builds the body of the request, still without lease and ids.
     fn body(&self) -> Result<AcquireRequest, Error> {
         if let Some(error) = &self.invalid_name {
@@ -197,7 +205,12 @@ impl LockRequest {
     /// the background, and so releases any granted locks. If the cancel fails too, a queued request ends when its wait
     /// is over, and a grant ends after its TTL. See [`Client::settle`].
     pub async fn acquire(self) -> Result<LockGuard, Error> {
-        let mut body = self.body()?;
+        let body = self.body()?;
+        let wait = self.begin_wait(&self.lease.client);
+        end_wait(wait, self.acquire_with_own_lease(body).await)
+    }
+
+    async fn acquire_with_own_lease(self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
         let SessionRequest {
             client,
             ttl,
@@ -275,7 +288,12 @@ impl LockRequest<SessionLease> {
     ///
     /// Cancellation safe, like a request with its own lease.
     pub async fn acquire(self) -> Result<LockGuard, Error> {
-        let mut body = self.body()?;
+        let body = self.body()?;
+        let wait = self.begin_wait(&self.lease.0.client);
+        end_wait(wait, self.acquire_in_session(body).await)
+    }
+
+    async fn acquire_in_session(self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
         let keep_alive = self.lease.0;
         let (client, secret) = (keep_alive.client.clone(), keep_alive.secret.clone());
         let session = keep_alive.view();
@@ -328,6 +346,14 @@ impl LockRequest<SessionLease> {
         ScopeGuard::into_inner(cancel);
         Ok(guard)
     }
+}
+
+fn end_wait(wait: Wait, mut acquired: Result<LockGuard, Error>) -> Result<LockGuard, Error> {
+    match &mut acquired {
+        Ok(guard) => guard.begin_hold(wait),
+        Err(error) => wait.fail(error),
+    }
+    acquired
 }
 
 #[derive(Debug)]

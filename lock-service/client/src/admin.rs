@@ -76,7 +76,9 @@ impl Client {
     /// Lets all members hash their lock tables at the same log index. A member whose table is wrong stops. Repeating is
     /// harmless.
     pub async fn compare_members(&self) -> Result<CompareResponse, Error> {
-        self.write(path::COMPARE, &CompareRequest {}).await
+        self.patient()
+            .write(path::COMPARE, &CompareRequest {})
+            .await
     }
 
     /// Finishes an interrupted change of voters. Repeating is harmless.

@@ -10,7 +10,10 @@ use lock_api::DEFAULT_REQUEST_TIMEOUT_MS;
 use tokio_util::task::TaskTracker;
 use user_input::unquote;
 
+use crate::connector::connector;
+use crate::gateway::GatewayOptions;
 use crate::http::{BearerToken, Http};
+use crate::observer::{LockObservation, Observer};
 use crate::resolver::resolver;
 use crate::transport::Transport;
 use crate::{
@@ -26,6 +29,8 @@ pub struct ClientBuilder {
     authorities_pem: Option<Vec<u8>>,
     clock: Arc<dyn Clock>,
     exchange: Option<Box<dyn Exchange>>,
+    gateway: GatewayOptions,
+    observers: Vec<Observer>,
 }
 
 impl fmt::Debug for ClientBuilder {
@@ -48,6 +53,8 @@ impl Default for ClientBuilder {
             authorities_pem: None,
             clock: Arc::new(BootClock),
             exchange: None,
+            gateway: GatewayOptions::default(),
+            observers: Vec::new(),
         }
     }
 }
@@ -127,6 +134,51 @@ impl ClientBuilder {
         self
     }
 
+    /// Sends all requests through this proxy: `http://host:port` or `http://user:password@host:port`. Without it,
+    /// connections are direct, whatever `HTTP_PROXY` says.
+    #[must_use]
+    pub fn proxy(mut self, url: impl Into<String>) -> Self {
+        self.gateway.proxy = Some(url.into());
+        self
+    }
+
+    /// The certificate and its key, for a gateway that asks clients for one. Each is the text of a PEM file. Pass the
+    /// same text twice if one file has both.
+    #[must_use]
+    pub fn client_certificate(
+        mut self,
+        certificate_pem: impl Into<Vec<u8>>,
+        key_pem: impl Into<Vec<u8>>,
+    ) -> Self {
+        self.gateway.certificate = Some((certificate_pem.into(), key_pem.into()));
+        self
+    }
+
+    /// Adds a header to every request.
+    #[must_use]
+    pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.gateway.headers.push((name.into(), value.into()));
+        self
+    }
+
+    /// Puts this path before the path of every request, for a gateway that serves the API under it.
+    #[must_use]
+    pub fn path_prefix(mut self, prefix: impl Into<String>) -> Self {
+        self.gateway.path_prefix = Some(prefix.into());
+        self
+    }
+
+    /// Adds a function that is told of each wait, hold and loss, for example to update metrics. It runs on the tokio
+    /// runtime, so it must not block. If it panics, the locks are not affected.
+    #[must_use]
+    pub fn observer(
+        mut self,
+        observer: impl Fn(&LockObservation<'_>) + Send + Sync + 'static,
+    ) -> Self {
+        self.observers.push(Box::new(observer));
+        self
+    }
+
     /// Replaces `CLOCK_BOOTTIME`, for tests.
     #[must_use]
     pub fn clock(mut self, clock: impl Clock) -> Self {
@@ -134,7 +186,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Replaces HTTP, for tests.
+    /// Replaces the HTTP client with your own, or with a simulation. It must itself send the access token, and take care
+    /// of TLS, proxies, headers and a path prefix.
     #[must_use]
     pub fn exchange(mut self, exchange: impl Exchange) -> Self {
         self.exchange = Some(Box::new(exchange));
@@ -181,7 +234,7 @@ impl ClientBuilder {
     /// own.
     ///
     /// # Errors
-    /// [`Error::NoEndpoints`], [`Error::InvalidEndpoint`], or [`Error::SetUp`] for an unusable access token or CA.
+    /// [`Error::NoEndpoints`], [`Error::InvalidEndpoint`], or [`Error::SetUp`] for another unusable setting.
     pub fn build(mut self) -> Result<Client, Error> {
         if self.endpoints.is_empty() {
             self = self.add_defaults(|name| std::env::var(name).ok(), &StoredClusters::load()?)?;
@@ -189,18 +242,37 @@ impl ClientBuilder {
         let endpoints = self.endpoints.iter().map(|text| parse_endpoints(text));
         let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?.concat();
         let exchange = match self.exchange {
-            Some(exchange) => exchange,
+            Some(exchange) => match self.gateway.any_name() {
+                None => exchange,
+                Some(name) => {
+                    return Err(Error::SetUp(format!(
+                        "`{name}` has no effect together with `exchange`"
+                    )));
+                }
+            },
             None => {
+                let gateway = self.gateway.check()?;
                 let authorities = self.authorities_pem.as_deref().map(tls::read_authorities);
                 let mut authorities = authorities.transpose()?;
                 if !endpoints.iter().any(Endpoint::is_https) {
+                    if self.gateway.certificate.is_some() {
+                        let why = "a client certificate needs an endpoint with https";
+                        return Err(Error::SetUp(why.to_owned()));
+                    }
                     // Without https, the client need not read the machine's CA certificates.
                     authorities = Some(Vec::new());
                 }
                 let knows_ca = self.authorities_pem.is_some();
-                let tls = tls::config(authorities.as_deref())?;
-                let resolver = resolver(HostNames::default(), &endpoints);
-                Box::new(Http::new(self.bearer_token, tls, knows_ca, resolver)?)
+                let tls = tls::config(authorities.as_deref(), self.gateway.certificate.as_ref())?;
+                // Behind a proxy, only the proxy looks up the nodes.
+                let nodes = if gateway.proxy.is_some() {
+                    &[]
+                } else {
+                    &*endpoints
+                };
+                let resolver = resolver(HostNames::default(), nodes);
+                let connector = connector(tls, resolver, gateway.proxy.clone());
+                Box::new(Http::new(self.bearer_token, connector, knows_ca, gateway)?)
             }
         };
         Ok(Client {
@@ -209,6 +281,7 @@ impl ClientBuilder {
             request_timeout: self.request_timeout,
             attempt_timeout: self.attempt_timeout,
             trace_parent: None,
+            observers: self.observers.into(),
         })
     }
 }

@@ -14,6 +14,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
+use crate::observer::Observer;
 use crate::retry::{AttemptLimit, Call, Effect, Ids};
 use crate::transport::{Transport, WireRequest};
 use crate::{BootTime, Endpoint, Error, Timer};
@@ -31,6 +32,7 @@ pub struct Client {
     pub(crate) request_timeout: Duration,
     pub(crate) attempt_timeout: Duration,
     pub(crate) trace_parent: Option<TraceParent>,
+    pub(crate) observers: Arc<[Observer]>,
 }
 
 impl fmt::Debug for Client {

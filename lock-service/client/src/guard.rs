@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::keep_alive::{KeepAlive, View};
 use crate::local_deadline::FIXED_MARGIN_MS;
+use crate::observer::{Hold, Wait};
 use crate::{BootTime, Client, Error, HoldState, Loss, Timer};
 
 /// The locks that one request acquired. A task in the background renews them after a third of their TTL.
@@ -41,6 +42,7 @@ pub struct LockGuard {
     owns_lease: bool,
     given_up: bool,
     maximum_hold_task: Option<JoinHandle<()>>,
+    observed: Option<Hold>,
 }
 
 impl LockGuard {
@@ -63,6 +65,7 @@ impl LockGuard {
             owns_lease,
             given_up: false,
             maximum_hold_task: None,
+            observed: None,
         };
         if let Some(hold) = maximum_hold {
             guard.end_after(hold)?;
@@ -70,6 +73,18 @@ impl LockGuard {
         // A renewal may have found that another client released the lock.
         guard.check().map_err(Error::LostBeforeUse)?;
         Ok(guard)
+    }
+
+    pub(crate) fn begin_hold(&mut self, wait: Wait) {
+        self.observed = wait.succeed(self.token_unchecked(), &self.view);
+    }
+
+    /// Tells the observers that the hold is over. Call this before the guard marks itself as released, which looks like
+    /// a loss.
+    fn end_hold(&mut self) {
+        if let Some(hold) = self.observed.take() {
+            hold.end(self.view.check().err());
+        }
     }
 
     /// Starts a task that reports the lock as lost after `maximum_hold`. The holder then has the stop time to stop.
@@ -187,6 +202,7 @@ impl LockGuard {
     ///
     /// Cancellation safe: if the future is dropped, the client releases the locks in the background.
     pub async fn release(mut self) -> Result<ReleaseResponse, Error> {
+        self.end_hold();
         self.view.lose(Loss::NotHeld);
         self.give_up();
         let release = self.begin_release();
@@ -199,6 +215,7 @@ impl LockGuard {
     /// # Errors
     /// The errors of [`Client::cancel`](crate::Client::cancel). Cancellation safe, like [`LockGuard::release`].
     pub async fn cancel(mut self) -> Result<CancelResponse, Error> {
+        self.end_hold();
         self.view.lose(Loss::NotHeld);
         self.give_up();
         let (client, lease) = self.keep_alive.clean_up_client();
@@ -212,6 +229,7 @@ impl LockGuard {
     /// still use the guarded resource. With a session, the session keeps the lock. If you then drop the session, its
     /// lease is not revoked, but expires after its TTL.
     pub fn abandon(mut self) {
+        self.end_hold();
         self.keep_alive.disable_revoke();
         self.give_up();
     }
@@ -257,6 +275,7 @@ impl Drop for LockGuard {
         if self.given_up {
             return;
         }
+        self.end_hold();
         let state = self.view.check();
         // The work may still be stopping. The task releases the locks after the stop time.
         if state == Err(Loss::HeldTooLong)

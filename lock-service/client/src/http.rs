@@ -10,30 +10,27 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
-use hyper::{Request, Response, StatusCode, Uri};
-use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper::header::{
+    ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderValue, PROXY_AUTHORIZATION,
+    USER_AGENT,
+};
+use hyper::{Request, Response, StatusCode};
+use hyper_util::client::legacy::{Client, Error as ClientError};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use lock_api::{ErrorCode, JSON_CONTENT_TYPE, TIMEOUT_HEADER, TRACE_PARENT_HEADER, path};
 use parking_lot::RwLock;
-use rustls::{CertificateError, InvalidMessage};
-use tokio::net::TcpStream;
-use tower::BoxError;
-use tower::timeout::Timeout;
+use rustls::{AlertDescription, CertificateError, InvalidMessage};
+use tower::ServiceExt;
 use tower::timeout::error::Elapsed;
-use tower::util::BoxCloneSyncService;
+use tower_http::decompression::{Decompression, DecompressionBody};
 
 use crate::access_token::{parse_token, read_token};
+use crate::connector::{CONNECT_TIMEOUT, Connector};
 use crate::error::CERTIFICATE_REJECTED;
-use crate::resolver::Resolver;
+use crate::gateway::Gateway;
 use crate::transport::{Check, Exchange, NoReply, WireReply, WireRequest};
 use crate::{Endpoint, Error};
 
-/// The time limit for DNS, TCP and the TLS handshake together. It is shorter than the limit of an attempt. So the
-/// client notices that the connection failed, and knows that nothing was sent.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
 /// How long idle connections are kept for the next call.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -44,10 +41,8 @@ pub(crate) struct Http {
     token_file: Option<PathBuf>,
     /// Whether the user named the CAs to trust.
     knows_ca: bool,
+    gateway: Gateway,
 }
-
-/// Connects within [`CONNECT_TIMEOUT`]. Without a limit, connections would pile up at a node that accepts but hangs.
-type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
 
 #[derive(Clone)]
 pub(crate) enum BearerToken {
@@ -58,30 +53,26 @@ pub(crate) enum BearerToken {
 impl Http {
     pub(crate) fn new(
         bearer_token: Option<BearerToken>,
-        tls: rustls::ClientConfig,
+        connector: Connector,
         knows_ca: bool,
-        resolver: Resolver,
+        gateway: Gateway,
     ) -> Result<Self, Error> {
         let (authorization, token_file) = match bearer_token {
             None => (None, None),
             Some(BearerToken::Text(token)) => (authorization(&token)?, None),
             Some(BearerToken::File(path)) => (authorization(&read_token(&path)?)?, Some(path)),
         };
-        let mut tcp = HttpConnector::new_with_resolver(resolver);
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls)
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(tcp);
-        let connector = Connector::new(Timeout::new(connector, CONNECT_TIMEOUT));
+        if authorization.is_some() && gateway.headers.contains_key(AUTHORIZATION) {
+            let why = "the header authorization cannot be set together with an access token";
+            return Err(Error::SetUp(why.to_owned()));
+        }
         Ok(Self {
             client: RwLock::new(new_client(&connector)),
             connector,
             authorization: RwLock::new(authorization),
             token_file,
             knows_ca,
+            gateway,
         })
     }
 
@@ -110,13 +101,15 @@ impl Http {
         request: &WireRequest,
         authorization: Option<&HeaderValue>,
     ) -> hyper::http::Result<Request<Full<Bytes>>> {
-        let url = format!("{endpoint}{}", request.path);
+        let url = format!("{endpoint}{}{}", self.gateway.path_prefix, request.path);
         let mut builder = match request.body {
             None => Request::get(url),
             Some(_) => Request::post(url).header(CONTENT_TYPE, JSON_CONTENT_TYPE),
         };
         builder = builder
             .header(ACCEPT, "*/*")
+            // A proxy that compresses would hold events back. If it compresses anyway, the answer is unpacked.
+            .header(ACCEPT_ENCODING, "identity")
             .header(USER_AGENT, concat!("palisade/", env!("CARGO_PKG_VERSION")));
         if let Some(limit) = request.server_timeout {
             builder = builder.header(TIMEOUT_HEADER, limit.as_millis().max(1).to_string());
@@ -127,7 +120,16 @@ impl Http {
         if let Some(authorization) = authorization {
             builder = builder.header(AUTHORIZATION, authorization.clone());
         }
-        builder.body(Full::new(request.body.clone().unwrap_or_default()))
+        // Inside a tunnel, the node would get the password of the proxy.
+        if !endpoint.is_https()
+            && let Some(proxy) = &self.gateway.proxy
+            && let Some(authorization) = &proxy.authorization
+        {
+            builder = builder.header(PROXY_AUTHORIZATION, authorization.clone());
+        }
+        let mut request = builder.body(Full::new(request.body.clone().unwrap_or_default()))?;
+        request.headers_mut().extend(self.gateway.headers.clone());
+        Ok(request)
     }
 
     async fn response(
@@ -135,29 +137,42 @@ impl Http {
         endpoint: &Endpoint,
         request: &WireRequest,
         authorization: Option<&HeaderValue>,
-    ) -> Result<Response<Incoming>, NoReply> {
-        let request = self.request(endpoint, request, authorization);
-        let request = request.map_err(|error| NoReply {
+    ) -> Result<Response<DecompressionBody<Incoming>>, NoReply> {
+        let not_sent = |reason| NoReply {
             may_have_arrived: false,
-            reason: error.to_string(),
-        })?;
-        let sending = self.client.read().request(request);
-        sending.await.map_err(|error| NoReply {
+            reason,
+        };
+        let request = self.request(endpoint, request, authorization);
+        let request = request.map_err(|error| not_sent(error.to_string()))?;
+        let client = Decompression::new(self.client.read().clone());
+        let sending: BoxFuture<'_, Result<_, ClientError>> = Box::pin(client.oneshot(request));
+        match sending.await {
+            Ok(response) if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
+                Err(NoReply {
+                    // A faulty proxy may have delivered the answer to another request.
+                    may_have_arrived: true,
+                    reason: "HTTP 407: the proxy needs a valid user and password".to_owned(),
+                })
+            }
+            Ok(response) => Ok(response),
             // Only if the connection failed is it certain that nothing was sent.
-            may_have_arrived: !error.is_connect(),
-            reason: if error.is_connect() {
-                self.describe_connect_error(&error)
-            } else {
-                describe_lost_connection(&error)
-            },
-        })
+            Err(error) if error.is_connect() => Err(not_sent(self.describe_connect_error(&error))),
+            Err(error) => Err(NoReply {
+                may_have_arrived: true,
+                reason: describe_lost_connection(&error),
+            }),
+        }
     }
 
     fn describe_connect_error(&self, error: &(dyn std::error::Error + 'static)) -> String {
+        let route = match &self.gateway.proxy {
+            Some(proxy) => format!(" through the proxy {}", proxy.address),
+            None => String::new(),
+        };
         let cause = root_cause(error);
         if cause.is::<Elapsed>() {
             let limit = CONNECT_TIMEOUT.as_millis();
-            return format!("cannot connect (no connection within {limit} ms)");
+            return format!("cannot connect{route} (no connection within {limit} ms)");
         }
         match cause.downcast_ref() {
             // If another CA with the same name issued the certificate, rustls reports a bad signature.
@@ -174,7 +189,7 @@ impl Http {
             Some(rustls::Error::InvalidCertificate(_)) => {
                 format!("{CERTIFICATE_REJECTED}: {cause}")
             }
-            _ => format!("cannot connect ({})", explain(cause)),
+            _ => format!("cannot connect{route} ({})", explain(cause)),
         }
     }
 }
@@ -238,7 +253,7 @@ impl Exchange for Http {
             let pieces = response.into_body().into_data_stream();
             let body = pieces.map_err(|error| NoReply {
                 may_have_arrived: true,
-                reason: describe_lost_connection(&error),
+                reason: describe_lost_connection(&*error),
             });
             Ok(WireReply {
                 status,
@@ -273,6 +288,15 @@ fn explain(cause: &(dyn std::error::Error + 'static)) -> String {
         (Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)), _) => {
             "; does it serve http, not https?"
         }
+        (
+            Some(rustls::Error::AlertReceived(
+                AlertDescription::CertificateRequired
+                | AlertDescription::UnknownCA
+                | AlertDescription::BadCertificate
+                | AlertDescription::CertificateExpired,
+            )),
+            _,
+        ) => "; it needs a client certificate that it accepts",
         (_, Some(answer)) if hyper::Error::is_parse(answer) => "; does it serve https, not http?",
         _ => "",
     };

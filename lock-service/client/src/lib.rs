@@ -50,14 +50,17 @@ mod builder;
 mod client;
 mod clock;
 mod clusters;
+mod connector;
 mod election;
 mod endpoint;
 mod error;
+mod gateway;
 mod guard;
 mod http;
 mod keep_alive;
 mod local_deadline;
 mod nodes;
+mod observer;
 mod resolver;
 mod retry;
 mod session;
@@ -65,6 +68,8 @@ mod session_grants;
 #[cfg(test)]
 #[path = "../../../tests/inputs/rows.rs"]
 mod shared_inputs;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod tls;
 mod transport;
 mod watch;
@@ -86,6 +91,7 @@ pub use lock_api::{
     EventType, FencingToken, LeaseHold, LeaseId, LeaseSecret, LockEvent, LockName, LockValue,
     Owner, Problem, RequestId, TraceParent,
 };
+pub use observer::{LockObservation, ObservationKind};
 pub use session::{Session, SessionRequest};
 pub use tls::tls_config;
 pub use transport::{Check, Exchange, NoReply, WireReply, WireRequest};

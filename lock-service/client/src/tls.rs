@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
@@ -17,7 +18,7 @@ use crate::Error;
 /// or the machine's CAs if it is `None`. Fails if the CAs cannot be used.
 pub fn tls_config(authorities_pem: Option<&[u8]>) -> Result<ClientConfig, Error> {
     let authorities = authorities_pem.map(read_authorities).transpose()?;
-    config(authorities.as_deref())
+    config(authorities.as_deref(), None)
 }
 
 /// Parses the certificates of a file. Errors never quote the file, because it may be a private key given by mistake.
@@ -84,9 +85,11 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Builds TLS settings that trust only these CAs, or the machine's CAs if `authorities` is `None`.
+/// Builds TLS settings that trust only these CAs, or the machine's CAs if `authorities` is `None`. `own` has the
+/// contents of the files with the client's certificate and its key.
 pub(crate) fn config(
     authorities: Option<&[CertificateDer<'static>]>,
+    own: Option<&(Vec<u8>, Vec<u8>)>,
 ) -> Result<ClientConfig, Error> {
     let set_up = |error: rustls::Error| Error::SetUp(format!("TLS: {error}"));
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -111,5 +114,29 @@ pub(crate) fn config(
         }
         None => builder.with_platform_verifier().map_err(set_up)?,
     };
-    Ok(builder.with_no_client_auth())
+    let Some((certificate, key)) = own else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let chain = user_input::certificates(certificate)
+        .map_err(|error| Error::SetUp(format!("the file of the client certificate {error}")))?;
+    builder
+        .with_client_auth_cert(chain, read_key(key)?)
+        .map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => {
+                Error::SetUp("the key does not belong to the client certificate".to_owned())
+            }
+            error => set_up(error),
+        })
+}
+
+fn read_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
+    let pem = user_input::tidy_pem(content);
+    PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
+        let why = if pem.contains("ENCRYPTED") {
+            "is encrypted; decrypt it with `openssl pkey -in OLD -out NEW`"
+        } else {
+            "is missing: the file has no private key in PEM"
+        };
+        Error::SetUp(format!("the key of the client certificate {why}"))
+    })
 }

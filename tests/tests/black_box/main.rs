@@ -31,6 +31,7 @@ mod rust_client;
 mod sidecar;
 mod start_up;
 mod storage_faults;
+mod test_your_code;
 mod tokens;
 mod traces;
 mod upgrade;

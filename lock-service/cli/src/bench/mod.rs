@@ -111,6 +111,11 @@ struct Bench<'a> {
 
 impl<'a> Bench<'a> {
     fn new(connection: &Connection, arguments: &'a BenchArguments) -> Result<Self, String> {
+        if !connection.is_direct() {
+            return Err("the benchmark connects directly to the nodes, so it cannot use --proxy, --client-cert, \
+                        --header or --path-prefix"
+                .to_owned());
+        }
         let clients = arguments.clients.iter().max().copied().unwrap_or(1);
         raise_file_limit(u64::from(clients) + OTHER_FILES)?;
         let endpoints = connection.endpoints.iter();

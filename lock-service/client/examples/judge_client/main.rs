@@ -4,7 +4,9 @@
 #![allow(clippy::print_stdout, reason = "what it prints is what it is for")]
 
 mod outages;
+mod plain;
 
+use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::io;
 use std::sync::Arc;
@@ -57,6 +59,12 @@ struct Request {
     endpoints: String,
     ca: Option<String>,
     token_file: Option<String>,
+    proxy: Option<String>,
+    certificate: Option<String>,
+    key: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    path_prefix: Option<String>,
     #[serde(default)]
     name: String,
     #[serde(default)]
@@ -145,6 +153,11 @@ impl User {
                 Ok(json!({}))
             }
             "cycles" => self.cycles(request).await,
+            "plain_cycles" => {
+                let endpoint = self.client()?.endpoints()[0].clone();
+                let cycles = plain::cycles(&endpoint, request.workers, request.ms).await;
+                Ok(json!({"cycles": cycles.map_err(|error| ("unavailable", error.to_string()))?}))
+            }
             "tasks" => {
                 let tasks = arguments(request)?;
                 Ok(outages::run_tasks(self.client()?, tasks).await)
@@ -193,9 +206,22 @@ impl User {
         if let Some(file) = &request.token_file {
             builder = builder.bearer_token_file(file);
         }
+        let read = |file| std::fs::read(file).map_err(|error| Error::SetUp(error.to_string()));
         if let Some(file) = &request.ca {
-            let pem = std::fs::read(file).map_err(|error| Error::SetUp(error.to_string()))?;
-            builder = builder.certificate_authorities(pem);
+            builder = builder.certificate_authorities(read(file)?);
+        }
+        if let Some(url) = &request.proxy {
+            builder = builder.proxy(url);
+        }
+        if let Some(file) = &request.certificate {
+            let key = request.key.as_ref().unwrap_or(file);
+            builder = builder.client_certificate(read(file)?, read(key)?);
+        }
+        for (name, value) in &request.headers {
+            builder = builder.header(name, value);
+        }
+        if let Some(prefix) = &request.path_prefix {
+            builder = builder.path_prefix(prefix);
         }
         if self.bug == "renews-too-late" {
             builder = builder.clock(SlowClock(BootTime::now()));

@@ -1,0 +1,234 @@
+//! A cluster in memory. The real client runs on it, through [`ClientBuilder::exchange`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use futures::future::BoxFuture;
+use lock_api::{AcquireRequest, ErrorCode, LeaseSecret, RequestId, path};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::fake_table::{Answer, FakeTable, Holder, refuse, refuse_to_imitate};
+use crate::{
+    BootTime, BootTimer, Client, ClientBuilder, Clock, Endpoint, Exchange, NoReply,
+    ObservationKind, Timer, WireReply, WireRequest,
+};
+
+/// How often [`FakeCluster::lose`] makes the clients renew, until the guard knows of its loss.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(1);
+const LOSS_TIMEOUT: Duration = Duration::from_secs(60);
+/// After this time, a wait ends, and the client asks again.
+const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A cluster for unit tests, without a process or a socket. It imitates exclusive locks, which never expire. Waiters
+/// are served in no particular order. It refuses other requests; use a [`TestNode`](super::TestNode) for them.
+#[derive(Clone, Default)]
+pub struct FakeCluster(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    table: Mutex<FakeTable>,
+    wait_ends: Mutex<BTreeMap<Option<RequestId>, Instant>>,
+    /// Is notified when a lock may have become free.
+    freed: Notify,
+    /// Ends all timers of the clients early, so that they renew at once.
+    renew_now: watch::Sender<()>,
+    /// The fencing tokens of the guards that believe that they hold their locks.
+    guards: Mutex<BTreeSet<u64>>,
+}
+
+impl fmt::Debug for FakeCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FakeCluster").finish_non_exhaustive()
+    }
+}
+
+impl FakeCluster {
+    /// Creates a cluster in which all locks are free.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns a client of this cluster.
+    #[expect(clippy::expect_used, reason = "the settings are constant")]
+    pub fn client(&self) -> Client {
+        self.client_builder().build().expect("valid settings")
+    }
+
+    /// Returns the settings of a client of this cluster, for example to add an observer.
+    pub fn client_builder(&self) -> ClientBuilder {
+        let shared = Arc::clone(&self.0);
+        Client::builder()
+            .endpoints(["fake-cluster"])
+            .exchange(self.clone())
+            .clock(FakeClock(self.0.renew_now.clone()))
+            .observer(move |observation| {
+                let Some(token) = observation.token else {
+                    return;
+                };
+                if observation.kind == ObservationKind::Acquired {
+                    shared.guards.lock().insert(token.0);
+                } else {
+                    shared.guards.lock().remove(&token.0);
+                }
+            })
+    }
+
+    /// From now on, somebody else holds this lock.
+    ///
+    /// # Panics
+    /// If the lock is held.
+    pub fn hold(&self, name: &str) {
+        let holders = &mut self.0.table.lock().holders;
+        assert!(!holders.contains_key(name), "{name:?} is already held");
+        holders.insert(name.to_owned(), Holder::SomebodyElse);
+    }
+
+    /// Ends a [`FakeCluster::hold`].
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn free(&self, name: &str) {
+        let holders = &mut self.0.table.lock().holders;
+        let is_held = matches!(holders.get(name), Some(Holder::SomebodyElse));
+        assert!(is_held, "`hold` was not called for {name:?}");
+        holders.remove(name);
+        self.0.freed.notify_waiters();
+    }
+
+    /// Takes this lock away from the program, with all other locks of its request. When this returns, the guard reports
+    /// the loss, and the locks are free.
+    ///
+    /// # Panics
+    /// If the program does not hold the lock.
+    pub async fn lose(&self, name: &str) {
+        let token = self.0.table.lock().end_lease_of(name);
+        assert!(token.is_some(), "the program does not hold {name:?}");
+        let deadline = Instant::now() + LOSS_TIMEOUT;
+        while token.is_some_and(|token| self.0.guards.lock().contains(&token)) {
+            assert!(
+                Instant::now() < deadline,
+                "the guard of {name:?} does not renew"
+            );
+            self.0.renew_now.send_replace(());
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+        }
+        self.0.freed.notify_waiters();
+    }
+
+    /// Whether the program or somebody else holds this lock.
+    pub fn is_held(&self, name: &str) -> bool {
+        self.0.table.lock().holders.contains_key(name)
+    }
+
+    async fn answer(&self, request: &WireRequest) -> Answer {
+        #[derive(Deserialize)]
+        struct OfLease {
+            lease: LeaseSecret,
+            token: Option<u64>,
+            tokens: Option<Vec<u64>>,
+        }
+        let body = request.body.as_deref().unwrap_or_default();
+        if request.path == path::ACQUIRE
+            && let Ok(acquire) = serde_json::from_slice(body)
+        {
+            return self.acquire(&acquire, request.server_timeout).await;
+        }
+        let mut table = self.0.table.lock();
+        let answer = match (&*request.path, serde_json::from_slice(body)) {
+            (path::RENEW, Ok(OfLease { lease, .. })) => table.renew(&lease),
+            (
+                path::RELEASE,
+                Ok(OfLease {
+                    lease,
+                    token,
+                    tokens,
+                }),
+            ) => Ok(table.release(&lease, tokens.as_deref().unwrap_or(token.as_slice()))),
+            (path::CANCEL, Ok(OfLease { lease, .. })) => Ok(table.cancel(&lease)),
+            (path, _) => refuse_to_imitate(path),
+        };
+        self.0.freed.notify_waiters();
+        answer
+    }
+
+    /// Waits for the locks for at most `limit`. The client then repeats the request, until its wait is over.
+    async fn acquire(&self, request: &AcquireRequest, limit: Option<Duration>) -> Answer {
+        let now = Instant::now();
+        let wait_end = *self
+            .0
+            .wait_ends
+            .lock()
+            .entry(request.request_id)
+            .or_insert(now + Duration::from_millis(request.wait_ms).min(LONGEST_WAIT));
+        let end = limit.map_or(wait_end, |limit| wait_end.min(now + limit));
+        loop {
+            let freed = self.0.freed.notified();
+            match self.0.table.lock().acquire(request) {
+                Err(problem) if problem.code == ErrorCode::LockHeld && request.wait_ms > 0 => {}
+                answer => return answer,
+            }
+            match timeout_at(end, freed).await {
+                Ok(()) => {}
+                Err(_) if end < wait_end => {
+                    return refuse(ErrorCode::StillWaiting, "still waiting");
+                }
+                Err(_) => return refuse(ErrorCode::WaitTimeout, "the lock was not free in time"),
+            }
+        }
+    }
+}
+
+impl Exchange for FakeCluster {
+    fn send<'a>(
+        &'a self,
+        _endpoint: &'a Endpoint,
+        request: &'a WireRequest,
+    ) -> BoxFuture<'a, Result<WireReply, NoReply>> {
+        Box::pin(async move {
+            Ok(match self.answer(request).await {
+                Ok(body) => WireReply::complete(200, body.to_string()),
+                Err(problem) => {
+                    WireReply::complete(problem.status, serde_json::json!(problem).to_string())
+                }
+            })
+        })
+    }
+}
+
+#[derive(Debug)]
+struct FakeClock(watch::Sender<()>);
+
+#[derive(Debug)]
+struct FakeTimer {
+    timer: BootTimer,
+    renew_now: watch::Receiver<()>,
+}
+
+impl Clock for FakeClock {
+    fn now(&self) -> BootTime {
+        BootTime::now()
+    }
+
+    fn timer(&self) -> io::Result<Box<dyn Timer>> {
+        Ok(Box::new(FakeTimer {
+            timer: BootTimer::new()?,
+            renew_now: self.0.subscribe(),
+        }))
+    }
+}
+
+impl Timer for FakeTimer {
+    fn sleep_until(&mut self, deadline: BootTime) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            tokio::select! {
+                () = self.timer.sleep_until(deadline) => {}
+                Ok(()) = self.renew_now.changed() => {}
+            }
+        })
+    }
+}

@@ -1,0 +1,164 @@
+//! The Rust client's `FakeCluster` behaves as a real node does, and observers see the same on both.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_api::ErrorCode;
+use lock_client::testing::{FakeCluster, TestNode};
+use lock_client::{Client, ClientBuilder, LockGuard, Loss};
+use parking_lot::Mutex;
+use tests::{PATIENCE, bin_dir, palisade_command, run_to_end, until};
+use tokio::time::timeout;
+
+async fn start_node() -> TestNode {
+    let program = bin_dir().join("palisaded");
+    TestNode::start_program(program).await.unwrap()
+}
+
+enum World {
+    Fake(FakeCluster),
+    Real(TestNode, Option<Box<LockGuard>>),
+}
+
+impl World {
+    async fn both() -> [Self; 2] {
+        [
+            Self::Fake(FakeCluster::new()),
+            Self::Real(start_node().await, None),
+        ]
+    }
+
+    fn builder(&self) -> ClientBuilder {
+        match self {
+            Self::Fake(fake) => fake.client_builder(),
+            Self::Real(node, _) => Client::builder()
+                .endpoints([node.endpoint()])
+                .request_timeout(PATIENCE),
+        }
+    }
+
+    /// Returns a client, and what its observer has seen.
+    fn client(&self) -> (Client, Arc<Mutex<Vec<&'static str>>>) {
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let kinds = Arc::clone(&seen);
+        let builder = self
+            .builder()
+            // A faulty observer changes nothing.
+            .observer(|_| std::panic::resume_unwind(Box::new(())))
+            .observer(move |it| kinds.lock().push(it.kind.as_str()));
+        (builder.build().unwrap(), seen)
+    }
+
+    async fn hold(&mut self, name: &str) {
+        let client = self.builder().build().unwrap();
+        match self {
+            Self::Fake(fake) => fake.hold(name),
+            Self::Real(_, held) => {
+                *held = Some(Box::new(client.lock(name).acquire().await.unwrap()))
+            }
+        }
+    }
+
+    async fn free(&mut self, name: &str) {
+        match self {
+            Self::Fake(fake) => fake.free(name),
+            Self::Real(_, held) => drop(held.take().unwrap().release().await.unwrap()),
+        }
+    }
+
+    async fn lose(&self, name: &str, guard: &LockGuard) {
+        match self {
+            Self::Fake(fake) => fake.lose(name).await,
+            Self::Real(node, _) => {
+                let line = format!("force-release {name} --now --endpoints {}", node.endpoint());
+                run_to_end(palisade_command().args(line.split(' ')), 0).await;
+                timeout(PATIENCE, guard.lost()).await.unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn held_lock_is_refused_until_it_is_free() {
+    for mut world in World::both().await {
+        let (client, seen) = world.client();
+        world.hold("a").await;
+        let refused = client.lock("b").and("a").acquire().await.unwrap_err();
+        assert_eq!(refused.code(), Some(&ErrorCode::LockHeld));
+        let short = client.lock("a").wait(Duration::from_millis(1_200));
+        let refused = short.acquire().await.unwrap_err();
+        assert_eq!(refused.code(), Some(&ErrorCode::WaitTimeout));
+        let given_up = client.lock("a").wait(PATIENCE).acquire();
+        timeout(Duration::from_millis(50), given_up)
+            .await
+            .unwrap_err();
+        assert_eq!(*seen.lock(), ["waiting", "failed"].repeat(3));
+
+        let waiting = client.lock("b").and("a").wait(PATIENCE).acquire();
+        let (guard, ()) = tokio::join!(waiting, world.free("a"));
+        assert!(guard.unwrap().release().await.unwrap().was_held);
+        assert_eq!(seen.lock()[6..], ["waiting", "acquired", "released"]);
+    }
+}
+
+#[tokio::test]
+async fn lost_lock_fails_and_the_next_token_is_larger() {
+    for world in World::both().await {
+        let (client, seen) = world.client();
+        let first = client.lock("a").acquire().await.unwrap();
+        world.lose("a", &first).await;
+        assert!(matches!(first.token(), Err(Loss::LeaseEnded(_))));
+        until("the loss is observed", async || seen.lock().len() == 3).await;
+        let second = client.lock("a").acquire().await.unwrap();
+        assert!(second.token().unwrap() > first.token_unchecked());
+        assert!(!first.release().await.unwrap().was_held);
+        drop(second);
+        let both = [
+            "waiting", "acquired", "lost", "waiting", "acquired", "released",
+        ];
+        assert_eq!(*seen.lock(), both);
+    }
+}
+
+#[tokio::test]
+async fn lose_does_not_wait_for_the_next_renewal() {
+    let cluster = FakeCluster::new();
+    let request = cluster.client().lock("b").and("a");
+    let guard = request
+        .ttl(Duration::from_secs(3_600))
+        .acquire()
+        .await
+        .unwrap();
+    cluster.lose("a").await;
+    assert!(!guard.is_held() && !cluster.is_held("b"));
+}
+
+#[tokio::test]
+async fn fake_cluster_refuses_what_it_does_not_imitate() {
+    let client = FakeCluster::new().client();
+    let shared = client.lock("a").shared().acquire().await.unwrap_err();
+    let session = client.session().open().await.unwrap_err();
+    for error in [shared, session] {
+        assert!(error.to_string().contains("use TestNode"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn test_node_names_a_missing_program() {
+    let error = TestNode::start_program("/no/palisaded").await.unwrap_err();
+    assert!(error.to_string().contains("Set PALISADED"), "{error}");
+}
+
+#[tokio::test]
+async fn test_node_stops_when_it_is_dropped() {
+    let node = start_node().await;
+    let client = node
+        .client()
+        .unwrap()
+        .with_timeout(Duration::from_millis(200));
+    until("it answers", async || client.version().await.is_ok()).await;
+    let address = node.endpoint().replace("http://", "");
+    drop(node);
+    let is_closed = async || tokio::net::TcpStream::connect(&address).await.is_err();
+    until("its port is closed", is_closed).await;
+}
