@@ -254,3 +254,21 @@ async fn waits_and_watches_end_on_a_node_that_loses_its_leader() {
     first.await.unwrap().release(&http).await.expect(200);
     second.await.unwrap();
 }
+
+/// The leader may have granted the request, and then the lock lies idle until the client asks another node.
+#[tokio::test]
+async fn proposal_of_a_wait_ends_soon_without_a_leader() {
+    let mut cluster = Cluster::start().await;
+    let node = cluster.follower().await;
+    let http = cluster.http(node).with_timeout_ms(30_000);
+    cluster.stop_others(node);
+    // The first request arrives before the node has noticed the loss, and the second one afterwards.
+    for _ in 0..2 {
+        let request = Acquire::new("a").wait_ms(60_000);
+        let reply = assert_in_time(request.send(&http)).await;
+        assert_eq!(reply.body["retryable"], true, "{}", reply.body);
+        if reply.body["outcome"] == "unknown" {
+            assert_eq!(reply.body["lease"], request.lease());
+        }
+    }
+}

@@ -26,6 +26,8 @@ use crate::waiters::WaitOutcome;
 /// How often the leases of waiting requests are renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WAIT_WITHOUT_CLIENT_MS / 3);
 const RENEWALS_PER_COMMAND: usize = 1_000;
+/// Clients give a waiting request a long timeout. If this node has no leader, they should soon try another node.
+const PROPOSE_TIMEOUT_WITHOUT_LEADER: Duration = Duration::from_secs(1);
 /// How long this node tries to withdraw a waiting request when the node stops.
 const WITHDRAW_AT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -62,6 +64,7 @@ impl Service {
         let ids = Ids::from_request(&request)?;
         let can_wait = request.wait_ms > 0;
         let is_version_8 = self.read(LockTable::model_version) >= Some(ModelVersion::V8);
+        let has_own_ids = request.lease.is_some() && request.request_id.is_some();
         let ending = match (&request.lease, request.request_id) {
             (Some(_), Some(_)) => Ending::AwaitRepeat,
             _ if is_version_8 && !is_planted(ServiceBug::CancelAtStop) => Ending::Withdraw,
@@ -74,6 +77,13 @@ impl Service {
         let node = (can_wait && is_version_8).then(|| NodeNumber(self.node.id().0));
         let command = Arc::new(acquire_command(principal, node, request, locks, &ids)?);
         let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, ending);
+        let can_move = can_wait && has_own_ids;
+        let mut leader_losses = self.leader_losses.subscribe();
+        let propose_timeout = if can_move && !self.node.has_leader() {
+            propose_timeout.min(PROPOSE_TIMEOUT_WITHOUT_LEADER)
+        } else {
+            propose_timeout
+        };
         let answer = tokio::select! {
             biased;
             denial = denial, if can_wait => {
@@ -87,6 +97,9 @@ impl Service {
                 return Err(denial.failure);
             }
             answer = self.propose_and_wait(&mut attempt, &command, &ids, propose_timeout, wait_until) => answer,
+            // The proposal has no outcome yet. The leader may have granted it, and then the lock would lie idle until
+            // `propose_timeout`. The attempt ends as if its client had disconnected.
+            _ = leader_losses.changed(), if can_move => Err(must_wait_elsewhere()),
         };
         let failure = match answer {
             Ok(Answer::Granted(granted, position)) => {

@@ -47,7 +47,7 @@ impl Service {
     }
 }
 
-/// The answer to a request that was waiting in a queue when this node lost its leader.
+/// The answer to a request that was waiting in a queue, or was on its way there, when this node lost its leader.
 pub(super) fn must_wait_elsewhere() -> Failure {
     let detail = "this node has lost its leader. The request keeps its place in the queue: to continue waiting, repeat \
                   it with this `lease` and `request_id` on another node";
