@@ -17,14 +17,14 @@ async fn start_node() -> TestNode {
 
 enum World {
     Fake(FakeCluster),
-    Real(TestNode, Option<Box<LockGuard>>),
+    Real(Box<TestNode>, Option<Box<LockGuard>>),
 }
 
 impl World {
     async fn both() -> [Self; 2] {
         [
             Self::Fake(FakeCluster::new()),
-            Self::Real(start_node().await, None),
+            Self::Real(Box::new(start_node().await), None),
         ]
     }
 

@@ -444,3 +444,24 @@ fn sidecar_does_not_name_a_leader_with_its_own_id() {
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
     assert!(answer.contains("its own --id"), "{answer}");
 }
+
+#[test]
+fn wrong_gateway_options_are_named_without_secrets() {
+    for (option, value, words) in [
+        ("--proxy", "me:sesame@127.0.0.1:1", "the proxy"),
+        ("--header", "sesame", "--header must be NAME: VALUE"),
+        ("--header", "Host: sesame", "the header host"),
+        ("--path-prefix", "/a/../b", "the path prefix"),
+        ("--client-key", "key.pem", "needs --client-cert"),
+        (
+            "--client-cert",
+            "Cargo.toml",
+            "needs an endpoint with https",
+        ),
+    ] {
+        let output = palisade(NOBODY).args(["locks", option, value]).output();
+        let output = output.unwrap();
+        assert_ends(&output, 2, &[words]);
+        assert!(!stderr(&output).contains("sesame"), "{output:?}");
+    }
+}
