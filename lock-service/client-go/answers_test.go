@@ -52,8 +52,11 @@ func TestLockRepeatsAfterAForeignAnswer(t *testing.T) {
 		connections := make(chan string, 100)
 		s.observe = func(r *http.Request) { connections <- r.RemoteAddr }
 		_, err := patientClient(t, s).TryLock(background, "a")
-		if !errors.Is(err, palisade.ErrHeld) || len(connections) < 2 || <-connections == <-connections {
-			t.Error(foreign, err)
+		if !errors.Is(err, palisade.ErrHeld) || len(connections) < 2 {
+			t.Fatal(foreign, err)
+		}
+		if first, second := <-connections, <-connections; first == second {
+			t.Error(foreign, "the connection was used again")
 		}
 	}
 }

@@ -96,14 +96,16 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		a.attempt = attemptTime
 	}
 	warnAt := now() + c.timeout
-	for pauseLimit := firstPause; ; pauseLimit = minTime(2*pauseLimit, longestPause) {
+	for round, pauseLimit := 0, firstPause; ; round, pauseLimit = round+1, minTime(2*pauseLimit, longestPause) {
 		began := now()
 		pause, isOver := a.askAll(ctx)
 		if isOver {
 			return a.answer, a.err
 		}
-		// A slow round does not use the retry budget, because slow rounds cause little load.
-		if !r.isRenewal && !r.isRelease && now()-began < attemptTime {
+		// A slow round does not use the retry budget, because slow rounds cause little load. Nor does the first repeat of
+		// a wait: a proxy may cut hundreds of waits at once, and the next holder is among them.
+		isFree := r.isRenewal || r.isRelease || now()-began >= attemptTime || r.wait > 0 && round == 0
+		if !isFree {
 			pause = maxTime(pause, c.budget.take())
 		}
 		left := a.until - now()
@@ -119,7 +121,10 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		if err := sleep(ctx, maxTime(pause, minTime(jittered, left/2))); err != nil {
 			return nil, a.giveUp(err)
 		}
-		a.attempt = minTime(2*a.attempt, longestAttempt)
+		// A single address may be a load balancer. Then a second short attempt is likely to reach another node.
+		if round > 0 || len(c.nodes) > 1 {
+			a.attempt = minTime(2*a.attempt, longestAttempt)
+		}
 	}
 }
 
@@ -197,6 +202,9 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		why = peerPortHint
 	} else if answer.Code == "" {
 		why = fmt.Sprintf("HTTP status %d, not from Palisade", answer.status)
+		if c.hasProxy {
+			why += ", but perhaps from the proxy"
+		}
 		a.uncertain = a.uncertain || a.json != nil
 	} else if answer.Code == "unauthenticated" && c.mayAccept(&a.token, bearer) {
 		why = refused(answer, false).Error()

@@ -27,6 +27,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"example.invalid/palisade/lock-service/client-go/internal/fakelink"
 )
 
 // Config says how to reach a cluster. Without Endpoints, the client uses the cluster that environment variables name,
@@ -58,20 +60,44 @@ type Config struct {
 	//
 	// Each request carries the context of your call, except for requests that the client sends in the background.
 	Transport func(http.RoundTripper) http.RoundTripper
+	// HTTPClient sends the requests, instead of the client's own transport. Only its Transport and Jar are used. It must
+	// not limit the number of connections, because each wait needs one. It excludes CA, Certificate, Key and Proxy.
+	HTTPClient *http.Client
+	// Proxy is an HTTP proxy for all requests, as http://HOST:PORT or http://USER:PASSWORD@HOST:PORT. Default: none,
+	// whatever HTTP_PROXY says.
+	Proxy string
+	// Certificate and Key are PEM files with a client certificate and its private key, for a gateway that wants them.
+	// Leave out Key if the first file contains the key.
+	Certificate string
+	Key         string
+	// Headers are sent with every request.
+	Headers http.Header
+	// PathPrefix is the path under which a gateway serves the API, such as /locks.
+	PathPrefix string
+	// Observer is told about each wait, grant, release and loss, for example for metrics. It gets the context of the call
+	// that asked for the lock, which may have ended. Many goroutines call it at the same time.
+	Observer func(context.Context, Observation)
+	// WaitContext is called before each wait for a lock, and returns a context that is derived from its argument. The
+	// requests of the wait and the Observer get this context. The package palisadeotel uses it for spans.
+	WaitContext func(context.Context) context.Context
 }
 
 // Client is a client of one cluster. Make one for the whole process.
 type Client struct {
-	nodes     []*node
-	transport http.RoundTripper
-	// Whether the program has wrapped the transport. Requests then need a standard context instead of a
-	// deadlineContext.
-	isWrapped bool
-	closeIdle func()
-	bearer    *bearer
-	owner     string
-	timeout   time.Duration
-	log       func(...any)
+	nodes       []*node
+	http        *http.Client
+	closeIdle   func()
+	hasProxy    bool
+	headers     http.Header
+	pathPrefix  string
+	bearer      *bearer
+	owner       string
+	timeout     time.Duration
+	log         func(...any)
+	observer    func(context.Context, Observation)
+	waitContext func(context.Context) context.Context
+	// It is nil unless the client belongs to a fake cluster.
+	fake fakelink.Cluster
 	// The number of the node to ask first. Clients begin with different nodes, which spreads the load.
 	first  int
 	budget budget
@@ -92,6 +118,9 @@ type Client struct {
 
 // New makes a client. It sends nothing yet.
 func New(config Config) (*Client, error) {
+	if err := config.checkHTTPClient(); err != nil {
+		return nil, err
+	}
 	var pem []byte
 	if len(config.Endpoints) == 0 {
 		var err error
@@ -103,12 +132,19 @@ func New(config Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	tls, err := newTLS(config.CA, pem)
+	httpClient, closeIdle, err := newHTTPClient(config, pem, nodes)
 	if err != nil {
 		return nil, err
 	}
-	transport := &transport{tls: tls, names: newHostNames(nodes), idle: make(map[string][]*connection)}
 	bearer, err := newBearer(config.Token, config.TokenFile)
+	if err != nil {
+		return nil, err
+	}
+	headers, err := parseHeaders(config.Headers, bearer.current() != "")
+	if err != nil {
+		return nil, err
+	}
+	pathPrefix, err := parsePathPrefix(config.PathPrefix)
 	if err != nil {
 		return nil, err
 	}
@@ -116,22 +152,27 @@ func New(config Config) (*Client, error) {
 		return nil, errors.New("the Timeout is negative")
 	}
 	c := &Client{
-		nodes:     nodes,
-		transport: transport,
-		closeIdle: func() { transport.closeIdle("") },
-		bearer:    bearer,
-		owner:     config.Owner,
-		timeout:   config.Timeout,
-		log:       func(...any) {},
-		first:     int(random() * float64(len(nodes))),
-		budget:    budget{left: maxRetryBurst, refilledAt: now()},
-		requests:  make(chan struct{}, maxRequests),
-		renewals:  make(chan struct{}, maxRenewals),
-		freeing:   make(map[string]int),
+		nodes:       nodes,
+		http:        httpClient,
+		closeIdle:   closeIdle,
+		hasProxy:    config.Proxy != "",
+		headers:     headers,
+		pathPrefix:  pathPrefix,
+		observer:    config.Observer,
+		waitContext: config.WaitContext,
+		bearer:      bearer,
+		owner:       config.Owner,
+		timeout:     config.Timeout,
+		log:         func(...any) {},
+		first:       int(random() * float64(len(nodes))),
+		budget:      budget{left: maxRetryBurst, refilledAt: now()},
+		requests:    make(chan struct{}, maxRequests),
+		renewals:    make(chan struct{}, maxRenewals),
+		freeing:     make(map[string]int),
 	}
 	c.cleaned = sync.NewCond(&c.mutex)
-	if config.Transport != nil {
-		c.transport, c.isWrapped = config.Transport(transport), true
+	if config.HTTPClient != nil {
+		c.fake, _ = config.HTTPClient.Transport.(fakelink.Cluster)
 	}
 	if c.timeout == 0 {
 		c.timeout = 5 * time.Second

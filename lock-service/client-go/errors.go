@@ -32,6 +32,11 @@ type Error struct {
 	problem *reply
 }
 
+// NewError makes an error like those of the client, for tests. kind is one of the kinds above, and code may be empty.
+func NewError(kind error, code, detail string) *Error {
+	return &Error{kind: kind, Code: code, detail: detail}
+}
+
 func (e *Error) Error() string {
 	text := e.detail
 	if e.Code != "" {

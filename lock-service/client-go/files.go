@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/binary"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -90,12 +91,76 @@ func newTLS(ca string, text []byte) (*tls.Config, error) {
 	return config, nil
 }
 
-// parseCertificates reads certificates in DER or PEM. It also accepts PEM whose line breaks are missing or written as
-// \n, as in environment variables.
+// readClientCertificate returns the certificate in these files, or none if both names are empty.
+func readClientCertificate(certificateFile, keyFile string) ([]tls.Certificate, error) {
+	if certificateFile == "" {
+		if keyFile != "" {
+			return nil, errors.New("the Key needs a Certificate")
+		}
+		return nil, nil
+	}
+	text, err := readSecretFile("Certificate", certificateFile)
+	if err != nil {
+		return nil, err
+	}
+	certificates, err := parseCertificates(text)
+	if err != nil {
+		return nil, fmt.Errorf("the Certificate has no certificates in PEM format, or a damaged one: %w", err)
+	}
+	var chain []byte
+	for _, certificate := range certificates {
+		chain = append(chain, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw})...)
+	}
+	if keyFile != "" {
+		if text, err = readSecretFile("Key", keyFile); err != nil {
+			return nil, err
+		}
+	}
+	for _, label := range []string{"PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"} {
+		if keys, err := decodePEM(text, label); err == nil {
+			pair, err := tls.X509KeyPair(chain, pem.EncodeToMemory(&pem.Block{Type: label, Bytes: keys[0]}))
+			if err != nil {
+				return nil, fmt.Errorf("the Key does not fit the Certificate: %w", err)
+			}
+			return []tls.Certificate{pair}, nil
+		}
+	}
+	return nil, errors.New("no private key: Key, or else Certificate, must have one in PEM format, without a password")
+}
+
+// readSecretFile is like readFile, but its error leaves out the name. The user may have given a key as the name.
+func readSecretFile(field, name string) ([]byte, error) {
+	text, err := readFile(name)
+	var why *fs.PathError
+	if errors.As(err, &why) {
+		return nil, fmt.Errorf("cannot read the file that %s names: %w", field, why.Err)
+	}
+	return text, err
+}
+
+// parseCertificates reads certificates in DER or PEM.
 func parseCertificates(text []byte) ([]*x509.Certificate, error) {
 	if der, err := x509.ParseCertificate(text); err == nil {
 		return []*x509.Certificate{der}, nil
 	}
+	blocks, err := decodePEM(text, "CERTIFICATE")
+	if err != nil {
+		return nil, err
+	}
+	var certificates []*x509.Certificate
+	for _, der := range blocks {
+		certificate, err := x509.ParseCertificate(der)
+		if err != nil {
+			return nil, err
+		}
+		certificates = append(certificates, certificate)
+	}
+	return certificates, nil
+}
+
+// decodePEM returns the blocks with this label, at least one. Unlike pem.Decode, it also accepts PEM whose line breaks
+// are missing or written as \n, as in environment variables.
+func decodePEM(text []byte, label string) ([][]byte, error) {
 	// Keep only ASCII, because comments may be in any encoding, and the whole file may be in UTF-16.
 	ascii := strings.Map(func(c rune) rune {
 		if c == 0 || c > unicode.MaxASCII {
@@ -108,24 +173,20 @@ func parseCertificates(text []byte) ([]*x509.Certificate, error) {
 	if strings.ContainsAny(strings.TrimSpace(ascii), "\r\n") {
 		ascii = commentedMarker.ReplaceAllString(ascii, "")
 	}
-	parts := strings.Split(ascii, "-----BEGIN CERTIFICATE-----")
+	parts := strings.Split(ascii, "-----BEGIN "+label+"-----")
 	if len(parts) == 1 {
-		return nil, errors.New("it does not say BEGIN CERTIFICATE")
+		return nil, errors.New("it does not say BEGIN " + label)
 	}
-	var certificates []*x509.Certificate
+	var blocks [][]byte
 	for _, part := range parts[1:] {
-		encoded, _, _ := strings.Cut(part, "-----END CERTIFICATE-----")
+		encoded, _, _ := strings.Cut(part, "-----END "+label+"-----")
 		der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(encoded), ""))
 		if err != nil {
 			return nil, err
 		}
-		certificate, err := x509.ParseCertificate(der)
-		if err != nil {
-			return nil, err
-		}
-		certificates = append(certificates, certificate)
+		blocks = append(blocks, der)
 	}
-	return certificates, nil
+	return blocks, nil
 }
 
 // bearer is the client's access token. If the access token is in a file, the client reads the file for each request,

@@ -10,9 +10,12 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
+	"net/url"
 	"os"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -69,18 +72,38 @@ type noReply struct {
 
 func (e *noReply) Error() string { return e.reason }
 
+// progress records how far net/http has got with one request, across all its own retries.
+type progress struct {
+	// Both stay false if the program's transport is not built on net/http.
+	hasAskedForConnection, hasBegunTLS atomic.Bool
+	// The last connection that the request was given, or nil.
+	connection atomic.Pointer[httptrace.GotConnInfo]
+}
+
+// trace returns a context whose request records its progress in p.
+func (p *progress) trace(ctx context.Context) context.Context {
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn:           func(string) { p.hasAskedForConnection.Store(true) },
+		TLSHandshakeStart: func() { p.hasBegunTLS.Store(true) },
+		GotConn:           func(info httptrace.GotConnInfo) { p.connection.Store(&info) },
+	})
+}
+
 // open sends a request, and returns as soon as the response begins. The request is a POST if it has a body. limit is
-// how long the node may take.
-func (c *Client) open(ctx context.Context, n *node, path string, body []byte, limit time.Duration, token string) (*http.Response, error) {
+// how long the node may take. discard closes the connection, even after the body has been read.
+func (c *Client) open(
+	ctx context.Context, n *node, path string, body []byte, limit time.Duration, token string,
+) (response *http.Response, discard func(), err error) {
 	method := http.MethodGet
 	if body != nil {
 		method = http.MethodPost
 	}
-	request, err := http.NewRequestWithContext(ctx, method, n.url+path, bytes.NewReader(body))
+	var p progress
+	request, err := http.NewRequestWithContext(p.trace(ctx), method, n.url+c.pathPrefix+path, bytes.NewReader(body))
 	if err != nil {
-		return nil, &noReply{reason: err.Error()}
+		return nil, nil, &noReply{reason: err.Error()}
 	}
-	request.Header.Set("User-Agent", "palisade-go")
+	request.Header = c.headers.Clone()
 	// The node should answer shortly before this client hangs up.
 	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-minTime(limit/10, time.Second)), 10))
 	if body != nil {
@@ -89,23 +112,54 @@ func (c *Client) open(ctx context.Context, n *node, path string, body []byte, li
 	if token != "" {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
-	response, err := c.transport.RoundTrip(request)
+	response, err = c.http.Do(request)
+	used := p.connection.Load()
 	if err != nil {
-		return nil, noReplyFor(err)
+		if used != nil && used.Reused && !errors.Is(ctx.Err(), context.Canceled) {
+			c.closeIdle() // The other old connections are probably dead too, and each would cost an attempt.
+		}
+		return nil, nil, c.explainFailure(err, &p)
 	}
-	return response, nil
+	return response, func() {
+		if used != nil {
+			used.Conn.Close()
+		}
+	}, nil
 }
+
+// explainFailure says why a request got no response, and whether the node may have received it.
+func (c *Client) explainFailure(err error, p *progress) *noReply {
+	var (
+		withURL *url.Error
+		network *net.OpError
+	)
+	if errors.As(err, &withURL) {
+		err = withURL.Err
+	}
+	failure := noReplyFor(err)
+	if p.connection.Load() != nil {
+		// Even after a dial error: net/http may have sent the request on an old connection first.
+		failure.arrived = true
+	} else if p.hasAskedForConnection.Load() {
+		failure.arrived = false
+		// If a proxy refuses CONNECT, net/http returns only the text of its status.
+		if c.hasProxy && !p.hasBegunTLS.Load() && !errors.As(err, &network) && !os.IsTimeout(err) {
+			failure.reason = "the proxy refused CONNECT: " + failure.reason
+			if err.Error() == http.StatusText(http.StatusProxyAuthRequired) {
+				failure.reason, failure.misconfigured = proxyPasswordHint, true
+			}
+		}
+	}
+	return failure
+}
+
+const proxyPasswordHint = "the proxy wants another user or password (HTTP status 407); set them in Config.Proxy"
 
 // send sends a request and reads the whole answer. Nothing here retries.
 func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, limit time.Duration, token string) (*reply, error) {
-	if c.isWrapped {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, limit)
-		defer cancel()
-	} else {
-		ctx = deadlineContext{ctx, time.Now().Add(limit)}
-	}
-	response, err := c.open(ctx, n, r.path, body, limit, token)
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	response, discard, err := c.open(ctx, n, r.path, body, limit, token)
 	if err != nil {
 		return nil, err
 	}
@@ -114,9 +168,12 @@ func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, lim
 	if err != nil || r.isAnsweredBy(answer) {
 		return answer, err
 	}
-	response.Close = true // The true answer may still arrive on this connection.
+	discard() // The true answer may still arrive on this connection.
 	if answer.isAnswer() || answer.Code != "" {
 		return nil, &noReply{reason: "its reply belongs to another request", arrived: true}
+	}
+	if answer.status == http.StatusProxyAuthRequired {
+		return nil, &noReply{reason: proxyPasswordHint, misconfigured: true}
 	}
 	return answer, nil
 }
@@ -124,7 +181,7 @@ func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, lim
 func read(response *http.Response) (*reply, error) {
 	text, err := io.ReadAll(io.LimitReader(response.Body, longestReply))
 	if err != nil {
-		return nil, noReplyFor(err)
+		return nil, &noReply{reason: noReplyFor(err).reason, arrived: true}
 	}
 	answer := &reply{status: response.StatusCode}
 	if json.Unmarshal(text, answer) != nil {
@@ -158,6 +215,11 @@ func noReplyFor(err error) *noReply {
 		return &noReply{reason: "no answer in time", arrived: arrived}
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return &noReply{reason: "it closed the connection without an answer", arrived: arrived}
+	case network != nil && network.Op == "remote error" && strings.Contains(network.Error(), "certificate"):
+		return &noReply{reason: "it wants another client certificate (" + network.Err.Error() +
+			"); set Config.Certificate and Config.Key", arrived: arrived}
+	case network != nil && network.Op == "proxyconnect":
+		return &noReply{reason: "cannot connect to the proxy: " + network.Err.Error()}
 	case network != nil:
 		return &noReply{reason: network.Op + ": " + network.Err.Error(), arrived: arrived}
 	}

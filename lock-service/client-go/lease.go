@@ -52,6 +52,11 @@ type lease struct {
 	endContext func(error)
 	// The error that check returns after the locks were lost or released.
 	loss error
+	// When the hold began and ended, and whether a loss ended it.
+	heldAt, endedAt time.Duration
+	isLost          bool
+	// It is nil until the observer knows of the grant, and again after reportEnd.
+	report *report
 }
 
 func (c *Client) newLease(o *order) *lease {
@@ -88,8 +93,10 @@ func (l *lease) checkLocked() error {
 // renewal succeeds later.
 func (l *lease) markLost(why string) {
 	l.loss = &Error{kind: ErrLost, detail: l.order.names() + ": the lock is lost: " + why}
+	l.isLost, l.endedAt = true, now()
 	l.endContext(l.loss)
 	l.stopRenewals()
+	l.client.cleanUp(nil, l.reportEnd)
 	// Log in another goroutine, because the program's logger may call a method that needs l.mutex.
 	go l.client.log(l.loss)
 }
@@ -220,6 +227,13 @@ func (l *lease) endGrant(why string) {
 	}
 }
 
+// lose does what a renewal does if the cluster has ended the lease.
+func (l *lease) lose() {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	l.endGrant("the cluster ended its lease")
+}
+
 // markHeld records that the program now holds the locks of grant, and starts the maximum hold. The lease calls
 // endContext when the locks are lost or released.
 func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(error)) error {
@@ -240,7 +254,7 @@ func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(erro
 		detail := l.order.names() + ": the lock was granted, but could not be renewed" + l.lastFailure
 		return &Error{kind: ErrUnavailable, detail: detail, cause: ctx.Err(), uncertain: true}
 	}
-	l.endContext = endContext
+	l.endContext, l.heldAt = endContext, now()
 	if l.order.maximumHold > 0 {
 		l.holdUntil = now() + l.order.maximumHold
 	}
@@ -255,6 +269,7 @@ func (l *lease) markReleased() {
 	defer l.mutex.Unlock()
 	if l.loss == nil {
 		l.loss = &Error{kind: ErrLost, detail: l.order.names() + ": the lock has been released"}
+		l.endedAt = now()
 	}
 	if l.wasGranted() {
 		l.endContext(nil)
@@ -275,6 +290,7 @@ func (l *lease) handleForgotten(ctx context.Context) {
 	if l.check() == nil {
 		l.markReleased()
 		l.revokeInBackground("")
+		l.reportEnd()
 	}
 }
 

@@ -125,6 +125,11 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 		smallest := (o.stopTime + schedulingMargin + 500*time.Millisecond).Seconds() / (0.99 - 1.0/3)
 		return nil, fmt.Errorf("a TTL of %v is too short to stop in %v: take %.1f s or more", o.ttl, o.stopTime, smallest+0.05)
 	}
+	return c.observeWait(ctx, o, func(waiting context.Context) (*Lock, error) { return c.wait(waiting, ctx, o) })
+}
+
+// wait tries to get the locks until ctx ends or the time is up. The context of the Lock is derived from parent.
+func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 	until := forever
 	if o.wait < forever {
 		until = now() + o.wait
@@ -139,7 +144,7 @@ func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Loc
 	queue := false
 	var blocked *Error
 	for {
-		lock, err := c.acquire(ctx, *o, until, queue)
+		lock, err := c.acquire(ctx, parent, *o, until, queue)
 		if err == nil {
 			return lock, nil
 		}
@@ -212,7 +217,9 @@ func (c *Client) isOutage(err *Error) bool {
 // Each Lock has its own lease. If queue is false, a single request creates the lease and acquires the locks. If queue
 // is true, acquire creates the lease first and renews it during the wait. So a program that is killed leaves the queue
 // within its TTL.
-func (c *Client) acquire(ctx context.Context, o order, until time.Duration, queue bool) (lock *Lock, err error) {
+func (c *Client) acquire(
+	ctx, parent context.Context, o order, until time.Duration, queue bool,
+) (lock *Lock, err error) {
 	lease := c.newLease(&o)
 	o.Lease, o.RequestID = lease.secret, newID()
 	if o.follower != nil {
@@ -252,10 +259,13 @@ func (c *Client) acquire(ctx context.Context, o order, until time.Duration, queu
 			return nil, err
 		}
 	}
-	held, endContext := withCause(ctx)
+	held, endContext := withCause(parent)
 	if err := lease.markHeld(ctx, answer, endContext); err != nil {
 		endContext(nil)
 		return nil, err
+	}
+	if c.fake != nil {
+		c.fake.NoteHeld(lease.secret, lease.lose)
 	}
 	handle := &handle{lease}
 	lock = &Lock{handle: handle, ctx: &lockContext{held, handle}, tokens: tokensOf(answer.Locks), first: o.Locks[0].Name}
@@ -336,6 +346,7 @@ func (l *Lock) Unlock(ctx context.Context) error {
 			l.result = lost
 		}
 	})
+	l.handle.lease.reportEnd()
 	return l.result
 }
 

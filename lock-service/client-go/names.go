@@ -36,10 +36,10 @@ type hostName struct {
 	isRunning bool
 }
 
-func newHostNames(nodes []*node) *hostNames {
+func newHostNames(urls []string) *hostNames {
 	h := &hostNames{lookUp: net.DefaultResolver.LookupHost, names: make(map[string]*hostName)}
-	for _, n := range nodes {
-		if parsed, err := url.Parse(n.url); err == nil && !isIPAddress(parsed.Hostname()) {
+	for _, text := range urls {
+		if parsed, err := url.Parse(text); err == nil && !isIPAddress(parsed.Hostname()) {
 			h.names[parsed.Hostname()] = &hostName{}
 		}
 	}

@@ -13,10 +13,10 @@ import (
 	"time"
 )
 
-// fakeDNS is a resolver for a.test and b.test, and a client's transport that uses it. A server listens at 127.0.0.1.
+// fakeDNS is a resolver for a.test and b.test, and a dialer that uses it. A server listens at 127.0.0.1.
 type fakeDNS struct {
-	transport *transport
-	port      string
+	names *hostNames
+	port  string
 	// The address of both names. Lookups fail while it is empty, and hang while the gate is locked.
 	address atomic.Value
 	gate    sync.RWMutex
@@ -30,12 +30,8 @@ func newFakeDNS(t *testing.T, address string) *fakeDNS {
 	d := &fakeDNS{}
 	_, d.port, _ = net.SplitHostPort(server.Listener.Addr().String())
 	d.address.Store(address)
-	client, err := New(Config{Endpoints: []string{"a.test:" + d.port, "b.test:" + d.port}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	d.transport = client.transport.(*transport)
-	d.transport.names.lookUp = d.lookUp
+	d.names = newHostNames([]string{"http://a.test:" + d.port, "http://b.test:" + d.port})
+	d.names.lookUp = d.lookUp
 	return d
 }
 
@@ -57,7 +53,9 @@ func (d *fakeDNS) lookUp(_ context.Context, host string) ([]string, error) {
 
 // connect opens a new connection.
 func (d *fakeDNS) connect(host string) error {
-	c, err := d.transport.connect(httptest.NewRequest("GET", "http://"+host+":"+d.port, nil))
+	ctx, cancel := context.WithTimeout(context.Background(), connectTime)
+	defer cancel()
+	c, err := d.names.DialContext(ctx, "tcp", host+":"+d.port)
 	if err != nil {
 		return err
 	}

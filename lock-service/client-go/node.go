@@ -102,7 +102,7 @@ func (n *node) startBackoff() {
 func (n *node) isAlive() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), probeInterval)
 	defer cancel()
-	response, err := n.client.open(ctx, n, "/healthz", nil, probeInterval, "")
+	response, _, err := n.client.open(ctx, n, "/healthz", nil, probeInterval, "")
 	if err != nil {
 		return false
 	}

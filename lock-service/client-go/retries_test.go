@@ -162,8 +162,6 @@ func TestARequestWhoseAnswerWasLostIsRepeatedWithTheSameIDs(t *testing.T) {
 			t.Errorf("%s: %v", path, sent)
 		}
 	}
-	// The second request was sent on a connection that had been idle, so the client first retried it on a new
-	// connection.
 	if sent := s.to("/v1/acquire"); sent[0].node == sent[1].node {
 		t.Error(sent)
 	}

@@ -92,7 +92,7 @@ func (c *Client) stream(ctx context.Context, query url.Values, token *rejections
 		}
 	}()
 	bearer := c.bearer.current()
-	response, err := c.open(ctx, n, "/v1/events?"+query.Encode(), nil, attemptTime, bearer)
+	response, _, err := c.open(ctx, n, "/v1/events?"+query.Encode(), nil, attemptTime, bearer)
 	if err != nil {
 		return false, nil
 	}

@@ -8,7 +8,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -29,6 +31,10 @@ type request struct {
 	Locks     int
 	Count     int
 	Prefix    string
+
+	Proxy, Certificate, Key string
+	Headers                 map[string]string
+	PathPrefix              string `json:"path_prefix"`
 }
 
 // message is an answer or an event.
@@ -45,9 +51,11 @@ type user struct {
 
 	mutex  sync.Mutex
 	client *palisade.Client
-	bug    *bug
-	lock   *palisade.Lock
-	token  int64
+	// The first endpoint, for plainCycle.
+	endpoint string
+	bug      *bug
+	lock     *palisade.Lock
+	token    int64
 	// The locks that takeMany has acquired, for measurements.
 	kept []*palisade.Lock
 	// Cancels the running lock call.
@@ -139,7 +147,11 @@ func (u *user) do(r request) any {
 	case "open":
 		config := palisade.Config{
 			CA: r.CA, TokenFile: r.TokenFile, Transport: u.bug.plant,
-			Log: func(line ...any) { fmt.Fprintln(os.Stderr, line...) },
+			Log:   func(line ...any) { fmt.Fprintln(os.Stderr, line...) },
+			Proxy: r.Proxy, Certificate: r.Certificate, Key: r.Key, PathPrefix: r.PathPrefix, Headers: make(http.Header),
+		}
+		for name, value := range r.Headers {
+			config.Headers.Set(name, value)
 		}
 		if r.Endpoints != "" {
 			config.Endpoints = []string{r.Endpoints}
@@ -151,6 +163,7 @@ func (u *user) do(r request) any {
 		u.mutex.Lock()
 		defer u.mutex.Unlock()
 		u.client = client
+		u.endpoint, _, _ = strings.Cut(r.Endpoints, ",")
 		return nil
 	case "check":
 		u.mutex.Lock()
@@ -183,7 +196,9 @@ func (u *user) do(r request) any {
 		}
 		return nil
 	case "cycles":
-		return u.cycles(r.Workers, time.Duration(r.MS)*time.Millisecond)
+		return cycles(r.Workers, time.Duration(r.MS)*time.Millisecond, u.cycle)
+	case "plain_cycles":
+		return cycles(r.Workers, time.Duration(r.MS)*time.Millisecond, u.plainCycle)
 	case "tasks":
 		return u.tasks(r)
 	case "take":
@@ -194,19 +209,23 @@ func (u *user) do(r request) any {
 	return usage("unknown f: " + r.F)
 }
 
+func (u *user) cycle(name string) error {
+	lock, err := u.client.Lock(context.Background(), name)
+	if err != nil {
+		return err
+	}
+	return lock.Unlock(context.Background())
+}
+
 // cycles lets each worker acquire and release its own lock in a loop. It returns the number of cycles of all workers.
-func (u *user) cycles(workers int, length time.Duration) any {
+func cycles(workers int, length time.Duration, cycle func(name string) error) any {
 	until := time.Now().Add(length)
 	results := make(chan any)
 	for worker := 0; worker < workers; worker++ {
 		go func(name string) {
 			var count int64
 			for ; time.Now().Before(until); count++ {
-				lock, err := u.client.Lock(context.Background(), name)
-				if err == nil {
-					err = lock.Unlock(context.Background())
-				}
-				if err != nil {
+				if err := cycle(name); err != nil {
 					results <- err
 					return
 				}

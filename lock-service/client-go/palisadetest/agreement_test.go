@@ -1,0 +1,260 @@
+package palisadetest_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	palisade "example.invalid/palisade/lock-service/client-go"
+	"example.invalid/palisade/lock-service/client-go/palisadetest"
+)
+
+// Only a test that has failed waits this long.
+const patience = time.Minute
+
+// With this TTL, the client learns of a forced release within 4 s, and a busy machine loses no lock.
+var ttl = palisade.TTL(12 * time.Second)
+
+// cluster is what a FakeCluster can do.
+type cluster interface {
+	Config() palisade.Config
+	Hold(name string)
+	Free(name string)
+	Lose(name string)
+	IsHeld(name string) bool
+}
+
+// realCluster does the same with a real node.
+type realCluster struct {
+	*palisadetest.TestNode
+	t     *testing.T
+	other *palisade.Client
+	held  map[string]*palisade.Lock
+}
+
+func (r *realCluster) Hold(name string) { r.held[name] = take(r.t, r.other, name) }
+func (r *realCluster) Free(name string) { expect(r.t, r.held[name].Unlock(context.Background()), nil) }
+
+func (r *realCluster) Lose(name string) {
+	holders, err := r.other.Holders(context.Background(), name)
+	expect(r.t, err, nil)
+	const format = `{"lock":%q,"token":%d,"lease_id":%q,"now":true}`
+	body := strings.NewReader(fmt.Sprintf(format, name, holders[0].Token, holders[0].LeaseID))
+	response, err := http.Post(r.Endpoint+"/v1/locks/force-release", "application/json", body)
+	if err != nil || response.StatusCode != http.StatusOK {
+		r.t.Fatal(response, err)
+	}
+	response.Body.Close()
+}
+
+func (r *realCluster) IsHeld(name string) bool {
+	holders, err := r.other.Holders(context.Background(), name)
+	expect(r.t, err, nil)
+	return len(holders) > 0
+}
+
+func onBoth(t *testing.T, test func(context.Context, *testing.T, cluster, *palisade.Client)) {
+	t.Parallel()
+	run := func(t *testing.T, c cluster) {
+		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		defer cancel()
+		test(ctx, t, c, patientClient(t, c.Config()))
+	}
+	t.Run("fake", func(t *testing.T) { run(t, palisadetest.NewFakeCluster(t)) })
+	t.Run("real", func(t *testing.T) {
+		node := palisadetest.NewTestNode(t)
+		run(t, &realCluster{node, t, patientClient(t, node.Config()), map[string]*palisade.Lock{}})
+	})
+}
+
+func patientClient(t *testing.T, config palisade.Config) *palisade.Client {
+	config.Timeout = patience
+	client, err := palisade.New(config)
+	expect(t, err, nil)
+	t.Cleanup(client.Close)
+	return client
+}
+
+func expect(t *testing.T, err, kind error) {
+	t.Helper()
+	if !errors.Is(err, kind) {
+		t.Fatalf("got %v, want %v", err, kind)
+	}
+}
+
+func take(t *testing.T, client *palisade.Client, name string, options ...palisade.Option) *palisade.Lock {
+	t.Helper()
+	lock, err := client.Lock(context.Background(), name, append(options, palisade.Wait(patience))...)
+	expect(t, err, nil)
+	return lock
+}
+
+func TestHoldKeepsTheProgramOutUntilFree(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
+		c.Hold("a")
+		for wait, code := range map[time.Duration]string{0: "lock_held", 900 * time.Millisecond: "wait_timeout"} {
+			_, err := client.Lock(ctx, "b", palisade.And("a"), palisade.Wait(wait))
+			expect(t, err, palisade.ErrHeld)
+			// On a busy machine, the time can be over before the wait begins.
+			if got := err.(*palisade.Error).Code; got != code && got != "lock_held" || c.IsHeld("b") {
+				t.Error(err)
+			}
+		}
+		done := make(chan error)
+		go func() { done <- client.WithLock(ctx, "a", func(context.Context, *palisade.Lock) error { return nil }) }()
+		select {
+		case err := <-done:
+			t.Fatal("it did not wait:", err)
+		case <-time.After(200 * time.Millisecond):
+		}
+		c.Free("a")
+		expect(t, <-done, nil)
+	})
+}
+
+func TestLockLeavesTheQueueWhenItsContextEnds(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
+		c.Hold("a")
+		short, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
+		defer cancel()
+		_, err := client.Lock(short, "a")
+		expect(t, err, context.DeadlineExceeded)
+		client.Close()
+		c.Free("a")
+		if c.IsHeld("a") {
+			t.Error("the cancelled wait got the lock")
+		}
+	})
+}
+
+func TestLoseEndsTheContextAndTheToken(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
+		err := client.WithLock(ctx, "a", func(ctx context.Context, lock *palisade.Lock) error {
+			c.Lose("a")
+			if _, isReal := c.(*realCluster); isReal {
+				<-ctx.Done()
+			}
+			if ctx.Err() == nil || lock.Token() != -1 || c.IsHeld("a") || c.IsHeld("b") {
+				t.Error(ctx.Err(), lock.Token(), c.IsHeld("a"), c.IsHeld("b"))
+			}
+			return nil
+		}, ttl, palisade.And("b"))
+		expect(t, err, palisade.ErrLost)
+	})
+}
+
+func TestLeadRunsAgainAfterLose(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
+		var tokens []int64
+		expect(t, client.Lead(ctx, "a", func(ctx context.Context, lock *palisade.Lock) error {
+			if tokens = append(tokens, lock.Token()); len(tokens) == 1 {
+				c.Lose("a")
+				<-ctx.Done()
+			}
+			return nil
+		}, ttl), nil)
+		if len(tokens) != 2 || tokens[1] <= tokens[0] {
+			t.Error(tokens)
+		}
+	})
+}
+
+func TestHoldersAndFenceFollowTheGrants(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
+		first := take(t, client, "a")
+		old := first.Token()
+		expect(t, first.Unlock(ctx), nil)
+		token := take(t, client, "a", palisade.Value("here")).Token()
+		holders, err := client.Holders(ctx, "a")
+		if err != nil || len(holders) != 1 || holders[0].Value != "here" || holders[0].Token != token {
+			t.Error(holders, err)
+		}
+		verdicts := map[int64]palisade.Verdict{old: palisade.Superseded, token: palisade.Current, token + 1e9: "unknown"}
+		for token, want := range verdicts {
+			if got, err := client.Fence(ctx, "a", token); got != want {
+				t.Error(want, got, err)
+			}
+		}
+		_, err = client.Lock(ctx, "")
+		expect(t, err, palisade.ErrRefused)
+		_, err = client.Lock(ctx, "b", palisade.And("b"))
+		expect(t, err, palisade.ErrRefused)
+	})
+}
+
+func TestFakeClusterRefusesWhatItDoesNotImitate(t *testing.T) {
+	ctx, client := context.Background(), palisadetest.NewFakeCluster(t).Client()
+	check := func(_ palisade.Event, err error) bool {
+		if !errors.Is(err, palisade.ErrRefused) || !strings.Contains(err.Error(), "NewTestNode") {
+			t.Error(err)
+		}
+		return false
+	}
+	for _, option := range []palisade.Option{palisade.Shared(), palisade.Permits(1, 2), palisade.MinimumHold(time.Hour)} {
+		_, err := client.Lock(ctx, "a", option)
+		check(palisade.Event{}, err)
+	}
+	client.Watch(ctx, palisade.Events{Lock: "a"})(check)
+}
+
+// failures collects the failures of a test, instead of failing it.
+type failures struct {
+	testing.TB
+	messages []string
+}
+
+func (f *failures) Errorf(format string, parts ...any) {
+	f.messages = append(f.messages, fmt.Sprintf(format, parts...))
+}
+
+func (f *failures) Fatalf(format string, parts ...any) {
+	f.Errorf(format, parts...)
+	runtime.Goexit()
+}
+
+func TestFakeClusterFailsATestThatUsesItWrongly(t *testing.T) {
+	f := &failures{TB: t}
+	c := palisadetest.NewFakeCluster(f)
+	c.Hold("theirs")
+	take(t, c.Client(), "ours")
+	c.Lose("free")
+	c.Lose("theirs")
+	c.Hold("ours")
+	c.Free("ours")
+	if len(f.messages) != 4 || !c.IsHeld("ours") || !c.IsHeld("theirs") {
+		t.Error(f.messages)
+	}
+}
+
+func TestNewTestNodeExplainsAFailedStart(t *testing.T) {
+	broken := filepath.Join(t.TempDir(), "broken")
+	expect(t, os.WriteFile(broken, []byte("#!/bin/sh\necho \"no ${PALISADE_NAME}disk\" >&2; exit 3"), 0o700), nil)
+	t.Setenv("PALISADE_NAME", "inherited")
+	for program, want := range map[string]string{broken + "-missing": "set PALISADED", broken: "no disk"} {
+		t.Setenv("PALISADED", program)
+		f, ended := &failures{TB: t}, make(chan struct{})
+		go func() {
+			defer close(ended)
+			palisadetest.NewTestNode(f)
+		}()
+		if <-ended; len(f.messages) != 1 || !strings.Contains(f.messages[0], want) {
+			t.Error(f.messages)
+		}
+	}
+}
+
+func TestNewTestNodeStopsItsNodeWithTheTest(t *testing.T) {
+	var endpoint string
+	t.Run("test", func(t *testing.T) { endpoint = palisadetest.NewTestNode(t).Endpoint })
+	if response, err := http.Get(endpoint + "/healthz"); err == nil {
+		response.Body.Close()
+		t.Error("the node still answers")
+	}
+}

@@ -1,0 +1,160 @@
+package palisadetest
+
+import (
+	"sync"
+	"time"
+
+	"example.invalid/palisade/lock-service/client-go/internal/fakelink"
+)
+
+// How long the client may take to hand a grant to the program.
+const handOverTime = 30 * time.Second
+
+// claim is a request for locks. The client has a lease of its own for each, so a claim also stands for its lease.
+type claim struct {
+	// It is empty for the claims of FakeCluster.Hold.
+	secret string
+	names  []string
+	owner  string
+	value  *string
+	// When the wait ends.
+	until time.Time
+	// The fencing token of each name. They are set before granted is closed.
+	tokens  []int64
+	granted chan struct{}
+	// lose is set before handedOver is closed.
+	lose       fakelink.Lose
+	handedOver chan struct{}
+}
+
+// table knows who holds and who waits.
+type table struct {
+	mutex    sync.Mutex
+	bySecret map[string]*claim
+	holders  map[string]*claim
+	queue    []*claim
+	// The newest fencing token of each lock, and of all locks.
+	newest    map[string]int64
+	lastToken int64
+}
+
+func newTable() *table {
+	return &table{bySecret: map[string]*claim{}, holders: map[string]*claim{}, newest: map[string]int64{}}
+}
+
+// add puts the claim into the queue, and grants it if it can. If the claim repeats another one, add returns that one.
+func (t *table) add(c *claim) *claim {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	if known := t.bySecret[c.secret]; known != nil {
+		return known
+	}
+	if c.secret != "" {
+		t.bySecret[c.secret] = c
+	}
+	c.granted, c.handedOver = make(chan struct{}), make(chan struct{})
+	t.queue = append(t.queue, c)
+	t.grantWaiting()
+	return c
+}
+
+// grantWaiting grants each claim whose locks are free, and not wanted by an earlier one. The caller holds t.mutex.
+func (t *table) grantWaiting() {
+	var waiting []*claim
+	wanted := make(map[string]bool)
+	for _, c := range t.queue {
+		isFree := true
+		for _, name := range c.names {
+			isFree = isFree && t.holders[name] == nil && !wanted[name]
+			wanted[name] = true
+		}
+		if !isFree {
+			waiting = append(waiting, c)
+			continue
+		}
+		for _, name := range c.names {
+			t.lastToken++
+			t.holders[name], t.newest[name] = c, t.lastToken
+			c.tokens = append(c.tokens, t.lastToken)
+		}
+		close(c.granted)
+	}
+	t.queue = waiting
+}
+
+// remove ends the wait of the claim, and frees its locks.
+func (t *table) remove(c *claim) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	delete(t.bySecret, c.secret)
+	for _, name := range c.names {
+		if t.holders[name] == c {
+			delete(t.holders, name)
+		}
+	}
+	for i, waiting := range t.queue {
+		if waiting == c {
+			t.queue = append(t.queue[:i], t.queue[i+1:]...)
+			break
+		}
+	}
+	t.grantWaiting()
+}
+
+func (t *table) find(secret string) *claim {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	return t.bySecret[secret]
+}
+
+func (t *table) holderOf(name string) *claim {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	return t.holders[name]
+}
+
+func (t *table) verdict(name string, token int64) string {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	switch {
+	case token == t.newest[name] && token > 0:
+		return "current"
+	case token < t.newest[name]:
+		return "superseded"
+	}
+	return "unknown"
+}
+
+func (t *table) holdForOther(name string) bool {
+	c := t.add(&claim{names: []string{name}, owner: "somebody else"})
+	if t.holderOf(name) != c {
+		t.remove(c)
+		return false
+	}
+	return true
+}
+
+func (t *table) freeForOther(name string) bool {
+	c := t.holderOf(name)
+	if c == nil || c.secret != "" {
+		return false
+	}
+	t.remove(c)
+	return true
+}
+
+// takeAway tells the program of the loss, and then frees all locks of the claim, as a forced release does.
+func (t *table) takeAway(name string) bool {
+	c := t.holderOf(name)
+	if c == nil || c.secret == "" {
+		return false
+	}
+	select {
+	case <-c.handedOver:
+	case <-time.After(handOverTime):
+		return false
+	}
+	c.lose()
+	t.remove(c)
+	return true
+}

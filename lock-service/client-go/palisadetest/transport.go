@@ -1,0 +1,176 @@
+package palisadetest
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"example.invalid/palisade/lock-service/client-go/internal/fakelink"
+)
+
+// The TTL in all answers. It is so long that a lock outlasts a stop in a debugger.
+const ttl = 24 * time.Hour
+
+var lastPosition atomic.Int64
+
+// transport answers the requests of the client as a node would.
+type transport struct{ table *table }
+
+// request has the fields of all request bodies that the fake reads.
+type request struct {
+	Lease         string
+	RequestID     string `json:"request_id"`
+	Locks         []struct{ Name, Mode string }
+	Owner         string
+	Value         *string
+	WaitMS        int64 `json:"wait_ms"`
+	MinimumHoldMS int64 `json:"minimum_hold_ms"`
+}
+
+type object = map[string]any
+
+func (t transport) NoteHeld(secret string, lose fakelink.Lose) {
+	if c := t.table.find(secret); c != nil {
+		c.lose = lose
+		close(c.handedOver)
+	}
+}
+
+func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
+	var body request
+	if r.Method == http.MethodPost {
+		defer r.Body.Close()
+		if err := json.NewDecoder(r.Body).Decode(&body); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.Context().Err(); err != nil {
+		return nil, err
+	}
+	answer, err := t.answer(r, body)
+	if err != nil {
+		return nil, err
+	}
+	answer["position"] = fmt.Sprintf("%d.0", lastPosition.Add(1))
+	response := httptest.NewRecorder()
+	if answer["code"] != nil {
+		response.WriteHeader(http.StatusConflict)
+	}
+	if err := json.NewEncoder(response).Encode(answer); err != nil {
+		return nil, err
+	}
+	return response.Result(), nil
+}
+
+func (t transport) answer(r *http.Request, body request) (object, error) {
+	query := r.URL.Query()
+	switch r.URL.Path {
+	case "/healthz":
+		return object{}, nil
+	case "/v1/acquire":
+		return t.acquire(r, body)
+	case "/v1/leases", "/v1/renew":
+		return t.lease(body.Lease), nil
+	case "/v1/cancel", "/v1/leases/revoke":
+		if c := t.table.find(body.Lease); c != nil {
+			t.table.remove(c)
+		}
+		return object{"lease_id": leaseID(body.Lease), "result": "cancelled", "was_live": true}, nil
+	case "/v1/locks":
+		return t.view(query.Get("name")), nil
+	case "/v1/fence":
+		token, err := strconv.ParseInt(query.Get("token"), 10, 64)
+		return object{"lock": query.Get("lock"), "token": token, "verdict": t.table.verdict(query.Get("lock"), token)}, err
+	case "/v1/events":
+		return notImitated("Watch"), nil
+	}
+	return notImitated(r.URL.Path), nil
+}
+
+func (t transport) acquire(r *http.Request, body request) (object, error) {
+	if body.MinimumHoldMS != 0 {
+		return notImitated("MinimumHold"), nil
+	}
+	var names []string
+	isNamed := make(map[string]bool)
+	for _, lock := range body.Locks {
+		if lock.Mode != "" {
+			return notImitated("Shared and Permits"), nil
+		}
+		if lock.Name == "" || isNamed[lock.Name] {
+			return object{"code": "invalid_request", "detail": "the name of a lock is empty, or given twice"}, nil
+		}
+		names, isNamed[lock.Name] = append(names, lock.Name), true
+	}
+	until := time.Now().Add(time.Duration(body.WaitMS) * time.Millisecond)
+	c := t.table.add(&claim{secret: body.Lease, names: names, owner: body.Owner, value: body.Value, until: until})
+
+	// If the request times out first, the client repeats it, and the claim keeps its place.
+	timer := time.NewTimer(time.Until(c.until))
+	defer timer.Stop()
+	select {
+	case <-c.granted:
+	case <-timer.C:
+	case <-r.Context().Done():
+		return nil, r.Context().Err()
+	}
+	if t.table.holderOf(names[0]) == c {
+		grant := t.lease(body.Lease)
+		grant["granted"], grant["request_id"], grant["locks"] = true, body.RequestID, grant["holds"]
+		return grant, nil
+	}
+	t.table.remove(c)
+	code := "wait_timeout"
+	if body.WaitMS == 0 {
+		code = "lock_held"
+	}
+	return object{"code": code, "detail": strings.Join(names, ", ") + " is held by somebody else"}, nil
+}
+
+func (t transport) lease(secret string) object {
+	holds := []object{}
+	if c := t.table.find(secret); c != nil {
+		for i, name := range c.names {
+			if t.table.holderOf(name) == c {
+				holds = append(holds, object{"lock": name, "token": c.tokens[i]})
+			}
+		}
+	}
+	return object{
+		"lease": secret, "lease_id": leaseID(secret), "holds": holds,
+		"ttl_ms": ttl.Milliseconds(), "remaining_ms": ttl.Milliseconds(), "renew_after_ms": ttl.Milliseconds() / 3,
+	}
+}
+
+func (t transport) view(name string) object {
+	holders := []object{}
+	if c := t.table.holderOf(name); c != nil {
+		for i := range c.names {
+			if c.names[i] == name {
+				holders = append(holders, object{
+					"owner": c.owner, "value": c.value, "token": c.tokens[i], "mode": "exclusive",
+					"lease_id": leaseID(c.secret), "remaining_ms": ttl.Milliseconds(),
+				})
+			}
+		}
+	}
+	return object{"lock": name, "holders": holders}
+}
+
+func notImitated(what string) object {
+	detail := "the FakeCluster does not imitate " + what + "; use a real node: palisadetest.NewTestNode"
+	return object{"code": "not_imitated", "detail": detail}
+}
+
+func leaseID(secret string) string {
+	bytes, _ := hex.DecodeString(secret) // The client has made the secret.
+	id := sha256.Sum256(bytes)
+	return hex.EncodeToString(id[:16])
+}
