@@ -8,9 +8,8 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
 import { setMaxListeners } from "node:events";
-import { setTimeout as sleep } from "node:timers/promises";
 
-import { now } from "./clock.js";
+import { now, sleep } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { LockHeldError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./node.js";

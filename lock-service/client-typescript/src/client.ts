@@ -1,28 +1,31 @@
 import os from "node:os";
 
 import { acquire, heldByCaller } from "./acquire.js";
+import { timers } from "./clock.js";
 import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
 import { LockLostError } from "./errors.js";
-import type { Holder, LockEvent } from "./types.js";
+import { createNodes } from "./gateway.js";
+import type { ConnectionOptions, Holder, LockEvent, Observer } from "./types.js";
 import { smallestTtl } from "./lease.js";
 import type { Lock } from "./lock.js";
 import { findCluster } from "./login.js";
-import { Credentials, readCertificates } from "./settings.js";
+import { Report } from "./report.js";
+import { Credentials, parseEndpoints, readCertificates } from "./settings.js";
 import { watch } from "./watch.js";
 
 /** All times are in milliseconds. */
-export interface ClientOptions {
+export interface ClientOptions extends ConnectionOptions {
   /** The access token, for clusters with an `--auth-file`. */
   readonly token?: string | undefined;
   /** A file that contains the access token. You can replace the file at any time. */
   readonly tokenFile?: string | URL | undefined;
-  /** A PEM file with the CAs to trust for `https`. Default: the CAs that Node.js trusts. */
-  readonly ca?: string | URL | undefined;
   /** A name that shows people who holds the locks. Default: host name and process id. */
   readonly owner?: string | undefined;
   /** How long a call may take, including retries. The wait for a lock does not count. Default: 5000. */
   readonly timeout?: number | undefined;
+  /** Is told about each wait, grant, release and loss, for example for metrics. It must not block the event loop. */
+  readonly observer?: Observer | undefined;
 }
 
 /** All times are in milliseconds. */
@@ -72,7 +75,10 @@ export interface LeadOptions extends LockOptions {
   readonly onLeader?: ((leader: Holder | undefined) => void) | undefined;
 }
 
-const CLIENT_OPTIONS = ["token", "tokenFile", "ca", "owner", "timeout"];
+const CLIENT_OPTIONS = [
+  ...["token", "tokenFile", "ca", "owner", "timeout", "observer"],
+  ...["proxy", "certificate", "key", "headers", "pathPrefix", "agent"],
+];
 const LOCK_OPTIONS = [
   ...["timeout", "signal", "ttl", "shared", "permits", "limit", "minimumHold", "maximumHold", "value", "stopTime"],
   ...["throughOutages", "traceparent"],
@@ -82,6 +88,7 @@ const LOCK_OPTIONS = [
 export class Client {
   private readonly cluster: Cluster;
   private readonly owner: string;
+  private readonly observer: Observer | undefined;
 
   /**
    * Creates a client. It does not connect yet.
@@ -92,7 +99,8 @@ export class Client {
    */
   constructor(endpoints?: string | readonly string[], options: ClientOptions = {}) {
     rejectUnknownOptions(options, CLIENT_OPTIONS);
-    const { owner, timeout = 5000 } = options;
+    const { owner, timeout = 5000, observer } = options;
+    if (observer !== undefined && typeof observer !== "function") throw new TypeError("`observer` must be a function");
     if (options.token !== undefined && options.tokenFile !== undefined) {
       throw new TypeError("give either `token` or `tokenFile`");
     }
@@ -100,7 +108,9 @@ export class Client {
     const given = { token: options.token, tokenFile: options.tokenFile, ca };
     const found = endpoints === undefined ? findCluster(given) : { ...given, endpoints };
     const credentials = new Credentials(found.token, found.tokenFile);
-    this.cluster = new Cluster(found.endpoints, credentials, found.ca, checkDuration("timeout", timeout));
+    const nodes = createNodes(parseEndpoints(found.endpoints), options, found.ca, credentials.read() !== undefined);
+    this.cluster = new Cluster(nodes, credentials, checkDuration("timeout", timeout));
+    this.observer = observer;
     this.owner = owner ?? `${os.hostname()}:${process.pid}`;
   }
 
@@ -124,7 +134,7 @@ export class Client {
   private async runAndRelease<T>(lock: Lock, work: (lock: Lock) => T): Promise<Awaited<T>> {
     // This timer keeps the process alive. The work might wait for nothing but `lock.signal`, and then Node.js would
     // exit.
-    const alive = setInterval(() => undefined, 2 ** 30);
+    const alive: NodeJS.Timeout = timers().setTimeout(() => alive.refresh(), 2 ** 30);
     let result: Awaited<T>;
     try {
       result = await heldByCaller.run([...(heldByCaller.getStore() ?? []), lock], work, lock);
@@ -132,7 +142,7 @@ export class Client {
       const loss: unknown = await lock.release().catch((loss: unknown) => loss);
       throw loss !== undefined && error instanceof Error && error.name === "AbortError" ? loss : error;
     } finally {
-      clearInterval(alive);
+      timers().clearTimeout(alive);
     }
     await lock.release();
     return result;
@@ -172,15 +182,17 @@ export class Client {
     if (maximumHold === 0) throw new RangeError("`maximumHold` must be more than 0 ms");
     // `traceparent` becomes an HTTP header, so it must contain only printable ASCII.
     if (/[^ -~]/.test(traceparent ?? "")) throw new TypeError("`traceparent` must be a W3C trace context");
-    return acquire(this.cluster, {
+    const wanted = {
       locks,
       names: locks.map(({ name }) => name),
       request: { locks, value, minimum_hold_ms: Math.ceil(checkDuration("minimumHold", minimumHold)) || undefined },
       leaseRequest: { ttl_ms: Math.ceil(ttl), owner: this.owner },
-      ...{ ttl, stopTime, ownLeaseIds, traceparent, signal, throughOutages },
+      ...{ ttl, stopTime, ownLeaseIds, signal, throughOutages },
       maximumHold: maximumHold === Infinity ? maximumHold : checkDuration("maximumHold", maximumHold),
       timeout: timeout === Infinity ? timeout : checkDuration("timeout", timeout),
-    });
+    };
+    const report = new Report(this.observer, wanted.names);
+    return report.observeWait(traceparent, (traceparent) => acquire(this.cluster, { ...wanted, traceparent }));
   }
 
   /**

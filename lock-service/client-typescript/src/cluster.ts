@@ -5,16 +5,12 @@
  * Only this file retries failed requests. A retry carries the same ids, so it never has a second effect.
  */
 
-import type { IncomingMessage } from "node:http";
-import { text } from "node:stream/consumers";
-import { setTimeout as sleep } from "node:timers/promises";
-
-import { now } from "./clock.js";
+import { now, sleep } from "./clock.js";
 import { RefusedError, UnavailableError, type Problem } from "./errors.js";
-import { createLookup } from "./names.js";
-import { NoAnswer, Node, parseObject, type Json } from "./node.js";
+import { NoAnswer, readObject, type Json, type Node } from "./node.js";
+import { PROXY_PASSWORD_HINT } from "./proxy.js";
 import { Question } from "./question.js";
-import { parseEndpoints, type Credentials } from "./settings.js";
+import type { Credentials } from "./settings.js";
 
 /**
  * How long one node may take before the client asks the next node. The time doubles with each round. All times are in
@@ -23,6 +19,8 @@ import { parseEndpoints, type Credentials } from "./settings.js";
 export const ATTEMPT_TIMEOUT = 1000;
 /** This time plus `MAX_POLL` (50 s) must stay below the 60 s that a node allows for a request. */
 const MAX_ATTEMPT_TIMEOUT = 8000;
+/** A stream of events counts as lost if no data arrives for this long. Nodes send a heartbeat every 10 s. */
+const MAX_SILENCE = 15_000;
 const FIRST_PAUSE = 50;
 const MAX_PAUSE = 1000;
 /** The longest pause that a node may ask for. */
@@ -41,7 +39,7 @@ const MAX_BACKGROUND_WAIT = 3000;
 const PARALLEL_REQUESTS = 32;
 /**
  * The retry budget, which all calls of a client share. After its first round, a call needs one retry from the budget
- * for each attempt. The budget holds at most `MAX_RETRY_BUDGET` retries. It grows by `RETRIES_PER_SECOND`, and by one
+ * for most attempts. The budget holds at most `MAX_RETRY_BUDGET` retries. It grows by `RETRIES_PER_SECOND`, and by one
  * for each answer. So many calls that fail together do not multiply the load on a cluster in trouble.
  */
 const MAX_RETRY_BUDGET = 30;
@@ -83,16 +81,10 @@ export class Cluster {
   private readonly inBackground = new Map<Promise<unknown>, readonly string[]>();
 
   constructor(
-    endpoints: string | readonly string[],
+    nodes: readonly Node[],
     private readonly credentials: Credentials,
-    ca: string | undefined,
     readonly timeout: number,
   ) {
-    // Trust every certificate in `ca`, even if it is the certificate of a node and not of a CA.
-    const secure = ca === undefined ? {} : { ca, allowPartialTrustChain: true };
-    const listed = parseEndpoints(endpoints);
-    const lookup = createLookup(listed.map((endpoint) => endpoint.host));
-    const nodes = listed.map((endpoint) => new Node(endpoint, endpoint.isHttps ? secure : undefined, lookup));
     // Clients begin with different nodes, which spreads the load. A client stays with its node until the node fails.
     const first = Math.floor(Math.random() * nodes.length);
     this.nodes = [...nodes.slice(first), ...nodes.slice(0, first)];
@@ -111,8 +103,11 @@ export class Cluster {
     let rejections = 0;
     let round = 0;
     let asked: Node[] = [];
+    let wasSlow = false;
     for (;;) {
-      if (round > 0 && !isRenewal) await this.takeRetry(until);
+      // Slow attempts cause little load. And a proxy may cut hundreds of waits at once, with the next holder among them.
+      const isFree = isRenewal || wasSlow || round <= (wait > 0 ? 1 : 0);
+      if (!isFree) await this.takeRetry(until);
       const queued = now();
       if (wait === 0) await this.takeTurn(isRenewal);
       const sent = now();
@@ -122,15 +117,16 @@ export class Cluster {
         const isClusterDown = sent - queued > this.timeout && this.nodes.every((each) => each.failure);
         until = isClusterDown ? sent : until + sent - queued;
       }
-      const attempt = Math.min((options.attempt ?? ATTEMPT_TIMEOUT) * 2 ** round, MAX_ATTEMPT_TIMEOUT);
+      // A single address may be a load balancer. Then a second short attempt is likely to reach another node.
+      const doublings = this.nodes.length > 1 ? round : Math.max(round - 1, 0);
+      const attempt = Math.min((options.attempt ?? ATTEMPT_TIMEOUT) * 2 ** doublings, MAX_ATTEMPT_TIMEOUT);
       const limit = Math.min(until - sent, attempt + wait);
       const node = this.chooseNode(asked);
       const token = this.credentials.read();
       let failure: NoAnswer;
       try {
         if (limit <= 0) throw this.unavailableError(failures, maybeApplied);
-        const trace = traceparent ? `traceparent: ${traceparent}\r\n` : "";
-        const headers = token === undefined ? trace : `authorization: Bearer ${token}\r\n${trace}`;
+        const headers = { ...authorization(token), ...(traceparent ? { traceparent } : {}) };
         const request = { path, body, headers, limit, isWait: wait > 0, question, signal };
         const { status, reply } = await node.request(request);
         if (isFinal(reply)) {
@@ -151,6 +147,7 @@ export class Cluster {
         if (wait === 0) this.endTurn();
       }
 
+      wasSlow = now() - sent >= ATTEMPT_TIMEOUT;
       // If this attempt had little time, keep the node's earlier failure, which says more about the cause.
       if (limit >= attempt || !failures.has(node)) failures.set(node, failure);
       maybeApplied ||= failure.maybeArrived && body !== undefined;
@@ -187,21 +184,29 @@ export class Cluster {
     return now() < this.retryTokenUntil || this.credentials.read() !== token;
   }
 
-  /** Opens a stream of events on one node. If this throws `NoAnswer`, the caller should try again. */
-  async events(query: URLSearchParams, signal: AbortSignal | undefined): Promise<IncomingMessage> {
+  /** Yields the text of a stream of events from one node. Unless this throws `RefusedError`, the caller tries again. */
+  async *events(query: URLSearchParams, signal: AbortSignal | undefined): AsyncGenerator<string, void, undefined> {
     const [node, sent, token] = [this.chooseNode([]), now(), this.credentials.read()];
+    const request = { path: `/v1/events?${query.toString()}`, headers: authorization(token), signal };
     try {
-      const headers = token === undefined ? {} : { authorization: `Bearer ${token}` };
-      const response = await node.open(`/v1/events?${query.toString()}`, headers, signal);
-      if (response.statusCode === 200) return response;
-      const problem = parseObject(await text(response));
+      const { status, text } = await node.open({ ...request, limit: ATTEMPT_TIMEOUT }, MAX_SILENCE);
+      if (status === 200) {
+        yield* text;
+        return;
+      }
+      const problem = await readObject(text);
       const isFinal = isProblem(problem) && !problem.retryable;
       if (isFinal && !(problem.code === "unauthenticated" && this.mayAccept(token))) throw new RefusedError(problem);
-      throw new NoAnswer(`HTTP ${response.statusCode ?? 0}`, false);
+      throw new NoAnswer(`HTTP ${status}`, false);
     } catch (error) {
       if (error instanceof NoAnswer && !signal?.aborted) this.recordFailure(node, sent, error);
       throw error;
     }
+  }
+
+  /** See `Transport.noteHeld`. */
+  noteHeld(secret: string, lose: () => void): void {
+    for (const node of this.nodes) node.transport.noteHeld?.(secret, lose);
   }
 
   recordAcceptedToken(): void {
@@ -222,14 +227,14 @@ export class Cluster {
     const work = [...this.inBackground].filter(([, others]) => !names || others.some((name) => names.includes(name)));
     if (work.length === 0) return;
     const end = new AbortController();
-    const timeout = sleep(MAX_BACKGROUND_WAIT, undefined, { signal: end.signal }).catch(() => undefined);
+    const timeout = sleep(MAX_BACKGROUND_WAIT, end.signal);
     await Promise.race([Promise.all(work.map(([each]) => each)), timeout]);
     end.abort();
   }
 
   async close(): Promise<void> {
     await this.waitForReleases();
-    for (const node of this.nodes) node.close();
+    for (const node of this.nodes) node.transport.closeIdle();
   }
 
   /** Returns the next node that is not in `asked`. Returns an avoided node only if all remaining nodes are avoided. */
@@ -283,6 +288,10 @@ export class Cluster {
   }
 }
 
+function authorization(token: string | undefined): Record<string, string> {
+  return token === undefined ? {} : { authorization: `Bearer ${token}` };
+}
+
 function isProblem(reply: Json): reply is Json & Problem {
   return typeof reply["code"] === "string";
 }
@@ -301,6 +310,7 @@ function isFinal(reply: Json): boolean {
 /** Turns an answer that is not final into a failure, which also says how long to pause before the next attempt. */
 function toFailure(status: number, reply: Json): NoAnswer {
   if (status === 421) return new NoAnswer(PEER_PORT_HINT, false);
+  if (status === 407) return new NoAnswer(PROXY_PASSWORD_HINT, false, true);
   if (!isProblem(reply)) return new NoAnswer(`HTTP ${status}, not from Palisade`, true);
   const failure = new NoAnswer(new RefusedError(reply).message, reply.outcome === "unknown");
   if (reply.code === "unauthenticated") failure.refusal = new RefusedError(reply);

@@ -1,5 +1,4 @@
-import { setTimeout as sleep } from "node:timers/promises";
-
+import { sleep } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { PalisadeError, RefusedError } from "./errors.js";
 import type { Holder } from "./types.js";

@@ -1,7 +1,6 @@
-import { AsyncResource } from "node:async_hooks";
 import { randomBytes } from "node:crypto";
 
-import { now } from "./clock.js";
+import { inBackground, now, timers } from "./clock.js";
 import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
 import { LockLostError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./node.js";
@@ -19,7 +18,7 @@ const RATE_DIFFERENCE = 0.01;
 const SCHEDULING_MARGIN = 250;
 /** How long a caller waits for a release. After this time, the release continues in the background. */
 const MAX_RELEASE_WAIT = 2000;
-/** The longest time between two checks of the leases. */
+/** The longest time between two checks of a lease. Timers stop while the machine is suspended. */
 const MAX_CHECK_INTERVAL = 250;
 
 /**
@@ -46,6 +45,9 @@ export interface LeaseOptions {
   readonly maximumHold: number;
 }
 
+/** Learns when a hold has ended, and the loss if it was one. */
+export type EndListener = (time: number, loss: LockLostError | undefined) => void;
+
 /** The lease of one `Lock` object. It renews itself, and knows how long its locks are safe to use. */
 export class Lease {
   readonly secret = randomBytes(16).toString("hex");
@@ -63,6 +65,9 @@ export class Lease {
   /** The position of the last reply that confirmed the lease. */
   private position: string | undefined;
   private lostAt = Infinity;
+  private endedAt = Infinity;
+  private onEnd: EndListener | undefined;
+  private timer: NodeJS.Timeout | undefined;
   private deadline = -Infinity;
   private holdUntil = Infinity;
   private renewAt = Infinity;
@@ -110,6 +115,19 @@ export class Lease {
     if (!this.isHolding)
       throw new UnavailableError(`the lock was granted, but could not be renewed${this.failure}`, true);
     this.holdUntil = now() + this.options.maximumHold;
+    this.cluster.noteHeld(this.secret, this.endGrant.bind(this, "the cluster ended its lease"));
+  }
+
+  /** Calls `listener` once, after the locks were released or the program was told of their loss. */
+  whenEnded(listener: EndListener): void {
+    this.onEnd = listener;
+    if (this.loss) this.reportEnd();
+  }
+
+  reportEnd(): void {
+    const { onEnd } = this;
+    this.onEnd = undefined;
+    onEnd?.(Math.min(this.lostAt, this.endedAt), this.loss);
   }
 
   /**
@@ -125,7 +143,7 @@ export class Lease {
     this.deadline = began + ttl * (1 - RATE_DIFFERENCE) - SCHEDULING_MARGIN - this.options.stopTime;
     this.renewAt = began + Math.min(reply["renew_after_ms"] as number, ttl / 3);
     this.position = reply["position"] as string;
-    startRenewing(this);
+    if (!this.timer) this.scheduleCheck(MAX_CHECK_INTERVAL);
   }
 
   /**
@@ -136,7 +154,8 @@ export class Lease {
     if (this.isEnded) return;
     this.isEnded = true;
     this.isHolding = false;
-    leases.delete(this);
+    this.endedAt = now();
+    timers().clearTimeout(this.timer);
     if (await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) return;
     const rest = this.releaseOnCluster(undecidedRequest, now() + this.options.ttl).then((isFree) => {
       const names = this.options.names.join(", ");
@@ -150,13 +169,21 @@ export class Lease {
    * rely on the lock until the process ends.
    */
   reportForgotten(): void {
-    if (!leases.has(this)) return;
+    if (this.isEnded || this.loss) return;
     const names = this.options.names.join(", ");
     warn(`the lock ${names} was forgotten without a release, and stays taken until this process ends`);
   }
 
-  /** Reports a loss, renews the lease or ends it, whichever is due. Returns the time of the next check. */
-  checkDeadlines(): number {
+  private scheduleCheck(delay: number): void {
+    this.timer = inBackground(delay, () => {
+      const next = this.checkDeadlines();
+      if (next === undefined || this.isEnded) return;
+      this.scheduleCheck(Math.min(Math.max(next - now(), 1), MAX_CHECK_INTERVAL));
+    });
+  }
+
+  /** Reports a loss, renews the lease or ends it, whichever is due. Returns the time of the next check, if any. */
+  private checkDeadlines(): number | undefined {
     this.remainingMs();
     const time = now();
     if (this.loss) {
@@ -164,9 +191,8 @@ export class Lease {
       // Count from the report of the loss, which is late if the event loop was blocked.
       const endAt = this.lostAt >= this.holdUntil ? this.lostAt + this.options.stopTime : -Infinity;
       if (time < endAt) return endAt;
-      leases.delete(this);
       if (endAt > 0) this.cluster.freeInBackground([], this.end());
-      return Infinity;
+      return undefined;
     }
     if (time >= this.renewAt) void this.renew();
     return Math.min(this.renewAt, this.isHolding ? Math.min(this.deadline, this.holdUntil) : Infinity);
@@ -231,28 +257,9 @@ export class Lease {
     this.lostAt = now();
     log("%s", this.loss.message);
     this.onLoss?.(this.loss);
+    // Not at once: other locks may be lost at the same moment, and the observer may be slow.
+    timers().setImmediate(this.reportEnd.bind(this));
   }
-}
-
-/** All leases that are being renewed. One timer checks all of them. The timer does not keep the process alive. */
-const leases = new Set<Lease>();
-let timer: NodeJS.Timeout | undefined;
-/** Renewals can continue for days. They run in their own async context, outside the trace that acquired the lock. */
-const ownContext = new AsyncResource("palisade-client");
-
-function startRenewing(lease: Lease): void {
-  leases.add(lease);
-  if (!timer) ownContext.runInAsyncScope(scheduleCheck, undefined, MAX_CHECK_INTERVAL);
-}
-
-function scheduleCheck(delay: number): void {
-  timer = setTimeout(() => {
-    timer = undefined;
-    // Timers stop while the machine is suspended, so read the clock often.
-    let next = now() + MAX_CHECK_INTERVAL;
-    for (const lease of leases) next = Math.min(next, lease.checkDeadlines());
-    if (leases.size > 0) scheduleCheck(Math.max(next - now(), 1));
-  }, delay).unref();
 }
 
 function isLeaseGone(error: unknown): boolean {

@@ -2,7 +2,7 @@ import { setMaxListeners } from "node:events";
 
 import type { Cluster } from "./cluster.js";
 import { LockLostError } from "./errors.js";
-import type { Lease } from "./lease.js";
+import type { EndListener, Lease } from "./lease.js";
 
 // These declarations let programs compile that have neither `@types/node` nor TypeScript's `dom` library.
 declare global {
@@ -45,7 +45,7 @@ export class Lock {
   /** The fencing token. With several locks, it belongs to the first lock that you named. Throws like `check`. */
   get token(): number {
     this.check();
-    return this.tokens.values().next().value as number;
+    return this.firstToken;
   }
 
   /** The fencing token of one of several locks. Throws `LockLostError` like `check`. */
@@ -117,6 +117,16 @@ export class Lock {
     }
   }
 
+  /** @internal The fencing token, even after a loss. */
+  get firstToken(): number {
+    return this.tokens.values().next().value as number;
+  }
+
+  /** @internal See `Lease.whenEnded`. */
+  whenEnded(listener: EndListener): void {
+    this.lease.whenEnded(listener);
+  }
+
   /** @internal Whether the lock was lost. A release is not a loss. */
   get isLost(): boolean {
     this.lease.remainingMs();
@@ -134,6 +144,7 @@ export class Lock {
     } finally {
       forgotten.unregister(this.lease);
       await this.lease.end();
+      this.lease.reportEnd();
     }
   }
 }

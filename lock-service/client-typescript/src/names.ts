@@ -3,7 +3,7 @@
 import dns from "node:dns";
 import net from "node:net";
 
-import { now } from "./clock.js";
+import { now, timers } from "./clock.js";
 
 /** The shortest time from the beginning of one lookup of a name to the next. One lookup can be a dozen DNS queries. */
 const LOOKUP_INTERVAL = 1000;
@@ -53,12 +53,12 @@ class Name {
   wait(then: () => void): void {
     const patience = this.isRunning ? this.beganAt + PATIENCE - now() : 0;
     const end = (): void => {
-      clearTimeout(timer);
+      timers().clearTimeout(timer);
       this.waiting.delete(end);
       then();
     };
     const mustWait = this.isRunning && this.addresses.length === 0;
-    const timer = mustWait ? undefined : setTimeout(end, Math.max(patience, 0));
+    const timer = mustWait ? undefined : timers().setTimeout(end, Math.max(patience, 0));
     this.waiting.add(end);
   }
 }

@@ -1,15 +1,11 @@
 /** Sends requests to one node, and remembers the node's failures. Nothing here retries. */
 
-import http from "node:http";
-import https from "node:https";
-import type { LookupFunction } from "node:net";
-import type { ConnectionOptions } from "node:tls";
-
-import { now } from "./clock.js";
-import { Connection } from "./connection.js";
+import { inBackground, now, timers } from "./clock.js";
 import type { RefusedError } from "./errors.js";
+import { TunnelRefused } from "./proxy.js";
 import type { Question } from "./question.js";
 import type { Endpoint } from "./settings.js";
+import type { HttpResponse, Transport } from "./transport.js";
 
 export type Json = Record<string, unknown>;
 
@@ -23,8 +19,7 @@ const HEALTH_CHECK_INTERVAL = 1000;
 /** For how long the client prefers other nodes after a node has failed. The time grows with each failure. */
 const MIN_AVOID_TIME = 500;
 const MAX_AVOID_TIME = 5000;
-/** How many idle connections to one node stay open for later requests. */
-const MAX_IDLE_CONNECTIONS = 32;
+const MAX_ANSWER_LENGTH = 16 * 1024 * 1024;
 
 /** An attempt failed: the node gave no answer, or an answer that is not final. */
 export class NoAnswer extends Error {
@@ -37,7 +32,7 @@ export class NoAnswer extends Error {
     reason: string,
     /** Whether the node may have received the request. */
     readonly maybeArrived: boolean,
-    /** Whether retries are useless, because the client did not accept the node's certificate. */
+    /** Whether retries are useless, for example because the node's certificate is not accepted. */
     readonly isPermanent = false,
   ) {
     super(reason);
@@ -48,8 +43,7 @@ export interface Request {
   readonly path: string;
   /** The body as JSON. A request with a body is a POST. */
   readonly body?: string | undefined;
-  /** Additional header lines. Each ends with `\r\n`. */
-  readonly headers?: string;
+  readonly headers?: Readonly<Record<string, string>>;
   /** How long the node may take to answer, after the connection is open. */
   readonly limit: number;
   /** Whether the request waits in a queue of the cluster. */
@@ -59,7 +53,15 @@ export interface Request {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** One node: its address, its recent failures, and the connections to it. */
+export interface Response {
+  readonly status: number;
+  /** The body. The caller must loop over it. Leaving the loop early closes the connection. */
+  readonly text: AsyncIterable<string>;
+  /** Closes the connection, even if the body has been read. */
+  readonly discard: () => void;
+}
+
+/** One node: its address, its recent failures, and the way to it. */
 export class Node {
   /** Until this time, the client avoids this node: it asks all other nodes first. */
   avoidUntil = 0;
@@ -67,19 +69,16 @@ export class Node {
   failure: NoAnswer | undefined;
   private failures = 0;
   private failedAt = -Infinity;
-  private readonly idle: Connection[] = [];
-  /** The connections of the requests that wait for a lock at this node. */
-  private readonly waits = new Set<Connection>();
-  private healthTimer: NodeJS.Timeout | undefined;
-  private readonly headers: string;
+  /** The requests that wait for a lock at this node. */
+  private readonly waits = new Set<Attempt>();
+  private isCheckingHealth = false;
 
   constructor(
     readonly endpoint: Endpoint,
-    private readonly secure: ConnectionOptions | undefined,
-    private readonly lookup: LookupFunction,
-  ) {
-    this.headers = `host: ${endpoint.authority}\r\nuser-agent: palisade-typescript\r\n`;
-  }
+    readonly transport: Transport,
+    private readonly pathPrefix: string,
+    private readonly headers: Readonly<Record<string, string>>,
+  ) {}
 
   recordSuccess(): void {
     this.failures = this.avoidUntil = 0;
@@ -106,96 +105,138 @@ export class Node {
 
   /** Sends a request and reads the whole answer. */
   async request(request: Request): Promise<{ status: number; reply: Json }> {
-    const { path, body, headers, limit, isWait, question, signal } = request;
-    let connection = this.idle.pop();
-    while (connection && !connection.isOpen) connection = this.idle.pop();
-    const current = connection ?? (await this.connect(Math.min(limit, CONNECT_TIMEOUT)));
-    const stop = (): void => {
-      current.close();
-    };
-    signal?.addEventListener("abort", stop);
-    if (signal?.aborted) stop();
-    if (isWait) this.startHealthChecks(current);
-    try {
-      // `palisade-timeout-ms` makes the node answer shortly before the client would close the connection.
-      const common = `${this.headers}${headers ?? ""}palisade-timeout-ms: ${Math.max(Math.floor(limit * 0.9), 1)}\r\n`;
-      const content = `content-type: application/json\r\ncontent-length: ${Buffer.byteLength(body ?? "")}\r\n`;
-      const answer = await current.send(
-        body === undefined
-          ? `GET ${path} HTTP/1.1\r\n${common}\r\n`
-          : `POST ${path} HTTP/1.1\r\n${common}${content}\r\n${body}`,
-        limit,
-      );
-      const reply = parseObject(answer.body);
-      const isAnswer = question?.isAnsweredBy(reply) ?? true;
-      if (isAnswer && this.idle.length < MAX_IDLE_CONNECTIONS) this.idle.push(current);
-      else current.close();
+    const { status, text, discard } = await this.open(request);
+    const reply = await readObject(text);
+    if (request.question && !request.question.isAnsweredBy(reply)) {
+      discard(); // The true answer may still arrive on this connection.
       const isFromPalisade = "position" in reply || "code" in reply || "granted" in reply;
-      if (!isAnswer && isFromPalisade) throw new Error("the reply belongs to another request");
-      return { status: answer.status, reply };
-    } catch (error) {
-      throw new NoAnswer(`no answer (${describeError(error)})`, true);
-    } finally {
-      this.waits.delete(current);
-      signal?.removeEventListener("abort", stop);
+      if (isFromPalisade) throw new NoAnswer("no answer (the reply belongs to another request)", true);
     }
-  }
-
-  /** Opens a stream on a connection of its own. */
-  open(
-    path: string,
-    headers: http.OutgoingHttpHeaders,
-    signal: AbortSignal | undefined,
-  ): Promise<http.IncomingMessage> {
-    const { url, isHttps } = this.endpoint;
-    return new Promise((resolve, reject) => {
-      const options = { ...this.secure, agent: false, lookup: this.lookup, headers, signal, timeout: CONNECT_TIMEOUT };
-      const request = (isHttps ? https : http).get(url + path, options, resolve);
-      request.on("timeout", () => request.destroy(new Error("it took too long")));
-      request.on("error", (error) => {
-        reject(new NoAnswer(describeError(error), false));
-      });
-    });
-  }
-
-  /** Closes the idle connections. */
-  close(): void {
-    for (const connection of this.idle.splice(0)) connection.close();
-  }
-
-  private async connect(limit: number): Promise<Connection> {
-    try {
-      return await Connection.open(this.endpoint.host, this.endpoint.port, this.secure, limit, this.lookup);
-    } catch (error) {
-      const { code = "" } = error as NodeJS.ErrnoException;
-      const isDistrusted = /^(?!ERR_SSL).*(CERT|SIGNATURE)/.test(code);
-      const advice = isDistrusted ? "; name the CA that issued the node's certificate with `ca`" : "";
-      throw new NoAnswer(`cannot connect (${describeError(error)}${advice})`, false, isDistrusted);
-    }
+    return { status, reply };
   }
 
   /**
-   * Closes the connection of a waiting request if the node stops answering `/healthz`. A node that hangs keeps its
-   * connections open, so the request would not fail soon by itself.
+   * Sends a request, and returns as soon as the response begins. With `maxSilence`, the body may take any time, as long
+   * as it never pauses for so long.
    */
-  private startHealthChecks(connection: Connection): void {
-    this.waits.add(connection);
-    this.healthTimer ??= setInterval(() => {
-      const waits = [...this.waits];
-      if (waits.length === 0) {
-        clearInterval(this.healthTimer);
-        this.healthTimer = undefined;
-        return;
-      }
-      this.request({ path: "/healthz", limit: HEALTH_CHECK_INTERVAL }).catch(() => {
-        for (const each of waits) each.close(new Error("the node gives no sign of life"));
+  async open({ path, body, headers, limit, isWait, signal }: Request, maxSilence?: number): Promise<Response> {
+    const attempt = new Attempt(signal);
+    attempt.allow(Math.min(limit, CONNECT_TIMEOUT));
+    if (isWait) this.startHealthChecks(attempt);
+    try {
+      const response = await this.transport.send({
+        path: this.pathPrefix + path,
+        headers: {
+          ...this.headers,
+          ...headers,
+          ...(body === undefined ? {} : { "content-type": "application/json" }),
+          // The node should answer shortly before the client would close the connection.
+          "palisade-timeout-ms": String(Math.max(Math.floor(limit * 0.9), 1)),
+        },
+        body,
+        signal: attempt.signal,
+        onConnected: () => {
+          attempt.isConnected = true;
+          attempt.allow(limit);
+        },
       });
-    }, HEALTH_CHECK_INTERVAL).unref();
+      const discard = response.discard.bind(response);
+      return { status: response.status, text: this.readBody(response, attempt, maxSilence), discard };
+    } catch (error) {
+      this.endAttempt(attempt);
+      throw toNoAnswer(error, attempt.isConnected);
+    }
+  }
+
+  private async *readBody(response: HttpResponse, attempt: Attempt, maxSilence?: number): AsyncGenerator<string> {
+    const decoder = new TextDecoder();
+    try {
+      if (maxSilence) attempt.allow(maxSilence);
+      for await (const piece of response.body) {
+        // The program may be slow, or never ask for the next event. Neither is the node's silence.
+        if (maxSilence) attempt.allow(Infinity);
+        yield decoder.decode(piece, { stream: true });
+        if (maxSilence) attempt.allow(maxSilence);
+      }
+    } catch (error) {
+      throw new NoAnswer(`no answer (${describeError(attempt.signal.reason ?? error)})`, true);
+    } finally {
+      this.endAttempt(attempt);
+    }
+  }
+
+  private endAttempt(attempt: Attempt): void {
+    attempt.end();
+    this.waits.delete(attempt);
+  }
+
+  /**
+   * Aborts a waiting request if the node stops answering `/healthz`. A node that hangs keeps its connections open, so
+   * the request would not fail soon by itself.
+   */
+  private startHealthChecks(wait: Attempt): void {
+    this.waits.add(wait);
+    if (this.isCheckingHealth) return;
+    this.isCheckingHealth = true;
+    const check = (): void => {
+      const waits = [...this.waits];
+      this.isCheckingHealth = waits.length > 0;
+      if (!this.isCheckingHealth) return;
+      inBackground(HEALTH_CHECK_INTERVAL, check);
+      this.request({ path: "/healthz", limit: HEALTH_CHECK_INTERVAL }).catch(() => {
+        for (const each of waits) if (this.waits.has(each)) each.abort("the node gives no sign of life");
+      });
+    };
+    inBackground(HEALTH_CHECK_INTERVAL, check);
   }
 }
 
-/** Parses a JSON object. Returns an empty object for any other text, such as the error page of a proxy. */
-export function parseObject(text: string): Json {
+/** One request to one node. Its `signal` is aborted when its time is up, or when the caller's signal is aborted. */
+class Attempt {
+  /** Whether the request has had a connection, so that the node may have received it. */
+  isConnected = false;
+  private readonly aborting = new AbortController();
+  readonly signal = this.aborting.signal;
+  private timer: NodeJS.Timeout | undefined;
+  private readonly cancel = this.aborting.abort.bind(this.aborting, undefined);
+
+  constructor(private readonly caller: AbortSignal | undefined) {
+    caller?.addEventListener("abort", this.cancel);
+    if (caller?.aborted) this.cancel();
+  }
+
+  /** Replaces the time limit. */
+  allow(milliseconds: number): void {
+    const { setTimeout, clearTimeout, setImmediate } = timers();
+    clearTimeout(this.timer);
+    this.timer = undefined;
+    if (milliseconds === Infinity || this.signal.aborted) return;
+    const timer = setTimeout(() => {
+      // Let Node.js read pending data first. If the event loop was blocked, the answer may have arrived already.
+      setImmediate(() => {
+        if (this.timer === timer) this.abort("it took too long");
+      });
+    }, milliseconds);
+    this.timer = timer;
+  }
+
+  abort(reason: string): void {
+    this.aborting.abort(new Error(reason));
+  }
+
+  end(): void {
+    this.allow(Infinity);
+    this.caller?.removeEventListener("abort", this.cancel);
+  }
+}
+
+/** Reads a JSON object. Returns an empty object for any other text, such as the error page of a proxy. */
+export async function readObject(pieces: AsyncIterable<string>): Promise<Json> {
+  let text = "";
+  for await (const piece of pieces) {
+    text += piece;
+    if (text.length > MAX_ANSWER_LENGTH) throw new NoAnswer("no answer (it is too long)", true);
+  }
   try {
     const value: unknown = JSON.parse(text);
     return typeof value === "object" && value !== null ? (value as Json) : {};
@@ -204,9 +245,26 @@ export function parseObject(text: string): Json {
   }
 }
 
+function toNoAnswer(error: unknown, isConnected: boolean): NoAnswer {
+  const reason = describeError(error);
+  const code = String((error as NodeJS.ErrnoException).code);
+  if (/^(?!ERR_SSL).*(CERT|SIGNATURE)/.test(code)) {
+    // Node.js checks the certificate before it sends anything.
+    return new NoAnswer(
+      `cannot connect (${reason}; name the CA that issued the node's certificate with \`ca\`)`,
+      false,
+      true,
+    );
+  }
+  if (isConnected) return new NoAnswer(`no answer (${reason})`, true);
+  return new NoAnswer(`cannot connect (${reason})`, false, error instanceof TunnelRefused && error.status === 407);
+}
+
 function describeError(error: unknown): string {
   const { message, code } = error as NodeJS.ErrnoException;
   if (message.includes("wrong version number")) return "the node serves http, not https";
+  if (/alert (.*certificate|unknown ca)/.test(message))
+    return "it wants another client certificate: set `certificate` and `key`";
   // If several addresses failed, Node.js reports an `AggregateError` without a message.
   return message || (code ?? "unknown error");
 }

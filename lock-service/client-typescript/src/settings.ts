@@ -1,6 +1,6 @@
 /** Parses endpoints, access tokens and CA files. tests/inputs lists the spellings and encodings that are accepted. */
 
-import { X509Certificate } from "node:crypto";
+import { createPrivateKey, X509Certificate, type KeyObject } from "node:crypto";
 import { closeSync, openSync, readSync } from "node:fs";
 
 const DEFAULT_PORTS = { http: 7101, https: 443 };
@@ -71,31 +71,80 @@ export function readText(file: string | URL): string {
 
 /** Reads a file with CAs: PEM, or one certificate in DER. Returns the certificates in PEM. */
 export function readCertificates(file: string | URL): string {
-  const content = readFile(file);
+  return decodeCertificates(readFile(file), String(file));
+}
+
+function decodeCertificates(content: Buffer, name: string): string {
   try {
     const isDer = content[0] === 0x30 && !content.includes("-----BEGIN");
-    // Keep only ASCII bytes, because comments can have any encoding, and the whole file can be UTF-16.
-    const ascii = content.filter((byte) => byte > 0 && byte < 128).toString();
-    return isDer ? new X509Certificate(content).toString() : parseCertificates(ascii);
+    return isDer ? new X509Certificate(content).toString() : parseCertificates(asciiOf(content));
   } catch {
-    throw new TypeError(`${String(file)} has no certificate, or a damaged one; expected PEM`);
+    throw new TypeError(`${name} has no certificate, or a damaged one; expected PEM`);
   }
 }
 
-/** Parses PEM certificates, even if their line breaks are missing or written as `\n`. */
+/** Keeps only ASCII bytes, because comments can have any encoding, and the whole file can be UTF-16. */
+function asciiOf(content: Buffer): string {
+  return content.filter((byte) => byte > 0 && byte < 128).toString();
+}
+
 export function parseCertificates(text: string): string {
+  return decodePem(text, "CERTIFICATE")
+    .map((der) => new X509Certificate(der).toString())
+    .join("");
+}
+
+/** Returns the blocks with this label, even if their line breaks are missing or written as `\n`. Throws if none. */
+function decodePem(text: string, label: string): Buffer[] {
   const lines = text
     .replaceAll("\\r", "")
     .replaceAll("\\n", "\n")
     .trim()
     .split(/[\r\n]/);
-  // Skip certificates that are commented out. If all line breaks were lost, a comment does not reach to the end.
+  // Skip blocks that are commented out. If all line breaks were lost, a comment does not reach to the end.
   const kept = lines.filter((line) => lines.length === 1 || !/^\s*(#|;|\/\/).*-----BEGIN/.test(line));
-  const [, ...rest] = kept.join("\n").split("-----BEGIN CERTIFICATE-----");
-  const bodies = rest.map((each) => each.split("-----END CERTIFICATE-----")[0]?.replace(/\s/g, "") ?? "");
+  const [, ...rest] = kept.join("\n").split(`-----BEGIN ${label}-----`);
+  const bodies = rest.map((each) => each.split(`-----END ${label}-----`)[0]?.replace(/\s/g, "") ?? "");
   const isDamaged = bodies.length === 0 || bodies.some((body) => !/^[A-Za-z\d+/]+=*$/.test(body));
-  if (isDamaged) throw new TypeError("no certificate");
-  return bodies.map((body) => new X509Certificate(Buffer.from(body, "base64")).toString()).join("");
+  if (isDamaged) throw new TypeError(`no ${label.toLowerCase()}`);
+  return bodies.map((body) => Buffer.from(body, "base64"));
+}
+
+/** Reads a client certificate and its key. Returns them in PEM, as options of `node:tls`. */
+export function readClientCertificate(
+  certificateFile: string | URL | undefined,
+  keyFile: string | URL | undefined,
+): { cert?: string; key?: string } {
+  if (certificateFile === undefined) {
+    if (keyFile !== undefined) throw new TypeError("`key` needs a `certificate`");
+    return {};
+  }
+  const content = readSecretFile("certificate", certificateFile);
+  const cert = decodeCertificates(content, "`certificate`");
+  const key = parseKey(asciiOf(keyFile === undefined ? content : readSecretFile("key", keyFile)));
+  if (!new X509Certificate(cert).checkPrivateKey(key)) throw new TypeError("`key` does not fit `certificate`");
+  return { cert, key: key.export({ format: "pem", type: "pkcs8" }).toString() };
+}
+
+function parseKey(text: string): KeyObject {
+  const [, algorithm = ""] = /-----BEGIN (EC |RSA )?PRIVATE KEY-----/.exec(text) ?? [];
+  const type = algorithm === "" ? "pkcs8" : algorithm === "EC " ? "sec1" : "pkcs1";
+  try {
+    const [key = ""] = decodePem(text, `${algorithm}PRIVATE KEY`);
+    return createPrivateKey({ key, format: "der", type });
+  } catch {
+    throw new TypeError("no private key: `key`, or else `certificate`, must have one in PEM, without a password");
+  }
+}
+
+function readSecretFile(option: string, file: string | URL): Buffer {
+  try {
+    return readFile(file);
+  } catch (error) {
+    // The error must not show the file name: the user may have passed the key itself by mistake.
+    const { code = "" } = error as NodeJS.ErrnoException;
+    throw new TypeError(`cannot read the file that \`${option}\` names (${code})`);
+  }
 }
 
 /**

@@ -23,3 +23,41 @@ export interface LockEvent {
   readonly reason?: string;
   readonly [field: string]: unknown;
 }
+
+/** What the observer learns about a wait or a hold. */
+export interface Observation {
+  /** Each `waiting` is followed by one `acquired` or `failed`, and each `acquired` by one `released` or `lost`. */
+  readonly kind: "waiting" | "acquired" | "failed" | "released" | "lost";
+  /** The names of the locks that were asked for together. */
+  readonly locks: readonly string[];
+  /** The fencing token of the first lock, from `acquired` on. */
+  readonly token: number | undefined;
+  /** The milliseconds of the wait for `acquired` and `failed`, and of the hold for `released` and `lost`. */
+  readonly duration: number;
+  /** The reason for `failed` and `lost`. */
+  readonly error: unknown;
+}
+
+/** A function that is told about waits and holds. If it returns a promise, the client does not wait for it. */
+export type Observer = (observation: Observation) => unknown;
+
+/** The options of a client that say how to reach the nodes. */
+export interface ConnectionOptions {
+  /** A PEM file with the CAs to trust for `https`. Default: the CAs that Node.js trusts. */
+  readonly ca?: string | URL | undefined;
+  /** A PEM file with a client certificate, for a gateway that wants one. */
+  readonly certificate?: string | URL | undefined;
+  /** A PEM file with the private key of `certificate`. Default: the file `certificate`. */
+  readonly key?: string | URL | undefined;
+  /** `http://HOST:PORT` or `http://USER:PASSWORD@HOST:PORT`. Default: no proxy, whatever `HTTP_PROXY` says. */
+  readonly proxy?: string | undefined;
+  /** Headers to send with every request. */
+  readonly headers?: Readonly<Record<string, string>> | undefined;
+  /** The path under which a gateway serves the API, such as `/locks`. */
+  readonly pathPrefix?: string | undefined;
+  /**
+   * Your own `Agent` of `node:http` or `node:https`. It must not limit the number of sockets, because each wait needs
+   * one. It excludes `ca`, `certificate`, `key` and `proxy`. The client never destroys it.
+   */
+  readonly agent?: { destroy(): void } | undefined;
+}

@@ -1,15 +1,12 @@
 /** Streams the events of locks, and reconnects when necessary. Each event comes once, in order. */
 
 import { setMaxListeners } from "node:events";
-import type { IncomingMessage } from "node:http";
-import { setTimeout as sleep } from "node:timers/promises";
 
+import { sleep } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { RefusedError, type Problem } from "./errors.js";
 import type { LockEvent } from "./types.js";
 
-/** Milliseconds without any data after which the connection counts as lost. Nodes send a heartbeat every 10 s. */
-const MAX_SILENCE_MS = 15_000;
 const MAX_PAUSE = 5000;
 const MAX_LINE_LENGTH = 16 * 1024 * 1024;
 
@@ -24,7 +21,7 @@ export async function* watch(
   for (;;) {
     signal?.throwIfAborted();
     try {
-      for await (const { id, type, data } of messages(await cluster.events(query, signal))) {
+      for await (const { id, type, data } of messages(cluster.events(query, signal))) {
         if (id !== undefined) query.set("after", id);
         if (type === "problem") {
           const problem = data as Problem;
@@ -40,7 +37,7 @@ export async function* watch(
     }
     failures += 1;
     const pause = Math.random() * Math.min(50 * 2 ** failures, MAX_PAUSE);
-    await sleep(pause, undefined, { signal }).catch(() => undefined);
+    await sleep(pause, signal);
   }
 }
 
@@ -51,7 +48,7 @@ interface Message {
 }
 
 /** Parses the response as server-sent events. */
-async function* messages(response: IncomingMessage): AsyncGenerator<Message, void, undefined> {
+async function* messages(response: AsyncIterable<string>): AsyncGenerator<Message, void, undefined> {
   let fields = new Map<string, string>();
   for await (const line of lines(response)) {
     const [, name, value] = /^([^:]+): ?(.*)$/.exec(line) ?? [];
@@ -65,13 +62,11 @@ async function* messages(response: IncomingMessage): AsyncGenerator<Message, voi
   }
 }
 
-async function* lines(response: IncomingMessage): AsyncGenerator<string, void, undefined> {
-  response.setEncoding("utf8");
-  response.setTimeout(MAX_SILENCE_MS, () => response.destroy());
+async function* lines(response: AsyncIterable<string>): AsyncGenerator<string, void, undefined> {
   let rest = "";
   // Leaving this loop closes the connection.
   for await (const piece of response) {
-    const complete = (rest + String(piece)).split("\n");
+    const complete = (rest + piece).split("\n");
     rest = complete.pop() ?? "";
     if (rest.length > MAX_LINE_LENGTH) throw new Error("an event is too long");
     for (const line of complete) yield line.replace(/\r$/, "");

@@ -5,7 +5,9 @@
  * PLANTED_BUG turns on a deliberate bug, to show that the judge finds it.
  */
 
+import http from "node:http";
 import { createInterface } from "node:readline";
+import { json } from "node:stream/consumers";
 
 import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError, type Lock } from "../src/index.js";
 import { Lease } from "../src/lease.js";
@@ -18,6 +20,11 @@ interface Request {
   endpoints?: string;
   ca?: string;
   token_file?: string;
+  proxy?: string;
+  certificate?: string;
+  key?: string;
+  headers?: Record<string, string>;
+  path_prefix?: string;
   name: string;
   ttl_ms: number;
   timeout_ms?: number;
@@ -57,13 +64,16 @@ class Tally {
 }
 
 let client: Client | undefined;
+let firstEndpoint = "";
 let lock: Lock | undefined;
 let waiting: AbortController | undefined;
 let taken: Lock[] = [];
 
 const functions: Record<string, (request: Request) => object | Promise<object>> = {
-  open({ endpoints, ca, token_file }) {
-    client = new Client(endpoints, { ca, tokenFile: token_file });
+  open({ endpoints, ca, token_file, proxy, certificate, key, headers, path_prefix }) {
+    const gateway = { proxy, certificate, key, headers, pathPrefix: path_prefix };
+    client = new Client(endpoints, { ca, tokenFile: token_file, ...gateway });
+    firstEndpoint = endpoints?.split(",")[0] ?? "";
     return {};
   },
 
@@ -102,15 +112,16 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return {};
   },
 
-  /** Each worker acquires and releases its own lock in a loop. Returns the total number of cycles. */
-  async cycles({ workers, ms }) {
-    const until = now() + ms;
-    let cycles = 0;
-    const work = async (worker: number) => {
-      for (; now() < until; cycles += 1) await client?.withLock(`cycles/${worker}`, () => undefined);
-    };
-    await Promise.all(Array.from({ length: workers }, (_, worker) => work(worker)));
-    return { cycles };
+  cycles(request) {
+    return countCycles(request, async (name) => client?.withLock(name, () => undefined));
+  },
+
+  /** Like `cycles`, but with `node:http` alone. */
+  plain_cycles(request) {
+    return countCycles(request, async (name) => {
+      const { lease, token } = await post("/v1/acquire", { lock: name });
+      await post("/v1/release", { lease, token });
+    });
   },
 
   /** Each worker acquires and releases a lock in a loop. With fewer locks than workers, workers compete for a lock. */
@@ -153,6 +164,30 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     return tally.answer();
   },
 };
+
+/** Each worker acquires and releases its own lock in a loop. Returns the total number of cycles. */
+async function countCycles({ workers, ms }: Request, cycle: (name: string) => Promise<unknown>): Promise<object> {
+  const until = now() + ms;
+  let cycles = 0;
+  const work = async (worker: number) => {
+    for (; now() < until; cycles += 1) await cycle(`cycles/${worker}`);
+  };
+  await Promise.all(Array.from({ length: workers }, (_, worker) => work(worker)));
+  return { cycles };
+}
+
+async function post(path: string, body: object): Promise<Record<string, unknown>> {
+  const options = { method: "POST", headers: { "content-type": "application/json" } };
+  const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
+    http
+      .request(firstEndpoint + path, options, resolve)
+      .on("error", reject)
+      .end(JSON.stringify(body));
+  });
+  const answer = (await json(response)) as Record<string, unknown>;
+  if (response.statusCode !== 200) throw new Error(`${path}: ${JSON.stringify(answer)}`);
+  return answer;
+}
 
 class Cancelled extends Error {}
 

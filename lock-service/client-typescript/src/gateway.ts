@@ -1,0 +1,93 @@
+/** Checks the options that say how to reach the nodes, and creates the nodes. */
+
+import http from "node:http";
+
+import { warn } from "./log.js";
+import { createLookup } from "./names.js";
+import { Node } from "./node.js";
+import { parseProxy } from "./proxy.js";
+import { readClientCertificate, type Endpoint } from "./settings.js";
+import { HttpTransport, type Transport } from "./transport.js";
+import type { ConnectionOptions } from "./types.js";
+
+/** The key under which the fake cluster passes its transport in the client's options. */
+export const FAKE_TRANSPORT = Symbol("transport");
+
+const RESERVED_HEADERS = [
+  ...["host", "content-length", "content-type", "transfer-encoding", "connection", "accept-encoding"],
+  "palisade-timeout-ms",
+];
+
+/** `ca` is the text of the CAs to trust, which may come from the environment. */
+export function createNodes(
+  endpoints: readonly Endpoint[],
+  options: ConnectionOptions & { readonly [FAKE_TRANSPORT]?: Transport },
+  ca: string | undefined,
+  hasToken: boolean,
+): Node[] {
+  const agent = checkAgent(options);
+  const proxy = options.proxy === undefined ? undefined : parseProxy(options.proxy);
+  const secure = {
+    // Trust every certificate in `ca`, even if it is the certificate of a node and not of a CA.
+    ...(ca === undefined ? {} : { ca, allowPartialTrustChain: true }),
+    ...readClientCertificate(options.certificate, options.key),
+  };
+  const lookup = createLookup((proxy ? [proxy] : endpoints).map(({ host }) => host));
+  const headers = parseHeaders(options.headers ?? {}, hasToken);
+  const pathPrefix = parsePathPrefix(options.pathPrefix ?? "");
+  return endpoints.map((endpoint) => {
+    const transport = options[FAKE_TRANSPORT] ?? new HttpTransport(endpoint, { agent, proxy, secure, lookup });
+    return new Node(endpoint, transport, pathPrefix, headers);
+  });
+}
+
+function checkAgent(options: ConnectionOptions): http.Agent | undefined {
+  const agent = options.agent as http.Agent | undefined;
+  if (agent === undefined) return undefined;
+  const other = (["ca", "certificate", "key", "proxy"] as const).find((name) => options[name] !== undefined);
+  if (other) throw new TypeError(`give either \`agent\` or \`${other}\`: your agent opens the connections`);
+  if ("dispatch" in agent) throw new TypeError("`agent` must be an agent of node:http or node:https, not of undici");
+  if (Math.min(agent.maxSockets, agent.maxTotalSockets) < Infinity) {
+    warn("`agent` limits its sockets. Each wait for a lock needs one, so waits can block renewals and cause losses");
+  }
+  return agent;
+}
+
+/** Checks the program's headers, and returns the headers that every request has. No error shows a value. */
+function parseHeaders(given: Readonly<Record<string, string>>, hasToken: boolean): Record<string, string> {
+  if (typeof given !== "object" || Symbol.iterator in given) {
+    throw new TypeError("`headers` must be a plain object with names and values");
+  }
+  const headers: Record<string, string> = { "user-agent": "palisade-typescript" };
+  for (const [name, value] of Object.entries<unknown>(given)) {
+    try {
+      http.validateHeaderName(name);
+    } catch {
+      // Do not quote the name. It may be a whole header line, with a secret.
+      throw new TypeError("`headers`: a name is empty, or has a character such as a colon or a space");
+    }
+    const lowerCase = name.toLowerCase();
+    if (RESERVED_HEADERS.includes(lowerCase)) throw new TypeError(`\`headers\`: the client sets ${name} itself`);
+    if (lowerCase === "authorization" && hasToken) {
+      throw new TypeError("`headers`: the client needs Authorization for the access token");
+    }
+    if (typeof value !== "string" || /[^\t -~]/.test(value)) {
+      throw new TypeError(`\`headers\`: the value of ${name} must be a string of printable ASCII`);
+    }
+    headers[lowerCase] = value;
+  }
+  return headers;
+}
+
+/** Returns the prefix with a slash before it, and none after it. */
+function parsePathPrefix(text: string): string {
+  if (text === "" || text === "/") return "";
+  const segments = text.replace(/^\/|\/$/g, "").split("/");
+  if (segments.some((segment) => /^(\.|%2e){0,2}$|[?#\s\p{Cc}]|%(?![\da-f]{2})/iu.test(segment))) {
+    throw new TypeError(
+      '`pathPrefix` must be a path such as /locks, without "?", "#", spaces, control characters, a stray "%", or ' +
+        'segments that are empty, "." or ".."',
+    );
+  }
+  return `/${segments.join("/")}`.replace(/[^%]+/g, encodeURI);
+}

@@ -1,0 +1,69 @@
+/** The state of the fake cluster: who holds, and who waits. */
+
+/** A request for locks. The client has a lease of its own for each, so a claim also stands for its lease. */
+export class Claim {
+  /** The fencing token of each name. It is empty until the grant. */
+  readonly tokens = new Map<string, number>();
+  onGrant: (() => void) | undefined;
+  /** Tells the program of a loss. It is set when the program gets the locks. */
+  lose: (() => void) | undefined;
+
+  constructor(
+    /** The secret of the lease. The claims of `FakeCluster.hold` have none. */
+    readonly secret: string | undefined,
+    readonly names: readonly string[],
+    readonly owner: string | undefined,
+    readonly value: string | null = null,
+    /** When the wait ends. */
+    readonly until = 0,
+  ) {}
+
+  get isGranted(): boolean {
+    return this.tokens.size > 0;
+  }
+}
+
+export class Table {
+  readonly holders = new Map<string, Claim>();
+  /** The newest fencing token of each lock. */
+  readonly newest = new Map<string, number>();
+  /** The claims that hold or wait, the oldest first. */
+  private readonly claims = new Set<Claim>();
+  private lastToken = 0;
+
+  find(secret: string): Claim | undefined {
+    return [...this.claims].find((claim) => claim.secret === secret);
+  }
+
+  /** Puts the claim into the queue, and grants it if it can. */
+  add(claim: Claim): Claim {
+    this.claims.add(claim);
+    this.grantWaiting();
+    return claim;
+  }
+
+  /** Ends the wait of the claim, and frees its locks. */
+  remove(claim: Claim): void {
+    this.claims.delete(claim);
+    for (const name of claim.names) if (this.holders.get(name) === claim) this.holders.delete(name);
+    this.grantWaiting();
+  }
+
+  /** Grants each claim whose locks are free, and not wanted by an earlier one. */
+  private grantWaiting(): void {
+    const wanted = new Set<string>();
+    for (const claim of this.claims) {
+      if (claim.isGranted) continue;
+      const isFree = claim.names.every((name) => !this.holders.has(name) && !wanted.has(name));
+      for (const name of claim.names) wanted.add(name);
+      if (!isFree) continue;
+      for (const name of claim.names) {
+        this.lastToken += 1;
+        this.holders.set(name, claim);
+        this.newest.set(name, this.lastToken);
+        claim.tokens.set(name, this.lastToken);
+      }
+      claim.onGrant?.();
+    }
+  }
+}

@@ -1,0 +1,119 @@
+/** Sends HTTP requests to one node with `node:http` and `node:https`. Nothing here retries, or follows a redirect. */
+
+import http from "node:http";
+import https from "node:https";
+import type { LookupFunction, Socket } from "node:net";
+import { pipeline, type Readable } from "node:stream";
+import tls from "node:tls";
+import { createGunzip } from "node:zlib";
+
+import { TunnelAgent, type HttpProxy } from "./proxy.js";
+import type { Endpoint } from "./settings.js";
+
+/** Nothing limits the open connections: requests that wait for a lock would use up the limit, and block renewals. */
+const POOL: http.AgentOptions = {
+  keepAlive: true,
+  maxFreeSockets: 32,
+  // Older nodes close idle connections after 30 s.
+  timeout: 25_000,
+};
+
+export interface HttpRequest {
+  readonly path: string;
+  readonly headers: Readonly<Record<string, string>>;
+  /** A request with a body is a POST. */
+  readonly body: string | undefined;
+  /** Aborts the request and the body of its response, and closes the connection. */
+  readonly signal: AbortSignal;
+  /** Called when the request has a connection. Until then, the node has certainly received nothing. */
+  readonly onConnected: () => void;
+}
+
+export interface HttpResponse {
+  readonly status: number;
+  readonly body: AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+  /** Closes the connection, even if the body has been read. */
+  discard(): void;
+}
+
+/** The way to one node. The fake cluster has its own. */
+export interface Transport {
+  send(request: HttpRequest): Promise<HttpResponse>;
+  closeIdle(): void;
+  /** Called when the program gets the locks of a lease. With `lose`, a fake can take them away between renewals. */
+  noteHeld?(secret: string, lose: () => void): void;
+}
+
+export interface ConnectionSettings {
+  /** The program's own agent. It replaces all other settings. */
+  readonly agent: http.Agent | undefined;
+  readonly proxy: HttpProxy | undefined;
+  readonly secure: tls.SecureContextOptions;
+  readonly lookup: LookupFunction;
+}
+
+export class HttpTransport implements Transport {
+  private readonly agent: http.Agent;
+
+  constructor(
+    private readonly endpoint: Endpoint,
+    private readonly settings: ConnectionSettings,
+  ) {
+    const { agent, proxy, secure, lookup } = settings;
+    if (agent) this.agent = agent;
+    else if (!endpoint.isHttps) this.agent = new http.Agent({ ...POOL, lookup });
+    else if (proxy) this.agent = new TunnelAgent(proxy, endpoint, { ...POOL, ...secure, lookup });
+    else this.agent = new https.Agent({ ...POOL, ...secure, lookup });
+  }
+
+  send({ path, headers, body, signal, onConnected }: HttpRequest): Promise<HttpResponse> {
+    return new Promise((resolve, reject) => {
+      signal.throwIfAborted();
+      const options = { ...this.route(path, headers), method: body === undefined ? "GET" : "POST", agent: this.agent };
+      const request = (this.endpoint.isHttps ? https : http).request(options);
+      signal.addEventListener("abort", () => {
+        request.destroy(signal.reason as Error);
+        // A request that still waits for its agent reports no error yet.
+        reject(signal.reason as Error);
+      });
+      request.on("socket", (socket) => {
+        whenConnected(socket, onConnected);
+      });
+      request.on("response", (response) => {
+        const { socket, statusCode = 0 } = response;
+        resolve({ status: statusCode, body: decompress(response), discard: () => socket.destroy() });
+      });
+      request.on("error", (error) => {
+        // The other old connections are probably dead too, and each would cost an attempt.
+        if (request.reusedSocket && error.name !== "AbortError") this.closeIdle();
+        reject(error);
+      });
+      request.end(body);
+    });
+  }
+
+  closeIdle(): void {
+    if (this.settings.agent) return;
+    for (const socket of Object.values(this.agent.freeSockets).flat()) socket?.destroy();
+  }
+
+  /** A proxy gets a plain request with its whole URL. For https, the agent opens a tunnel instead. */
+  private route(path: string, headers: HttpRequest["headers"]): http.RequestOptions {
+    const { host, port, url, authority, isHttps } = this.endpoint;
+    const { proxy } = this.settings;
+    if (!proxy || isHttps) return { host, port, path, headers };
+    const all = { ...headers, ...proxy.headers, host: authority };
+    return { host: proxy.host, port: proxy.port, path: url + path, headers: all };
+  }
+}
+
+function whenConnected(socket: Socket, then: () => void): void {
+  if (socket.connecting) socket.once(socket instanceof tls.TLSSocket ? "secureConnect" : "connect", then);
+  else then();
+}
+
+function decompress(response: http.IncomingMessage): Readable {
+  if (response.headers["content-encoding"]?.toLowerCase() !== "gzip") return response;
+  // `pipeline` passes each error on to the stream that it returns, so the reader gets it.
+  return pipeline(response, createGunzip(), () => undefined);
+}

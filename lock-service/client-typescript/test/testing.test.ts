@@ -1,0 +1,159 @@
+/** Runs the same tests against the fake cluster and a real node, to show that they agree. */
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import os from "node:os";
+import path from "node:path";
+import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { LockHeldError, LockLostError, type Client, type Lock } from "../src/index.js";
+import { FakeCluster, TestNode } from "../src/testing.js";
+import { TEST_TIMEOUT } from "./cluster.js";
+
+/** With this TTL, the client learns of a forced release within 4 s, and a busy machine loses no lock. */
+const ttl = 12_000;
+const PATIENT = { timeout: TEST_TIMEOUT };
+
+/** Does with a real node what a `FakeCluster` can do. */
+class RealCluster {
+  private readonly held = new Map<string, Lock>();
+
+  constructor(private readonly node: TestNode) {}
+
+  async hold(name: string): Promise<void> {
+    this.held.set(name, await this.node.client(PATIENT).lock(name));
+  }
+
+  async free(name: string): Promise<void> {
+    await this.held.get(name)?.release();
+  }
+
+  async lose(lock: string): Promise<void> {
+    const [holder] = await this.node.client(PATIENT).holders(lock);
+    const body = JSON.stringify({ lock, token: holder?.token, lease_id: holder?.["lease_id"], now: true });
+    const headers = { "content-type": "application/json" };
+    assert.ok((await fetch(`${this.node.endpoint}/v1/locks/force-release`, { method: "POST", headers, body })).ok);
+  }
+
+  async isHeld(name: string): Promise<boolean> {
+    return (await this.node.client(PATIENT).holders(name)).length > 0;
+  }
+}
+
+const node = await TestNode.start();
+after(() => node.stop());
+
+function onBoth(name: string, run: (cluster: FakeCluster | RealCluster, client: Client) => Promise<void>): void {
+  const fake = new FakeCluster();
+  void test(`fake: ${name}`, PATIENT, () => run(fake, fake.client(PATIENT)));
+  void test(`real: ${name}`, PATIENT, () => run(new RealCluster(node), node.client(PATIENT)));
+}
+
+onBoth("hold keeps the program out until free", async (cluster, client) => {
+  await cluster.hold("held");
+  await assert.rejects(client.lock("held", { timeout: 0 }), { name: "LockHeldError", code: "lock_held" });
+  await assert.rejects(client.lock(["other", "held"], { timeout: 200 }), LockHeldError);
+  assert.equal(await cluster.isHeld("other"), false);
+  const waiting = client.withLock("held", () => "done");
+  assert.equal(await Promise.race([waiting, sleep(200, "waiting")]), "waiting");
+  await cluster.free("held");
+  assert.equal(await waiting, "done");
+});
+
+onBoth("an aborted wait leaves the queue", async (cluster, client) => {
+  await cluster.hold("aborted");
+  const stopping = new AbortController();
+  const waiting = client.lock("aborted", { signal: stopping.signal });
+  await sleep(200);
+  stopping.abort();
+  await assert.rejects(waiting, { name: "AbortError" });
+  await cluster.free("aborted");
+  await client.withLock("aborted", PATIENT, () => undefined);
+});
+
+onBoth("lose aborts the signal, and frees all locks of the request", async (cluster, client) => {
+  const lock = await client.lock(["lost", "too"], { ttl });
+  const losing = cluster.lose("lost");
+  if (losing) await Promise.all([losing, once(lock.signal, "abort")]);
+  assert.throws(() => lock.token, LockLostError);
+  assert.deepEqual([await cluster.isHeld("lost"), await cluster.isHeld("too")], [false, false]);
+  await assert.rejects(lock.release(), /the cluster ended its lease/);
+});
+
+onBoth("lead runs again after lose", async (cluster, client) => {
+  const tokens: number[] = [];
+  await client.lead("election", { ttl }, async ({ token, signal }) => {
+    if (tokens.push(token) === 1) await Promise.all([once(signal, "abort"), cluster.lose("election")]);
+  });
+  const [first = 0, second = 0] = tokens;
+  assert.ok(tokens.length === 2 && second > first, tokens.join());
+});
+
+onBoth("holders and fence follow the grants", async (_, client) => {
+  const old = await client.withLock("read", (lock) => lock.token);
+  await client.withLock("read", { value: "here" }, async ({ token }) => {
+    const holders = (await client.holders("read")).map((holder) => [holder.value, holder.token]);
+    assert.deepEqual(holders, [["here", token]]);
+    const verdicts = await Promise.all([old, token, token + 1e9].map((each) => client.fence("read", each)));
+    assert.deepEqual(verdicts, ["superseded", "current", "unknown"]);
+  });
+  for (const names of ["", ["a", "a"]]) await assert.rejects(client.lock(names), { code: "invalid_request" });
+});
+
+void test("FakeCluster keeps a wait that needs several requests", async () => {
+  const cluster = new FakeCluster();
+  cluster.hold("a");
+  const client = cluster.client();
+  const order: string[] = [];
+  const waits = [3000, 60_000].map((ttl) => client.withLock("a", { ttl }, () => order.push(`TTL ${ttl}`)));
+  await sleep(3000);
+  cluster.free("a");
+  await Promise.all(waits);
+  assert.deepEqual(order, ["TTL 3000", "TTL 60000"]);
+});
+
+void test("FakeCluster refuses what it does not imitate", async () => {
+  const client = new FakeCluster().client({ pathPrefix: "locks" });
+  for (const options of [{ shared: true }, { limit: 2 }, { minimumHold: 1 }]) {
+    await assert.rejects(client.lock("a", options), /TestNode/);
+  }
+  await assert.rejects(client.watch("a").next(), /`watch`.*TestNode/);
+});
+
+void test("FakeCluster throws if it is used wrongly", async () => {
+  const cluster = new FakeCluster();
+  cluster.hold("theirs");
+  await cluster.client().withLock("ours", () => {
+    const mistakes = [
+      ["lose", "free"],
+      ["lose", "theirs"],
+      ["hold", "ours"],
+      ["free", "ours"],
+    ] as const;
+    for (const [method, name] of mistakes) assert.throws(cluster[method].bind(cluster, name), /cannot/);
+  });
+  assert.deepEqual([cluster.isHeld("ours"), cluster.isHeld("theirs")], [false, true]);
+});
+
+void test("TestNode leaves nothing behind, and explains a failed start", async (t) => {
+  const folder = mkdtempSync(path.join(os.tmpdir(), "palisade-typescript-"));
+  const { env } = process;
+  t.after(() => {
+    process.env = env;
+    rmSync(folder, { recursive: true });
+  });
+  t.mock.method(os, "tmpdir", () => folder);
+  const stopped = await TestNode.start();
+  await stopped.stop();
+  await assert.rejects(fetch(`${stopped.endpoint}/healthz`));
+
+  const broken = path.join(folder, "broken");
+  writeFileSync(broken, '#!/bin/sh\necho "no ${PALISADE_NAME}disk" >&2; exit 3', { mode: 0o700 });
+  process.env = { ...env, PALISADED: broken, PALISADE_NAME: "inherited" };
+  await assert.rejects(TestNode.start(), /exit status 3.*no disk/s);
+  process.env = { ...env, PALISADED: `${broken}-missing` };
+  await assert.rejects(TestNode.start(), /set PALISADED/);
+  assert.deepEqual(readdirSync(folder), ["broken"]);
+});

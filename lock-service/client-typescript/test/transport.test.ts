@@ -1,0 +1,241 @@
+/** Tests HTTP itself: legal responses, proxies, gateways and the program's own agent. */
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import net, { type AddressInfo } from "node:net";
+import os from "node:os";
+import path from "node:path";
+import { pipeline } from "node:stream";
+import { after, test, type TestContext } from "node:test";
+import { gzipSync } from "node:zlib";
+
+import { Client, UnavailableError, type ClientOptions } from "../src/index.js";
+import { eventually, TEST_TIMEOUT } from "./cluster.js";
+import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
+
+const VIEW = JSON.stringify({ lock: "a", holders: [], position: "1.0" });
+const TAKEN = { code: "lock_held", detail: "taken" };
+
+const folder = mkdtempSync(path.join(os.tmpdir(), "palisade-typescript-"));
+after(() => {
+  rmSync(folder, { recursive: true });
+});
+const [NODE, CLIENT] = [makeCertificate("node"), makeCertificate("client")];
+
+/** Makes a self-signed certificate for 127.0.0.1. */
+function makeCertificate(name: string): { certificate: string; key: string } {
+  const [certificate, key] = [path.join(folder, `${name}.crt`), path.join(folder, `${name}.key`)];
+  const options =
+    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -addext subjectAltName=IP:127.0.0.1";
+  execFileSync("openssl", [...options.split(" "), "-subj", `/CN=${name}`, "-out", certificate, "-keyout", key], {
+    stdio: "ignore",
+  });
+  return { certificate, key };
+}
+
+/** Returns HOST:PORT. */
+async function listen(t: TestContext, server: net.Server): Promise<string> {
+  const sockets: net.Socket[] = [];
+  server.on("connection", (socket) => sockets.push(socket));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => {
+    for (const socket of sockets) socket.destroy();
+    server.close();
+  });
+  return `127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+async function startHttps(t: TestContext, options: https.ServerOptions = {}): Promise<string> {
+  const own = { cert: readFileSync(NODE.certificate), key: readFileSync(NODE.key), ...options };
+  return `https://${await listen(
+    t,
+    https.createServer(own, (_, response) => response.end(VIEW)),
+  )}`;
+}
+
+async function readHolders(url: string, options: ClientOptions = {}): Promise<void> {
+  assert.deepEqual(await new Client(url, { timeout: TEST_TIMEOUT, ...options }).holders("a"), []);
+}
+
+/** Repeats the call until it fails with this text. On a busy machine, it can time out first. */
+async function expectError(text: RegExp, url: string, options: ClientOptions = {}): Promise<void> {
+  const error = await eventually(`the error says ${text.source}`, () =>
+    readHolders(url, { ...options, timeout: 500 }).catch((error: unknown) => {
+      assert.match(String(error), text);
+      return error;
+    }),
+  );
+  assert.ok(error instanceof UnavailableError && !error.message.includes("secret"));
+}
+
+void test("holders reads every legal response", async (t) => {
+  const ok = "HTTP/1.1 200 OK\r\nConnection: close\r\n";
+  for (const response of [
+    `HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n${ok}\r\n${VIEW}`,
+    `${ok}Content-Length:\t ${VIEW.length} \r\n\r\n${VIEW}`,
+    `${ok}Transfer-Encoding:Chunked\r\n\r\n${VIEW.length.toString(16)};a=b\r\n${VIEW}\r\n0\r\nA: b\r\n\r\n`,
+    Buffer.concat([Buffer.from(`${ok}Content-Encoding: gzip\r\n\r\n`), gzipSync(VIEW)]),
+  ]) {
+    await readHolders(
+      await listen(
+        t,
+        http.createServer(({ socket }) => socket.end(response)),
+      ),
+    );
+  }
+});
+
+void test("holders follows no redirect, and reads no endless answer", async (t) => {
+  const location = `http://${await listen(
+    t,
+    http.createServer((_, response) => response.end(VIEW)),
+  )}`;
+  const redirects = http.createServer((_, response) => response.writeHead(307, { location }).end());
+  await expectError(/HTTP 307/, await listen(t, redirects));
+  const long = gzipSync(" ".repeat(17 << 20) + VIEW);
+  const zips = http.createServer((_, response) => response.writeHead(200, { "content-encoding": "gzip" }).end(long));
+  await expectError(/too long/, await listen(t, zips));
+});
+
+void test("lock reports no effect only if it had no connection", async (t) => {
+  const isCertain = (error: unknown): boolean => error instanceof UnavailableError && !error.maybeApplied;
+  const silent = await listen(t, net.createServer());
+  for (const [url, options] of [
+    [await startHttps(t), {}],
+    [`https://${silent}`, {}],
+    [await startHttps(t), { proxy: `http://${silent}` }],
+  ] as const) {
+    await assert.rejects(new Client(url, { ...options, timeout: 200 }).lock("a"), isCertain);
+  }
+});
+
+void test("headers and pathPrefix are in every request, and an aborted wait closes its connection", async (t) => {
+  const headers = { "X-Team": "billing", Authorization: "Basic a" };
+  const run = async (pathPrefix: string): Promise<void> => {
+    const seen: string[] = [];
+    let isClosed = false;
+    const node = await ScriptedNodes.start(t, 1, ({ path }) => (path === "/v1/acquire" ? [409, TAKEN] : [200, LEASE]));
+    const gateway = http.createServer((request, response) => {
+      const { url = "", method, headers } = request;
+      seen.push([url.split("?")[0], headers["x-team"], headers.authorization].join(" "));
+      if (url.endsWith("/healthz")) response.writeHead(204).end();
+      else if (url.includes("/events")) response.end("data: {}\n\n");
+      // Only a wait has so much time.
+      else if (Number(headers["palisade-timeout-ms"]) > 10_000) response.on("close", () => (isClosed = true));
+      else {
+        const passed = http.request(node.urls.join() + url.replace("/locks", ""), { method }, (answer) =>
+          answer.pipe(response),
+        );
+        request.pipe(passed.on("error", () => response.destroy()));
+      }
+    });
+    const client = new Client(await listen(t, gateway), { headers, pathPrefix, timeout: TEST_TIMEOUT });
+    for await (const event of client.watch("a")) if (typeof event === "object") break;
+    const stopping = new AbortController();
+    const waiting = client.lock("a", { ttl: 600_000, signal: stopping.signal });
+    await eventually("it checks the health", () => seen.filter((line) => line.includes("/healthz")).length > 1);
+    stopping.abort();
+    await assert.rejects(waiting);
+    await eventually("the connection is closed", () => isClosed);
+    await client.close();
+    for (const line of seen) assert.match(line, /^\/locks\/(v1\/\S+|healthz) billing Basic a$/);
+  };
+  await Promise.all(["/locks", "locks", "/locks/"].map(run));
+});
+
+/** Starts a proxy for the user "user" with the password "secret@". It answers plain requests by itself. */
+async function startProxy(t: TestContext, connectStatus = 200): Promise<{ address: string; tunnels: () => number }> {
+  const isKnown = ({ headers }: http.IncomingMessage) =>
+    headers["proxy-authorization"] === `Basic ${btoa("user:secret@")}`;
+  const server = http.createServer((request, response) => {
+    if (!isKnown(request)) response.writeHead(407).end();
+    else response.end(request.url?.startsWith(`http://${request.headers.host ?? ""}/v1/`) ? VIEW : "");
+  });
+  let tunnels = 0;
+  server.on("connect", (request, socket) => {
+    const status = isKnown(request) ? connectStatus : 407;
+    socket.on("error", () => socket.destroy()).write(`HTTP/1.1 ${status} Text\r\n\r\n`);
+    if (status !== 200) return;
+    tunnels += 1;
+    const node = net.connect(Number(request.url?.split(":")[1]), "127.0.0.1");
+    pipeline(socket, node, socket, () => undefined);
+  });
+  return { address: await listen(t, server), tunnels: () => tunnels };
+}
+
+void test("proxy carries http and https, and its refusals are explained", async (t) => {
+  const [plain, secure] = [await listen(t, net.createServer()), await startHttps(t)];
+  const { address, tunnels } = await startProxy(t);
+  const [ca, proxy] = [NODE.certificate, `http://user:secret%40@${address}`];
+  for (const url of [plain, secure]) {
+    await readHolders(url, { ca, proxy });
+    await expectError(/another user or password/, url, { ca, proxy: `http://user:secret@${address}` });
+  }
+  const [client, before] = [new Client(secure, { ca, proxy, timeout: TEST_TIMEOUT }), tunnels()];
+  for (let count = 0; count < 20; count += 1) await client.holders("a");
+  assert.ok(before > 0 && tunnels() - before < 10, "tunnels are used again");
+  await expectError(/name the CA/, secure, { proxy });
+  await expectError(/does not match/, secure.replace("127.0.0.1", "localhost"), { ca, proxy });
+  const strict = await startProxy(t, 403);
+  await expectError(/refused CONNECT with HTTP 403/, secure, { proxy: `http://user:secret%40@${strict.address}` });
+});
+
+void test("certificate is shown to a gateway", async (t) => {
+  const url = await startHttps(t, { requestCert: true, ca: readFileSync(CLIENT.certificate) });
+  const [ca, both] = [NODE.certificate, path.join(folder, "both.pem")];
+  const text = [CLIENT.key, CLIENT.certificate].map((file) => readFileSync(file, "utf8")).join("");
+  writeFileSync(both, `\ufeff${text.replaceAll("\n", "\\n")}`, "utf16le");
+  const proxy = `http://user:secret%40@${(await startProxy(t)).address}`;
+  for (const options of [CLIENT, { certificate: both }, { ...CLIENT, proxy }])
+    await readHolders(url, { ca, ...options });
+  await expectError(/set `certificate`/, url, { ca });
+});
+
+void test("agent opens the connections, and keeps them after close", async (t) => {
+  const agent = new https.Agent({ keepAlive: true, ca: readFileSync(NODE.certificate) });
+  const client = new Client(await startHttps(t), { agent, timeout: TEST_TIMEOUT });
+  await client.holders("a");
+  const socket = await eventually("it is idle", () => Object.values(agent.freeSockets).flat()[0]);
+  await client.close();
+  assert.equal(socket.destroyed, false);
+
+  const warned = once(process, "warning");
+  new Client("127.0.0.1", { agent: new http.Agent({ maxSockets: 4 }) });
+  assert.match(String(await warned), /limits its sockets/);
+});
+
+void test("Client refuses wrong gateway options, and shows no secret", () => {
+  const agent = new http.Agent();
+  const { certificate } = CLIENT;
+  const proxies = ["https://u:secret@a:1", "u:secret@a:1", "http://u:secret%@a:1", "http://a", "http://u:1/secret@a:1"];
+  const prefixes = ["a?b", "a#b", "a b", "a\0", "a//b", "a/../b", ".", "%2e%2E", "//", "%"];
+  const headers = [{ "A: secret": "" }, { a: "secret\n" }, { Host: "secret" }, new Headers() as never];
+  const wrong: Record<string, ClientOptions[]> = {
+    proxy: [...proxies.map((proxy) => ({ proxy })), { proxy: "http://a:1", agent }],
+    pathPrefix: prefixes.map((pathPrefix) => ({ pathPrefix })),
+    headers: [...headers.map((headers) => ({ headers })), { headers: { authorization: "secret" }, token: "a" }],
+    key: [{ key: NODE.key }, ...[undefined, NODE.key, "secret", "/dev/zero"].map((key) => ({ certificate, key }))],
+    certificate: [{ certificate: NODE.key }, { ...CLIENT, agent }],
+    ca: [{ ca: certificate, agent }],
+  };
+  for (const [name, cases] of Object.entries(wrong)) {
+    const isPrecise = ({ message }: Error): boolean => message.includes(`\`${name}\``) && !message.includes("secret");
+    for (const options of cases) assert.throws(() => new Client("127.0.0.1", options), isPrecise);
+  }
+});
+
+void test("lock outlasts a load balancer that cuts all waits", async (t) => {
+  const cut = new Set<unknown>();
+  const nodes = await ScriptedNodes.start(t, 1, ({ path, body }) => {
+    if (path !== "/v1/acquire") return [200, LEASE];
+    if (body["wait_ms"] === 0) return [409, TAKEN];
+    if (cut.has(body["lease"])) return [200, GRANT];
+    return cut.add(body["lease"]).size % 4 === 0 ? undefined : [501 + (cut.size % 4), "<html>"];
+  });
+  const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
+  await assert.doesNotReject(Promise.all(Array.from({ length: 100 }, () => client.withLock("a", () => undefined))));
+});
