@@ -187,6 +187,9 @@ func New(config Config) (*Client, error) {
 	if config.Log != nil {
 		c.log = func(parts ...any) { config.Log("palisade: " + fmt.Sprint(parts...)) }
 	}
+	if limitsConnections(config.HTTPClient) {
+		c.log("the HTTPClient has MaxConnsPerHost. Each wait needs a connection, so waits can block renewals")
+	}
 	for _, node := range nodes {
 		node.client = c
 	}

@@ -121,7 +121,8 @@ func (c *Client) open(
 		return nil, nil, c.explainFailure(err, &p)
 	}
 	return response, func() {
-		if used != nil {
+		// With HTTP/2, which the program's transport may use, responses cannot get out of step.
+		if used != nil && response.ProtoMajor < 2 {
 			used.Conn.Close()
 		}
 	}, nil

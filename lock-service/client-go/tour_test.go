@@ -154,7 +154,7 @@ func TestTheExamplesOfTheHandbookAreTested(t *testing.T) {
 		cancel()
 	}
 	var code strings.Builder
-	for _, pattern := range []string{"*.go", "examples/*/*.go"} {
+	for _, pattern := range []string{"*.go", "examples/*/*.go", "palisadeotel/*.go"} {
 		files, _ := filepath.Glob(pattern)
 		for _, file := range files {
 			text, err := os.ReadFile(file)

@@ -58,6 +58,14 @@ func (c *Config) checkHTTPClient() error {
 	return nil
 }
 
+func limitsConnections(client *http.Client) bool {
+	if client == nil {
+		return false
+	}
+	transport, isStandard := client.Transport.(*http.Transport)
+	return isStandard && transport.MaxConnsPerHost > 0
+}
+
 func newTransport(config Config, storedCA []byte, nodes []*node) (*http.Transport, error) {
 	tls, err := newTLS(config.CA, storedCA)
 	if err != nil {

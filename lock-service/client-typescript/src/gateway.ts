@@ -46,7 +46,10 @@ function checkAgent(options: ConnectionOptions): http.Agent | undefined {
   if (agent === undefined) return undefined;
   const other = (["ca", "certificate", "key", "proxy"] as const).find((name) => options[name] !== undefined);
   if (other) throw new TypeError(`give either \`agent\` or \`${other}\`: your agent opens the connections`);
-  if ("dispatch" in agent) throw new TypeError("`agent` must be an agent of node:http or node:https, not of undici");
+  const given: unknown = agent;
+  if (typeof given !== "object" || given === null || "dispatch" in given) {
+    throw new TypeError("`agent` must be an Agent of node:http or node:https; a dispatcher of undici does not work");
+  }
   if (Math.min(agent.maxSockets, agent.maxTotalSockets) < Infinity) {
     warn("`agent` limits its sockets. Each wait for a lock needs one, so waits can block renewals and cause losses");
   }

@@ -11,6 +11,7 @@ import { buildSync } from "esbuild";
 
 import { TestNode } from "../src/testing.js";
 import { TEST_TIMEOUT } from "./cluster.js";
+import { installPacked } from "./pack.js";
 
 const run = (program: string, ...options: string[]): string =>
   execFileSync(program, options, { encoding: "utf8", timeout: TEST_TIMEOUT }).trim();
@@ -51,8 +52,7 @@ function install(name: string, source: string): string {
   const project = path.join(folder, name);
   mkdirSync(project);
   for (const [file, text] of Object.entries(FILES)) writeFileSync(path.join(project, file), text);
-  const archive = run("npm", "pack", source, "--ignore-scripts", "--silent", "--pack-destination", project);
-  run("npm", "install", "--prefix", project, "--offline", "--no-audit", "--no-fund", path.join(project, archive));
+  installPacked(source, project);
   return project;
 }
 

@@ -8,17 +8,16 @@ import path from "node:path";
 import { test } from "node:test";
 
 import { Cluster, eventually } from "./cluster.js";
+import { installPacked } from "./pack.js";
 
 void test("three consumers of the installed package do the jobs of each customer once and in order", async (t) => {
   const cluster = await Cluster.start();
   t.after(() => cluster.close());
-  const npm = (...options: string[]): string => execFileSync("npm", options, { encoding: "utf8" }).trim();
-  const archive = npm("pack", "--ignore-scripts", "--silent", "--pack-destination", cluster.folder);
   const program = path.join(cluster.folder, "program");
   const queue = path.join(cluster.folder, "queue");
   for (const folder of [program, queue]) mkdirSync(folder);
   writeFileSync(path.join(program, "package.json"), '{ "type": "module" }');
-  npm("install", "--prefix", program, "--offline", "--no-audit", "--no-fund", path.join(cluster.folder, archive));
+  installPacked(".", program);
   copyFileSync(path.join(import.meta.dirname, "../examples/consumer.js"), path.join(program, "consumer.js"));
 
   // The package's types must compile without `@types/node` and the `dom` library, in a CommonJS project.

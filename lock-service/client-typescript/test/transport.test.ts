@@ -239,3 +239,11 @@ void test("lock outlasts a load balancer that cuts all waits", async (t) => {
   const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
   await assert.doesNotReject(Promise.all(Array.from({ length: 100 }, () => client.withLock("a", () => undefined))));
 });
+
+void test("lock asks a single address twice before it waits longer", async (t) => {
+  const answers = ["<html>", "<html>"];
+  const nodes = await ScriptedNodes.start(t, 1, () => [200, answers.shift() ?? GRANT]);
+  await new Client(nodes.urls, { timeout: TEST_TIMEOUT }).withLock("a", () => undefined);
+  const limits = nodes.requests.slice(0, 3).map(({ headers }) => headers["palisade-timeout-ms"]);
+  assert.deepEqual(limits, ["900", "900", "1800"]);
+});
