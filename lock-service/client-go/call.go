@@ -71,6 +71,8 @@ type call struct {
 	failures []string
 	// Whether the request may have had its effect.
 	uncertain bool
+	// Whether the last attempt failed on a connection that had been used before.
+	wasReused bool
 	// Whether any node has replied.
 	replied bool
 	// Whether the connection to a node is set up wrongly, so that this node will never reply.
@@ -102,9 +104,9 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		if isOver {
 			return a.answer, a.err
 		}
-		// A slow round does not use the retry budget, because slow rounds cause little load. Nor does the first repeat of
-		// a wait: a proxy may cut hundreds of waits at once, and the next holder is among them.
-		isFree := r.isRenewal || r.isRelease || now()-began >= attemptTime || r.wait > 0 && round == 0
+		// Some rounds do not use the retry budget. A slow round causes little load. An old connection may just have been
+		// closed. And a proxy may cut hundreds of waits at once, with the next holder among them.
+		isFree := r.isRenewal || r.isRelease || now()-began >= attemptTime || a.wasReused || r.wait > 0 && round == 0
 		if !isFree {
 			pause = maxTime(pause, c.budget.take())
 		}
@@ -188,7 +190,8 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	var why string
 	var noAnswer *noReply
 	a.replied = a.replied || err == nil
-	if errors.As(err, &noAnswer) {
+	a.wasReused = errors.As(err, &noAnswer) && noAnswer.wasReused
+	if noAnswer != nil {
 		why = noAnswer.reason
 		a.uncertain = a.uncertain || noAnswer.arrived && a.json != nil
 		a.misconfigured = a.misconfigured || noAnswer.misconfigured

@@ -68,6 +68,8 @@ type noReply struct {
 	arrived bool
 	// Whether the connection is set up wrongly, so that repeating the request is useless.
 	misconfigured bool
+	// Whether the request failed on a connection that had been used before.
+	wasReused bool
 }
 
 func (e *noReply) Error() string { return e.reason }
@@ -103,6 +105,8 @@ func (c *Client) open(
 	if err != nil {
 		return nil, nil, &noReply{reason: err.Error()}
 	}
+	// Some proxies, such as tinyproxy, close each connection after one response without saying so. Tunnels stay open.
+	request.Close = c.hasProxy && request.URL.Scheme == "http"
 	request.Header = c.headers.Clone()
 	// The node should answer shortly before this client hangs up.
 	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-minTime(limit/10, time.Second)), 10))
@@ -115,10 +119,12 @@ func (c *Client) open(
 	response, err = c.http.Do(request)
 	used := p.connection.Load()
 	if err != nil {
-		if used != nil && used.Reused && !errors.Is(ctx.Err(), context.Canceled) {
+		failure := c.explainFailure(err, &p)
+		failure.wasReused = used != nil && used.Reused
+		if failure.wasReused && !errors.Is(ctx.Err(), context.Canceled) {
 			c.closeIdle() // The other old connections are probably dead too, and each would cost an attempt.
 		}
-		return nil, nil, c.explainFailure(err, &p)
+		return nil, nil, failure
 	}
 	return response, func() {
 		// With HTTP/2, which the program's transport may use, responses cannot get out of step.

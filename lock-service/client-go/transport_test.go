@@ -207,7 +207,9 @@ func startProxy(t *testing.T, allowsConnect bool) (address string, passed *atomi
 		case r.Header.Get("Proxy-Authorization") != "Basic "+base64.StdEncoding.EncodeToString([]byte("user:secret@")):
 			w.WriteHeader(http.StatusProxyAuthRequired)
 		case r.Method != http.MethodConnect && r.URL.IsAbs():
-			passed.Add(1)
+			if passed.Add(1); !r.Close {
+				t.Error("the client wants to use the connection again")
+			}
 			answerView(w, r)
 		case !allowsConnect:
 			w.WriteHeader(http.StatusForbidden)
@@ -298,6 +300,22 @@ func TestNewWarnsOfAnHTTPClientThatLimitsConnections(t *testing.T) {
 	}
 }
 
+func TestLockNeedsNoRetryBudgetAfterAnOldConnectionFails(t *testing.T) {
+	// Each connection serves one request, and breaks at the next.
+	var used sync.Map
+	s := nodes(t, 1, func(got received) (int, string) { return http.StatusOK, grantJSON })
+	s.observe = func(r *http.Request) {
+		if _, isOld := used.LoadOrStore(r.RemoteAddr, true); isOld {
+			panic(http.ErrAbortHandler)
+		}
+	}
+	c := patientClient(t, s)
+	c.SpendRetryBudget()
+	for round := 0; round < 3; round++ {
+		unlock(t, take(t, c, "a"))
+	}
+}
+
 func TestLockAsksASingleAddressTwiceBeforeItWaitsLonger(t *testing.T) {
 	s := inTurn(t, "<html>", "<html>", takenJSON)
 	limits := make(chan string, 100)
@@ -358,5 +376,8 @@ func TestLockOutlastsALoadBalancerThatCutsAllWaits(t *testing.T) {
 		}
 		return http.StatusOK, grantJSON
 	}
+	c := patientClient(t, s)
+	c.SpendRetryBudget()
+	take(t, c, "a", palisade.Wait(patience))
 	cycle(t, patientClient(t, s), 100)
 }

@@ -61,7 +61,8 @@ export class HttpTransport implements Transport {
   ) {
     const { agent, proxy, secure, lookup } = settings;
     if (agent) this.agent = agent;
-    else if (!endpoint.isHttps) this.agent = new http.Agent({ ...POOL, lookup });
+    // Some proxies, such as tinyproxy, close each connection after one response without saying so. Tunnels stay open.
+    else if (!endpoint.isHttps) this.agent = new http.Agent({ ...POOL, keepAlive: !proxy, lookup });
     else if (proxy) this.agent = new TunnelAgent(proxy, endpoint, { ...POOL, ...secure, lookup });
     else this.agent = new https.Agent({ ...POOL, ...secure, lookup });
   }

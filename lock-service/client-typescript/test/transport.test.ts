@@ -153,6 +153,7 @@ async function startProxy(t: TestContext, connectStatus = 200): Promise<{ addres
     headers["proxy-authorization"] === `Basic ${btoa("user:secret@")}`;
   const server = http.createServer((request, response) => {
     if (!isKnown(request)) response.writeHead(407).end();
+    else if (request.headers.connection !== "close") response.end("the connection is kept open");
     else response.end(request.url?.startsWith(`http://${request.headers.host ?? ""}/v1/`) ? VIEW : "");
   });
   let tunnels = 0;
