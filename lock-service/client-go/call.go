@@ -104,8 +104,8 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		if isOver {
 			return a.answer, a.err
 		}
-		// Some rounds do not use the retry budget. A slow round causes little load. An old connection may just have been
-		// closed. And a proxy may cut hundreds of waits at once, with the next holder among them.
+		// Some rounds do not use the retry budget. A slow round causes little load. An old connection may just have
+		// been closed. And a proxy may cut hundreds of waits at once, with the next holder among them.
 		isFree := r.isRenewal || r.isRelease || now()-began >= attemptTime || a.wasReused || r.wait > 0 && round == 0
 		if !isFree {
 			pause = maxTime(pause, c.budget.take())

@@ -60,8 +60,8 @@ type Config struct {
 	//
 	// Each request carries the context of your call, except for requests that the client sends in the background.
 	Transport func(http.RoundTripper) http.RoundTripper
-	// HTTPClient sends the requests, instead of the client's own transport. Only its Transport and Jar are used. It must
-	// not limit the number of connections, because each wait needs one. It excludes CA, Certificate, Key and Proxy.
+	// HTTPClient sends the requests, instead of the client's own transport. Only its Transport and Jar are used. It
+	// must not limit its connections, because each wait needs one. It excludes CA, Certificate, Key and Proxy.
 	HTTPClient *http.Client
 	// Proxy is an HTTP proxy for all requests, as http://HOST:PORT or http://USER:PASSWORD@HOST:PORT. Default: none,
 	// whatever HTTP_PROXY says.
@@ -74,8 +74,8 @@ type Config struct {
 	Headers http.Header
 	// PathPrefix is the path under which a gateway serves the API, such as /locks.
 	PathPrefix string
-	// Observer is told about each wait, grant, release and loss, for example for metrics. It gets the context of the call
-	// that asked for the lock, which may have ended. Many goroutines call it at the same time.
+	// Observer is told about each wait, grant, release and loss, for example for metrics. It gets the context of the
+	// call that asked for the lock, which may have ended. Many goroutines call it at the same time.
 	Observer func(context.Context, Observation)
 	// WaitContext is called before each wait for a lock, and returns a context that is derived from its argument. The
 	// requests of the wait and the Observer get this context. The package palisadeotel uses it for spans.

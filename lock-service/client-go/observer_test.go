@@ -44,8 +44,8 @@ func TestObserverGetsOneEndForEachWaitAndHold(t *testing.T) {
 	cluster.Lose("a")
 	_ = lock.Unlock(background)
 	c.Close()
-	want := "waiting[a b] 0 false, acquired[a b] 1 false, waiting[b] 0 false, failed[b] 0 true, released[a b] 1 false, " +
-		"waiting[a] 0 false, acquired[a] 3 false, lost[a] 3 true"
+	want := "waiting[a b] 0 false, acquired[a b] 1 false, waiting[b] 0 false, failed[b] 0 true, " +
+		"released[a b] 1 false, waiting[a] 0 false, acquired[a] 3 false, lost[a] 3 true"
 	if got := strings.Join(got, ", "); got != want {
 		t.Error(got)
 	}

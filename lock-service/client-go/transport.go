@@ -125,7 +125,8 @@ func parsePathPrefix(text string) (string, error) {
 	prefix := ""
 	for _, segment := range strings.Split(strings.TrimSuffix(strings.TrimPrefix(text, "/"), "/"), "/") {
 		decoded, err := url.PathUnescape(segment)
-		if err != nil || decoded == "" || decoded == "." || decoded == ".." || strings.IndexFunc(segment, endsPath) >= 0 {
+		isName := decoded != "" && decoded != "." && decoded != ".."
+		if err != nil || !isName || strings.IndexFunc(segment, endsPath) >= 0 {
 			return "", errors.New(`invalid PathPrefix: expected a path such as /locks, without "?", "#", spaces, ` +
 				`control characters, a stray "%", or segments that are empty, "." or ".."`)
 		}

@@ -46,8 +46,8 @@ func readHolders(t *testing.T, endpoint string, config palisade.Config) error {
 // expectError repeats the call until it fails with this text. On a busy machine, it can time out first.
 func expectError(t *testing.T, text, endpoint string, config palisade.Config) {
 	t.Helper()
-	config.Timeout = 300 * time.Millisecond
 	eventually(t, "the error says "+text, func() bool {
+		config.Timeout = 2*config.Timeout + 300*time.Millisecond
 		err := readHolders(t, endpoint, config)
 		if err == nil || strings.Contains(err.Error(), "secret") {
 			t.Fatal(err)
@@ -94,7 +94,8 @@ func TestHoldersReadsEveryLegalResponse(t *testing.T) {
 	for _, response := range []string{
 		"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + ok + "\r\n" + viewJSON,
 		fmt.Sprintf("%sContent-Length:\t %d \r\n\r\n%s", ok, len(viewJSON), viewJSON),
-		fmt.Sprintf("%sTransfer-Encoding:Chunked\r\n\r\n%x;a=b\r\n%s\r\n0\r\nA: b\r\n\r\n", ok, len(viewJSON), viewJSON),
+		fmt.Sprintf("%sTransfer-Encoding:Chunked\r\n\r\n%x;a=b\r\n%s\r\n0\r\nA: b\r\n\r\n",
+			ok, len(viewJSON), viewJSON),
 		ok + "Content-Encoding: gzip\r\n\r\n" + zipped.String(),
 	} {
 		response := response
@@ -185,7 +186,9 @@ func TestHeadersAndPathPrefixAreInEveryRequest(t *testing.T) {
 				}
 			}
 			headers := http.Header{"x-team": {"billing"}, "Authorization": {"Basic a"}}
-			c := newClient(t, palisade.Config{Endpoints: s.urls, Headers: headers, PathPrefix: prefix, Timeout: patience})
+			c := newClient(t, palisade.Config{
+				Endpoints: s.urls, Headers: headers, PathPrefix: prefix, Timeout: patience,
+			})
 			ctx, cancel := context.WithCancel(background)
 			defer cancel()
 			go func() { _, _ = c.Lock(ctx, "a", palisade.TTL(time.Hour)) }()
@@ -256,7 +259,8 @@ func TestCertificateIsShownToAGateway(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, config := range []palisade.Config{{CA: ca, Certificate: certificate, Key: key}, {CA: ca, Certificate: both}} {
+	for _, config := range []palisade.Config{{Certificate: certificate, Key: key}, {Certificate: both}} {
+		config.CA = ca
 		if err := readHolders(t, url, config); err != nil {
 			t.Error(err)
 		}
@@ -303,7 +307,7 @@ func TestNewWarnsOfAnHTTPClientThatLimitsConnections(t *testing.T) {
 func TestLockNeedsNoRetryBudgetAfterAnOldConnectionFails(t *testing.T) {
 	// Each connection serves one request, and breaks at the next.
 	var used sync.Map
-	s := nodes(t, 1, func(got received) (int, string) { return http.StatusOK, grantJSON })
+	s := nodes(t, 1, func(received) (int, string) { return http.StatusOK, grantJSON })
 	s.observe = func(r *http.Request) {
 		if _, isOld := used.LoadOrStore(r.RemoteAddr, true); isOld {
 			panic(http.ErrAbortHandler)
@@ -332,8 +336,8 @@ func TestNewRefusesWrongGatewayOptions(t *testing.T) {
 	own := &http.Client{}
 	for field, configs := range map[string][]palisade.Config{
 		"Proxy": {
-			{Proxy: "https://u:secret@a:1"}, {Proxy: "u:secret@a:1"}, {Proxy: "http://u:secret%@a:1"}, {Proxy: "http://a"},
-			{Proxy: "http://u:1/secret@a:1"}, {Proxy: "http://a:1", HTTPClient: own},
+			{Proxy: "https://u:secret@a:1"}, {Proxy: "u:secret@a:1"}, {Proxy: "http://u:secret%@a:1"},
+			{Proxy: "http://a"}, {Proxy: "http://u:1/secret@a:1"}, {Proxy: "http://a:1", HTTPClient: own},
 		},
 		"PathPrefix": {
 			{PathPrefix: "a?b"}, {PathPrefix: "a#b"}, {PathPrefix: "a b"}, {PathPrefix: "a\x00"}, {PathPrefix: "a//b"},

@@ -1,5 +1,5 @@
-// Package palisadeotel gives the waits and holds of a client OpenTelemetry spans. It is a module of its own, so that the
-// client has no dependencies.
+// Package palisadeotel gives the waits and holds of a client OpenTelemetry spans. It is a module of its own, so that
+// the client has no dependencies.
 //
 //	client, err := palisade.New(palisadeotel.WithSpans(config, otel.GetTracerProvider()))
 package palisadeotel
@@ -18,8 +18,8 @@ import (
 )
 
 // WithSpans returns config with the spans palisade.wait and palisade.hold. Both are children of the span in the context
-// that you pass to Lock. The requests of a wait continue its trace on the nodes. The Observer, WaitContext and Transport
-// that config already has keep working.
+// that you pass to Lock. The requests of a wait continue its trace on the nodes. The Observer, WaitContext and
+// Transport that config already has keep working.
 func WithSpans(config palisade.Config, provider trace.TracerProvider) palisade.Config {
 	tracer := provider.Tracer("palisadeotel")
 	given := config

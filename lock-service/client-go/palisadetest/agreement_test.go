@@ -176,7 +176,9 @@ func TestHoldersAndFenceFollowTheGrants(t *testing.T) {
 		if err != nil || len(holders) != 1 || holders[0].Value != "here" || holders[0].Token != token {
 			t.Error(holders, err)
 		}
-		verdicts := map[int64]palisade.Verdict{old: palisade.Superseded, token: palisade.Current, token + 1e9: "unknown"}
+		verdicts := map[int64]palisade.Verdict{
+			old: palisade.Superseded, token: palisade.Current, token + 1e9: palisade.Unknown,
+		}
 		for token, want := range verdicts {
 			if got, err := client.Fence(ctx, "a", token); got != want {
 				t.Error(want, got, err)
@@ -197,7 +199,8 @@ func TestFakeClusterRefusesWhatItDoesNotImitate(t *testing.T) {
 		}
 		return false
 	}
-	for _, option := range []palisade.Option{palisade.Shared(), palisade.Permits(1, 2), palisade.MinimumHold(time.Hour)} {
+	options := []palisade.Option{palisade.Shared(), palisade.Permits(1, 2), palisade.MinimumHold(time.Hour)}
+	for _, option := range options {
 		_, err := client.Lock(ctx, "a", option)
 		check(palisade.Event{}, err)
 	}

@@ -87,7 +87,8 @@ func (t transport) answer(r *http.Request, body request) (object, error) {
 		return t.view(query.Get("name")), nil
 	case "/v1/fence":
 		token, err := strconv.ParseInt(query.Get("token"), 10, 64)
-		return object{"lock": query.Get("lock"), "token": token, "verdict": t.table.verdict(query.Get("lock"), token)}, err
+		name := query.Get("lock")
+		return object{"lock": name, "token": token, "verdict": t.table.verdict(name, token)}, err
 	case "/v1/events":
 		return notImitated("Watch"), nil
 	}

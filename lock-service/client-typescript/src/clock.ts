@@ -32,7 +32,7 @@ type Timers = Pick<typeof nodeTimers, "setTimeout" | "clearTimeout" | "setImmedi
 
 let realTimers: Timers | undefined;
 
-/** Returns the real timer functions. If a test has faked them since before this module was loaded, returns the fakes. */
+/** Returns the real timer functions. Returns fakes only if they were there before this module was loaded. */
 export function timers(): Timers {
   const { setTimeout, clearTimeout, setImmediate } = nodeTimers;
   // The fakes of `node:test` have other names, and those of Sinon and Vitest have a `clock`.

@@ -105,7 +105,7 @@ export class Cluster {
     let asked: Node[] = [];
     let wasSlow = false;
     for (;;) {
-      // Slow attempts cause little load. And a proxy may cut hundreds of waits at once, with the next holder among them.
+      // Slow attempts cause little load. And a proxy may cut hundreds of waits at once, the next holder's too.
       const isFree = isRenewal || wasSlow || round <= (wait > 0 ? 1 : 0);
       if (!isFree) await this.takeRetry(until);
       const queued = now();

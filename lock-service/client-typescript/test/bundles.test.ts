@@ -31,7 +31,8 @@ const FILES = {
     import { FakeCluster } from "palisade-client/testing";
     import required from "./required.cjs";
     const client = new required.Client(process.argv[2], { timeout: ${TEST_TIMEOUT} });
-    const isHeld = (error) => [LockHeldError, required.LockHeldError, palisade.LockHeldError].every((kind) => error instanceof kind);
+    const kinds = [LockHeldError, required.LockHeldError, palisade.LockHeldError];
+    const isHeld = (error) => kinds.every((kind) => error instanceof kind);
     const tryTwice = (client) => client.withLock("a", () => client.lock("a", { timeout: 0 }).catch(isHeld));
     Promise.all([client, new FakeCluster().client()].map(tryTwice)).then((results) => console.log(results.join()));`,
   "traced.mjs": `

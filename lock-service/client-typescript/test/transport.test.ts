@@ -63,8 +63,9 @@ async function readHolders(url: string, options: ClientOptions = {}): Promise<vo
 
 /** Repeats the call until it fails with this text. On a busy machine, it can time out first. */
 async function expectError(text: RegExp, url: string, options: ClientOptions = {}): Promise<void> {
+  let timeout = 250;
   const error = await eventually(`the error says ${text.source}`, () =>
-    readHolders(url, { ...options, timeout: 500 }).catch((error: unknown) => {
+    readHolders(url, { ...options, timeout: (timeout *= 2) }).catch((error: unknown) => {
       assert.match(String(error), text);
       return error;
     }),

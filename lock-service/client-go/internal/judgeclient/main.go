@@ -148,7 +148,8 @@ func (u *user) do(r request) any {
 		config := palisade.Config{
 			CA: r.CA, TokenFile: r.TokenFile, Transport: u.bug.plant,
 			Log:   func(line ...any) { fmt.Fprintln(os.Stderr, line...) },
-			Proxy: r.Proxy, Certificate: r.Certificate, Key: r.Key, PathPrefix: r.PathPrefix, Headers: make(http.Header),
+			Proxy: r.Proxy, Certificate: r.Certificate, Key: r.Key, PathPrefix: r.PathPrefix,
+			Headers: make(http.Header),
 		}
 		for name, value := range r.Headers {
 			config.Headers.Set(name, value)
