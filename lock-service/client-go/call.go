@@ -71,6 +71,8 @@ type call struct {
 	failures []string
 	// Whether the request may have had its effect.
 	uncertain bool
+	// Whether the last attempt failed on a connection that had been used before.
+	wasReused bool
 	// Whether any node has replied.
 	replied bool
 	// Whether the connection to a node is set up wrongly, so that this node will never reply.
@@ -96,14 +98,16 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		a.attempt = attemptTime
 	}
 	warnAt := now() + c.timeout
-	for pauseLimit := firstPause; ; pauseLimit = minTime(2*pauseLimit, longestPause) {
+	for round, pauseLimit := 0, firstPause; ; round, pauseLimit = round+1, minTime(2*pauseLimit, longestPause) {
 		began := now()
 		pause, isOver := a.askAll(ctx)
 		if isOver {
 			return a.answer, a.err
 		}
-		// A slow round does not use the retry budget, because slow rounds cause little load.
-		if !r.isRenewal && !r.isRelease && now()-began < attemptTime {
+		// Some rounds do not use the retry budget. A slow round causes little load. An old connection may just have
+		// been closed. And a proxy may cut hundreds of waits at once, with the next holder among them.
+		isFree := r.isRenewal || r.isRelease || now()-began >= attemptTime || a.wasReused || r.wait > 0 && round == 0
+		if !isFree {
 			pause = maxTime(pause, c.budget.take())
 		}
 		left := a.until - now()
@@ -119,7 +123,10 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 		if err := sleep(ctx, maxTime(pause, minTime(jittered, left/2))); err != nil {
 			return nil, a.giveUp(err)
 		}
-		a.attempt = minTime(2*a.attempt, longestAttempt)
+		// A single address may be a load balancer. Then a second short attempt is likely to reach another node.
+		if round > 0 || len(c.nodes) > 1 {
+			a.attempt = minTime(2*a.attempt, longestAttempt)
+		}
 	}
 }
 
@@ -183,7 +190,8 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	var why string
 	var noAnswer *noReply
 	a.replied = a.replied || err == nil
-	if errors.As(err, &noAnswer) {
+	a.wasReused = errors.As(err, &noAnswer) && noAnswer.wasReused
+	if noAnswer != nil {
 		why = noAnswer.reason
 		a.uncertain = a.uncertain || noAnswer.arrived && a.json != nil
 		a.misconfigured = a.misconfigured || noAnswer.misconfigured
@@ -197,6 +205,9 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		why = peerPortHint
 	} else if answer.Code == "" {
 		why = fmt.Sprintf("HTTP status %d, not from Palisade", answer.status)
+		if c.hasProxy {
+			why += ", but perhaps from the proxy"
+		}
 		a.uncertain = a.uncertain || a.json != nil
 	} else if answer.Code == "unauthenticated" && c.mayAccept(&a.token, bearer) {
 		why = refused(answer, false).Error()
