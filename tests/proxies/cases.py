@@ -54,6 +54,13 @@ def uses_locks(cluster: Cluster, command: str, **settings: Any) -> str:
     return f"{result['calls']} calls"
 
 
+def runs_many_tasks(_cluster: Cluster, command: str, **settings: Any) -> str:
+    """tinyproxy closes each connection after one response, without saying so."""
+    with opened(command, **settings) as program:
+        result = succeeded(program.ask("tasks", workers=100, locks=100, prefix=f"{os.urandom(4).hex()}/", ms=1_500))
+    return f"{result['calls']} calls"
+
+
 def waits_while_a_follower_is_frozen(cluster: Cluster, command: str, **settings: Any) -> str:
     prefix = f"{os.urandom(4).hex()}/"
     follower = (cluster.leader() + 1) % 3
@@ -87,6 +94,7 @@ def run_cases(cluster: Cluster, proxies: Proxies, commands: dict[str, str], only
         ("interim responses, gzip", uses_locks, {"endpoints": proxies.talkative}),
         ("a gateway", uses_locks, {**gateway, **two_files}),
         ("an egress proxy, http", uses_locks, {"endpoints": proxies.inner_http, "proxy": proxies.egress}),
+        ("an egress proxy, 100 tasks", runs_many_tasks, {"endpoints": proxies.inner_http, "proxy": proxies.egress}),
         ("an egress proxy, https", uses_locks, {"endpoints": proxies.inner_https, "proxy": proxies.egress, **ca}),
         ("an egress proxy and a gateway", uses_locks, {**gateway, **one_file, "proxy": proxies.egress}),
         ("a frozen follower", waits_while_a_follower_is_frozen, {"endpoints": proxies.balancer, **ca}),

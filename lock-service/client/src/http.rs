@@ -11,8 +11,8 @@ use futures::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{
-    ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderValue, PROXY_AUTHORIZATION,
-    USER_AGENT,
+    ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue,
+    PROXY_AUTHORIZATION, USER_AGENT,
 };
 use hyper::{Request, Response, StatusCode};
 use hyper_util::client::legacy::{Client, Error as ClientError};
@@ -120,12 +120,15 @@ impl Http {
         if let Some(authorization) = authorization {
             builder = builder.header(AUTHORIZATION, authorization.clone());
         }
-        // Inside a tunnel, the node would get the password of the proxy.
+        // These headers are for the proxy, so they must not pass through a tunnel.
         if !endpoint.is_https()
             && let Some(proxy) = &self.gateway.proxy
-            && let Some(authorization) = &proxy.authorization
         {
-            builder = builder.header(PROXY_AUTHORIZATION, authorization.clone());
+            // tinyproxy closes a connection after one response without saying so. The next request would be lost.
+            builder = builder.header(CONNECTION, "close");
+            if let Some(authorization) = &proxy.authorization {
+                builder = builder.header(PROXY_AUTHORIZATION, authorization.clone());
+            }
         }
         let mut request = builder.body(Full::new(request.body.clone().unwrap_or_default()))?;
         request.headers_mut().extend(self.gateway.headers.clone());
