@@ -1,4 +1,6 @@
 /** The client of Palisade, a distributed lock service. */
 module palisade.client {
+    requires transitive java.net.http;
+
     exports palisade.client;
 }

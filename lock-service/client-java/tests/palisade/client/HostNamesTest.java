@@ -8,15 +8,21 @@ import static palisade.client.TestCluster.eventually;
 
 import java.io.IOException;
 import java.net.InetAddress;
-import java.net.ServerSocket;
+import java.net.URI;
 import java.net.UnknownHostException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
-/** Tests with a fake resolver that fails or hangs. Both nodes, a.test and b.test, listen at 127.0.0.1. */
+/**
+ * Tests with a fake resolver that fails or hangs. Both nodes, a.test and b.test, listen at 127.0.0.1. The HTTP client
+ * itself never finds these names, as if DNS had failed just after each lookup.
+ */
 class HostNamesTest {
     /** The address of both names. Lookups fail while it is null, and hang while the gate has no permits. */
     private volatile String address = "127.0.0.1";
@@ -24,13 +30,14 @@ class HostNamesTest {
     /** How many lookups of b.test have begun, and how many have got an address. */
     private final AtomicInteger lookups = new AtomicInteger();
     private final AtomicInteger answers = new AtomicInteger();
-    private ServerSocket server;
+    private ScriptedNodes server;
     private Cluster cluster;
 
     @BeforeEach
     void start() throws IOException {
-        server = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
-        cluster = PalisadeClient.of("a.test:" + server.getLocalPort(), "b.test:" + server.getLocalPort()).cluster;
+        server = new ScriptedNodes(1, request -> new ScriptedNodes.Answer(200, "ok", 0));
+        int port = URI.create(server.urls.get(0)).getPort();
+        cluster = PalisadeClient.of("a.test:" + port, "b.test:" + port).cluster;
         cluster.names.resolver = this::lookUp;
     }
 
@@ -50,12 +57,16 @@ class HostNamesTest {
             throw new UnknownHostException(host);
         }
         answers.addAndGet(counts);
-        return InetAddress.getAllByName(found);
+        List<InetAddress> all = new ArrayList<>();
+        for (String one : found.split(",")) {
+            all.add(InetAddress.getByName(one));
+        }
+        return all.toArray(InetAddress[]::new);
     }
 
     private void connect(int node) throws IOException, InterruptedException {
-        cluster.nodes.get(node).connect(cluster, 10_000).close();
-        server.accept().close();
+        var request = new Transport.Request("/healthz", Map.of(), null, false, body -> true);
+        cluster.transport.send(cluster.nodes.get(node), request, TestCluster.TEST_TIMEOUT);
     }
 
     private void connectFor(int node, long milliseconds) throws IOException, InterruptedException {
@@ -80,6 +91,19 @@ class HostNamesTest {
         gate.acquire(2);
         connectFor(1, 3_500);
         assertEquals(2, lookups.get());
+    }
+
+    @Test
+    void connect_tries_every_address_of_a_name() throws Exception {
+        address = "127.0.0.2,127.0.0.3,127.0.0.1";
+        connect(0);
+    }
+
+    @Test
+    void connect_accepts_a_name_with_an_underscore() throws Exception {
+        cluster = PalisadeClient.of(server.urls.get(0).replace("127.0.0.1", "my_node")).cluster;
+        cluster.names.resolver = this::lookUp;
+        connect(0);
     }
 
     @Test

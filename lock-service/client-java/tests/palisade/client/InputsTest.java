@@ -90,7 +90,7 @@ final class InputsTest {
     Stream<DynamicTest> ca_files() throws Exception {
         return rows("ca-files", "file", input -> {
             Path file = save(input);
-            Trust.sslContext(file, null);
+            PalisadeClient.builder("a").ca(file).build().close();
             return (long) Trust.certificates(TextFile.read(file)).size();
         });
     }

@@ -3,6 +3,10 @@ package palisade.client;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -29,6 +33,7 @@ final class JudgeProgram {
     private static final String BUG = System.getenv().getOrDefault("PLANTED_BUG", "");
 
     private PalisadeClient client;
+    private HttpClient plain;
     private HeldLock lock;
     private Thread taking;
     /** The locks that {@link #takeMany} has acquired. */
@@ -104,6 +109,14 @@ final class JudgeProgram {
                 if (request.get("token_file") != null) {
                     options.tokenFile(Path.of(Json.text(request, "token_file")));
                 }
+                if (request.get("certificate") != null) {
+                    options.certificate(Path.of(Json.text(request, "certificate")));
+                }
+                if (request.get("key") != null) {
+                    options.key(Path.of(Json.text(request, "key")));
+                }
+                Json.object(request.get("headers")).forEach((name, value) -> options.headers(Map.of(name, (String) value)));
+                options.proxy(Json.text(request, "proxy")).pathPrefix(Json.text(request, "path_prefix"));
                 client = new BuggyClient(options);
                 return Map.of();
             }
@@ -128,7 +141,11 @@ final class JudgeProgram {
                 return Map.of();
             }
             case "cycles" -> {
-                return Map.of("cycles", cycles(Json.number(request, "workers"), Json.number(request, "ms")));
+                return cycles(request, name -> client.lock(name).acquire().close());
+            }
+            case "plain_cycles" -> {
+                plain = plain != null ? plain : HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
+                return cycles(request, this::plainCycle);
             }
             case "tasks" -> {
                 return tasks(request);
@@ -166,17 +183,42 @@ final class JudgeProgram {
         return Map.of("token", token.join());
     }
 
-    /** Each thread acquires and releases its own lock in a loop. Returns the total number of cycles. */
-    private long cycles(long workers, long time) throws InterruptedException {
-        long until = BootClock.now() + time;
+    /** Acquires and releases a lock. */
+    private interface Cycle {
+        void run(String name) throws IOException, InterruptedException;
+    }
+
+    /** Uses the JDK's HTTP client alone, for comparison. */
+    private void plainCycle(String name) throws IOException, InterruptedException {
+        Map<String, Object> grant = post("/v1/acquire", Map.of("lock", name));
+        post("/v1/release", Map.of("lease", grant.get("lease"), "token", grant.get("token")));
+    }
+
+    private Map<String, Object> post(String path, Map<String, Object> body) throws IOException, InterruptedException {
+        HttpRequest request = HttpRequest.newBuilder(URI.create(client.cluster.nodes.get(0).url + path))
+                .timeout(Duration.ofSeconds(10))
+                .header("content-type", "application/json")
+                .POST(HttpRequest.BodyPublishers.ofString(Json.write(body)))
+                .build();
+        HttpResponse<String> response = plain.send(request, HttpResponse.BodyHandlers.ofString());
+        if (response.statusCode() != 200) {
+            throw new IOException(path + ": " + response.body());
+        }
+        return Json.readObject(response.body());
+    }
+
+    /** Each thread acquires and releases its own lock in a loop. Answers with the total number of cycles. */
+    private Map<String, Object> cycles(Map<String, Object> request, Cycle cycle) throws InterruptedException {
+        long workers = Json.number(request, "workers");
+        long until = BootClock.now() + Json.number(request, "ms");
         LongAdder cycles = new LongAdder();
         Queue<Throwable> failures = new ConcurrentLinkedQueue<>();
         List<Thread> threads = LongStream.range(0, workers).mapToObj(worker -> new Thread(() -> {
             try {
                 for (; BootClock.now() < until; cycles.increment()) {
-                    client.lock("cycles/" + worker).acquire().close();
+                    cycle.run("cycles/" + worker);
                 }
-            } catch (InterruptedException | PalisadeException error) {
+            } catch (IOException | InterruptedException | PalisadeException error) {
                 failures.add(error);
             }
         })).toList();
@@ -187,7 +229,7 @@ final class JudgeProgram {
         if (!failures.isEmpty()) {
             throw new IllegalStateException(failures.remove());
         }
-        return cycles.sum();
+        return Map.of("cycles", cycles.sum());
     }
 
     /**

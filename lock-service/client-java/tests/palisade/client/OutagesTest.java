@@ -8,8 +8,6 @@ import static palisade.client.ScriptedNodes.LEASE;
 import static palisade.client.TestCluster.eventually;
 
 import java.net.InetAddress;
-import java.net.InetSocketAddress;
-import java.net.ProxySelector;
 import java.net.ServerSocket;
 import java.util.ArrayList;
 import java.util.List;
@@ -58,21 +56,6 @@ class OutagesTest {
                 client.cluster.first = 0;
                 assertEquals(List.of(), List.copyOf(cycle(client, 400)), dead);
             }
-        }
-    }
-
-    @Test
-    void the_proxies_of_the_jvm_are_not_used() throws Exception {
-        ProxySelector before = ProxySelector.getDefault();
-        ProxySelector.setDefault(ProxySelector.of(new InetSocketAddress("127.0.0.1", 1)));
-        System.setProperty("socksProxyHost", "127.0.0.1");
-        System.setProperty("socksProxyPort", "1");
-        try (var nodes = new ScriptedNodes(1, OutagesTest::granted)) {
-            assertEquals(List.of(), List.copyOf(cycle(nodes.client().build(), 1)));
-        } finally {
-            ProxySelector.setDefault(before);
-            System.clearProperty("socksProxyHost");
-            System.clearProperty("socksProxyPort");
         }
     }
 

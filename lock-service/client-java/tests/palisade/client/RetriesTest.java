@@ -47,10 +47,8 @@ class RetriesTest {
                 List<Request> sent = nodes.at(path);
                 assertEquals(2, sent.size());
                 assertEquals(sent.get(0).body(), sent.get(1).body());
+                assertNotEquals(sent.get(0).node(), sent.get(1).node());
             }
-            // Only the acquire moves to another node. The release failed on a reused connection, so the client first
-            // retried it on a new connection to the same node.
-            assertNotEquals(nodes.at("/v1/acquire").get(0).node(), nodes.at("/v1/acquire").get(1).node());
         }
     }
 

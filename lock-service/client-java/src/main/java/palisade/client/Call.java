@@ -4,8 +4,8 @@ import static palisade.client.BootClock.now;
 
 import java.io.EOFException;
 import java.io.IOException;
-import java.net.SocketTimeoutException;
-import java.nio.charset.StandardCharsets;
+import java.net.http.HttpTimeoutException;
+import java.nio.channels.UnresolvedAddressException;
 import java.security.cert.CertPathBuilderException;
 import java.security.cert.CertificateException;
 import java.util.HashSet;
@@ -15,6 +15,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.stream.Collectors;
+import javax.net.ssl.SSLException;
 
 /**
  * A call is a request that is retried on the cluster's nodes until one answers or the time is up. An attempt goes to
@@ -29,6 +30,10 @@ class Call {
      */
     static final long ATTEMPT_TIMEOUT = 1_000;
     private static final long MAX_ATTEMPT_TIMEOUT = 8_000;
+    /** With fewer addresses, the time doubles only after this many attempts: each may hide several nodes. */
+    private static final int MIN_ATTEMPTS_PER_DOUBLING = 3;
+    /** A request that does not wait must not be repeated for longer, because the cluster forgets ended leases. */
+    private static final long MAX_REPEAT_TIME = 15_000;
     /**
      * A retry needs at least this much time. With less, its timeout would only hide why the earlier attempts failed.
      */
@@ -47,6 +52,9 @@ class Call {
             "mode_mismatch", "token_stale", "grant_ended", "lease_ended", "wait_timeout", "position_gone");
 
     private static final String PEER_PORT_HINT = "nodes use this port for each other";
+    private static final String PROXY_PASSWORD_HINT = "the proxy wants a valid user and password (HTTP 407)";
+    private static final String TUNNEL_PASSWORD_HINT =
+            ", which Java sends for https only if it is started with -Djdk.http.auth.tunneling.disabledSchemes=";
 
     private final Cluster cluster;
     private final String path;
@@ -55,6 +63,8 @@ class Call {
     private long until;
     private long attempt = ATTEMPT_TIMEOUT;
     private long wait;
+    /** How far signs of life may put off {@code until}, or 0 if they do not. */
+    private long patientUntil;
     private boolean isRenewal;
     private boolean isRelease;
     private String traceparent;
@@ -62,6 +72,10 @@ class Call {
     private final Map<String, String> failures = new LinkedHashMap<>();
     private Map<String, Object> rejection;
     private boolean maybeApplied;
+    /** Whether a node has answered with an error. Until then, only connections or proxies have failed. */
+    private boolean hasNodeError;
+    /** When the first attempt failed, or 0. */
+    private long failingSince;
     /** How many attempts in a row failed because the client did not accept the node's certificate. */
     private int untrustedInRow;
     /** When the first attempt was sent. {@code sent} is the same for the latest attempt. */
@@ -84,6 +98,16 @@ class Call {
      */
     Call until(long time) {
         until = time;
+        return this;
+    }
+
+    /**
+     * Marks this call as part of a wait for a lock. It then gives up only if the whole cluster has shown no sign of life
+     * for the client's timeout, or at {@code time}. Behind a load balancer, several attempts in a row can fail although
+     * most nodes work.
+     */
+    Call patientUntil(long time) {
+        patientUntil = time;
         return this;
     }
 
@@ -134,6 +158,7 @@ class Call {
      * waiting.
      */
     Map<String, Object> answer() throws InterruptedException {
+        int attemptsSinceDoubling = 0;
         for (long longestPause = FIRST_PAUSE; ; longestPause = Math.min(2 * longestPause, MAX_PAUSE)) {
             Set<Node> asked = new HashSet<>();
             long round = now();
@@ -149,11 +174,13 @@ class Call {
                     Node node = cluster.chooseNode(asked);
                     asked.add(node);
                     long limit = beginAttempt();
-                    Node.Reply reply = send(node, limit);
+                    Exchange.Reply reply = send(node, limit);
                     Map<String, Object> answer = reply == null ? Map.of() : reply.body();
                     if (reply != null && isAnswer(answer)) {
                         node.recordSuccess();
                         cluster.hasAnswered = true;
+                        cluster.servedAt = now();
+                        cluster.aliveAt = now();
                         return answer;
                     }
                     pause = reply == null ? 0 : handleError(node, reply.status(), answer);
@@ -167,7 +194,8 @@ class Call {
                 throw finalError();
             }
             // A slow round needs no retry budget either, because it causes few retries per second.
-            boolean isExempt = isRenewal || isRelease || now() - round >= ATTEMPT_TIMEOUT;
+            // Nor does a wait whose connection broke: it loses a lock that was just granted unless it returns soon.
+            boolean isExempt = isRenewal || isRelease || now() - round >= ATTEMPT_TIMEOUT || wait > 0 && !hasNodeError;
             pause = isExempt ? pause : Math.max(pause, cluster.takeRetry());
             long left = until - now();
             if (pause >= left) {
@@ -175,7 +203,11 @@ class Call {
             }
             // Leave at least half of the remaining time for the next round.
             Thread.sleep(Math.max(pause, Math.min(ThreadLocalRandom.current().nextLong(longestPause), left / 2)));
-            attempt = Math.min(2 * attempt, MAX_ATTEMPT_TIMEOUT);
+            attemptsSinceDoubling += asked.size();
+            if (attemptsSinceDoubling >= MIN_ATTEMPTS_PER_DOUBLING) {
+                attemptsSinceDoubling = 0;
+                attempt = Math.min(2 * attempt, MAX_ATTEMPT_TIMEOUT);
+            }
         }
     }
 
@@ -197,26 +229,20 @@ class Call {
     }
 
     /** Sends one attempt. Returns null if the node does not answer. */
-    private Node.Reply send(Node node, long limit) throws InterruptedException {
+    private Exchange.Reply send(Node node, long limit) throws InterruptedException {
         token = cluster.credentials.token();
-        StringBuilder request = new StringBuilder(512).append(body == null ? "GET " : "POST ").append(path)
-                .append(" HTTP/1.1\r\nhost: ").append(node.host).append(':').append(node.port)
-                .append("\r\nuser-agent: palisade-java")
-                // This header makes the node answer shortly before the client would close the connection.
-                .append("\r\npalisade-timeout-ms: ").append(Math.max(limit - Math.min(limit / 10, 1_000), 1));
+        Map<String, String> headers = new LinkedHashMap<>();
+        // This header makes the node answer shortly before the client would close the connection.
+        headers.put("palisade-timeout-ms", Long.toString(Math.max(limit - Math.min(limit / 10, 1_000), 1)));
         if (token != null) {
-            request.append("\r\nauthorization: Bearer ").append(token);
+            headers.put("authorization", "Bearer " + token);
         }
         if (traceparent != null) {
-            request.append("\r\ntraceparent: ").append(traceparent);
+            headers.put("traceparent", traceparent);
         }
-        if (body != null) {
-            request.append("\r\ncontent-type: application/json\r\ncontent-length: ")
-                    .append(body.getBytes(StandardCharsets.UTF_8).length);
-        }
-        request.append("\r\n\r\n").append(body == null ? "" : body);
         try {
-            Node.Reply reply = node.send(cluster, request.toString(), limit, wait > 0, this::isAnsweredBy);
+            var request = new Transport.Request(path, headers, body, wait > 0, this::isAnsweredBy);
+            Exchange.Reply reply = cluster.transport.send(node, request, limit);
             if (!reply.isExpected() && (isAnswer(reply.body()) || reply.body().containsKey("code"))) {
                 throw new IOException("its reply belongs to another request");
             }
@@ -224,7 +250,7 @@ class Call {
         } catch (IOException error) {
             boolean isUntrusted = causeOf(error) instanceof CertificateException;
             untrustedInRow = isUntrusted ? untrustedInRow + 1 : 0;
-            maybeApplied |= !(error instanceof Connection.NotConnected);
+            maybeApplied |= !(error instanceof Exchange.NotConnected);
             recordFailure(node, reason(error), limit);
             return null;
         }
@@ -244,11 +270,15 @@ class Call {
         untrustedInRow = 0;
         String code = Json.text(answer, "code");
         String reason = detail(answer) + " (" + code + ")";
+        hasNodeError |= code != null;
         if (code == null) {
             // Status 421 comes from the port that nodes use for each other. That port executes no client requests.
-            boolean isPeerPort = status == 421;
-            maybeApplied |= !isPeerPort;
-            reason = isPeerPort ? PEER_PORT_HINT : "HTTP " + status + ", not from Palisade";
+            maybeApplied |= status != 421 && status != 407;
+            reason = switch (status) {
+                case 421 -> PEER_PORT_HINT;
+                case 407 -> PROXY_PASSWORD_HINT + (node.isTls ? TUNNEL_PASSWORD_HINT : "");
+                default -> "HTTP " + status + ", not from Palisade";
+            };
         } else if (code.equals("unauthenticated") && rejections.shouldRetry(token, cluster)) {
             rejection = answer;
         } else if (!Boolean.TRUE.equals(answer.get("retryable")) || code.equals("held_back")) {
@@ -276,9 +306,12 @@ class Call {
             // An attempt that had little time does not replace an earlier failure, which says more about the cause.
             failures.put(node.url, reason);
         }
-        if (wait > 0) {
-            // Once a node fails, even a long wait gives up unless a node answers within the client's timeout.
-            until = Math.min(until, now() + cluster.timeout);
+        if (patientUntil != 0) {
+            failingSince = failingSince != 0 ? failingSince : wait > 0 ? now() : began;
+            // A node that has no majority passes health checks too. So they count only until a node reports an error.
+            long signOfLife = Math.max(failingSince, hasNodeError ? cluster.servedAt : cluster.aliveAt);
+            long giveUpAt = Math.min(patientUntil, signOfLife + cluster.timeout);
+            until = wait > 0 ? giveUpAt : Math.max(until, Math.min(giveUpAt, began + MAX_REPEAT_TIME));
         }
     }
 
@@ -313,17 +346,28 @@ class Call {
         if (message.toLowerCase(Locale.ROOT).contains("unrecognized ssl message")) {
             return "the node serves http, not https";
         }
-        if (error instanceof Connection.NotConnected) {
-            return "cannot connect (" + (cause instanceof SocketTimeoutException ? "no answer in time" : message) + ")";
+        if (message.startsWith("Tunnel failed")) {
+            return "the proxy refused to connect to it (" + message + ")";
         }
-        if (cause instanceof SocketTimeoutException) {
+        if (cause instanceof SSLException && message.matches(".*(certificate_required|bad_certificate|unknown_ca).*")) {
+            return "it wants a valid client certificate: see certificate(...) (" + message + ")";
+        }
+        boolean isTimeout = error instanceof HttpTimeoutException || error.getCause() instanceof HttpTimeoutException;
+        if (error instanceof Exchange.NotConnected) {
+            // The HTTP client gives no message if the connection is refused, or if the name does not resolve.
+            String why = isTimeout ? "no answer in time" : cause instanceof UnresolvedAddressException ? "unknown host"
+                    : cause.getMessage() == null ? "refused or unreachable" : message;
+            return "cannot connect (" + why + ")";
+        }
+        if (isTimeout) {
             return "no answer in time";
         }
-        return cause instanceof EOFException || message.equals("Connection reset") ? "the connection was closed" : message;
+        return cause instanceof EOFException || message.matches(".*(Connection reset|received no bytes).*")
+                ? "the connection was closed" : message;
     }
 
     /** Returns the {@code CertificateException} among the causes, or else the root cause. */
-    private static Throwable causeOf(Throwable error) {
+    static Throwable causeOf(Throwable error) {
         Throwable cause = error;
         while (cause.getCause() != null && !(cause instanceof CertificateException)) {
             cause = cause.getCause();

@@ -16,7 +16,6 @@ import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.BooleanSupplier;
-import javax.net.ssl.SSLContext;
 
 /** Chooses the node for each request, and runs the client's background threads. */
 final class Cluster {
@@ -41,11 +40,14 @@ final class Cluster {
     /** How long a call may take, in milliseconds. */
     final long timeout;
     final Credentials credentials;
-    final SSLContext tls;
     final HostNames names;
+    final Transport transport;
     final Semaphore requests = new Semaphore(MAX_PARALLEL_REQUESTS, true);
     /** Whether any node has ever answered. */
     volatile boolean hasAnswered;
+    /** When a node last served a request, and when a node last served a request or passed a health check. */
+    volatile long servedAt = Long.MIN_VALUE;
+    volatile long aliveAt = Long.MIN_VALUE;
     volatile boolean isClosed;
     /** Runs only renewals, so that they never wait for other work. */
     final ExecutorService renewals = pool("palisade-renewal");
@@ -69,7 +71,7 @@ final class Cluster {
         names = new HostNames(nodes, background);
         timeout = options.timeout;
         credentials = new Credentials(settings.token(), settings.tokenFile());
-        tls = Trust.sslContext(settings.ca(), settings.pem());
+        transport = new Transport(options, settings, names);
         first = ThreadLocalRandom.current().nextInt(nodes.size());
     }
 
@@ -217,6 +219,6 @@ final class Cluster {
             return leases.isEmpty();
         });
         leases.clear();
-        nodes.forEach(Node::closeIdle);
+        transport.close();
     }
 }

@@ -5,6 +5,8 @@ import static palisade.client.BootClock.now;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.UnknownHostException;
+import java.util.ArrayList;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -24,6 +26,12 @@ final class HostNames {
         InetAddress[] lookUp(String host) throws UnknownHostException;
     }
 
+    /**
+     * The addresses of a host, the most promising first. {@code current} is the one that the JDK's HTTP client would find
+     * now, or null if DNS fails.
+     */
+    record Addresses(List<InetAddress> all, InetAddress current) {}
+
     /** Tests replace it. */
     volatile Resolver resolver = InetAddress::getAllByName;
 
@@ -36,10 +44,15 @@ final class HostNames {
     }
 
     /** Returns at least one address of a node's host, within {@code limit} milliseconds. */
-    List<InetAddress> resolve(String host, long limit) throws IOException, InterruptedException {
+    Addresses resolve(String host, long limit) throws IOException, InterruptedException {
         // Look up the other hosts too. The client may first need them when DNS has already failed.
         names.values().forEach(Name::beginLookupIfDue);
         return names.get(host).addresses(limit);
+    }
+
+    /** Records that a request to this address failed. Null stands for the first address of DNS. */
+    void recordFailure(String host, InetAddress address) {
+        names.get(host).recordFailure(address);
     }
 
     /** One host. It has at most one lookup at a time, which runs in another thread because it may hang. */
@@ -48,6 +61,10 @@ final class HostNames {
         /** The result of the last lookup that succeeded, and the error of the last one that failed. */
         private volatile List<InetAddress> addresses = List.of();
         private volatile UnknownHostException failure;
+        /** Whether the last lookup that ended has succeeded. */
+        private volatile boolean isResolving;
+        /** The index of the address to try first. */
+        private int first;
         /** When the newest lookup began. The latch opens when that lookup ends. */
         private volatile long beganAt = now() - LOOKUP_INTERVAL;
         private volatile CountDownLatch done = new CountDownLatch(0);
@@ -68,20 +85,36 @@ final class HostNames {
         private void lookUp(CountDownLatch latch) {
             try {
                 addresses = List.of(resolver.lookUp(host));
+                isResolving = true;
             } catch (UnknownHostException error) {
                 failure = error;
+                isResolving = false;
             } finally {
                 latch.countDown();
             }
         }
 
-        List<InetAddress> addresses(long limit) throws IOException, InterruptedException {
+        synchronized void recordFailure(InetAddress address) {
+            List<InetAddress> known = addresses;
+            if (!known.isEmpty() && first % known.size() == (address == null ? 0 : known.indexOf(address))) {
+                first = (first + 1) % known.size();
+            }
+        }
+
+        private synchronized Addresses ordered(boolean hasEnded) {
+            List<InetAddress> all = new ArrayList<>(addresses);
+            InetAddress current = hasEnded && isResolving ? all.get(0) : null;
+            Collections.rotate(all, -first);
+            return new Addresses(all, current);
+        }
+
+        Addresses addresses(long limit) throws IOException, InterruptedException {
             long patience = addresses.isEmpty() ? Math.max(limit, 1) : Math.min(beganAt + PATIENCE - now(), limit / 2);
             boolean hasEnded = done.await(patience, TimeUnit.MILLISECONDS);
             if (addresses.isEmpty()) {
                 throw new IOException(hasEnded ? "unknown host" : "the host's address is not found in time", failure);
             }
-            return addresses;
+            return ordered(hasEnded);
         }
     }
 }

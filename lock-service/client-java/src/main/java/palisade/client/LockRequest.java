@@ -251,8 +251,9 @@ public final class LockRequest {
     /** Requests the locks. A long wait is a series of HTTP requests, which all carry the same lease and request id. */
     private HeldLock requestLocks(Lease lease, long wait, long until) throws InterruptedException {
         Map<String, Object> fields = Map.of("lease", lease.secret, "ttl_ms", ttl, "owner", client.owner);
+        long latest = Math.max(until, now()) + client.cluster.timeout;
         if (wait > 0) {
-            Call create = client.call("/v1/leases", fields);
+            Call create = client.call("/v1/leases", fields).patientUntil(latest);
             Map<String, Object> created = lease.create(create);
             lease.confirm(create.sent(), created);
         }
@@ -263,10 +264,10 @@ public final class LockRequest {
         Map<String, Object> reply;
         Call acquire;
         do {
-            acquire = client.call("/v1/acquire", body);
+            acquire = client.call("/v1/acquire", body).patientUntil(timeout == 0 ? 0 : latest);
             if (wait > 0) {
                 // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
-                acquire.until(until + client.cluster.timeout).waiting(Math.min(wait, Math.min(ttl / 2, MAX_POLL)));
+                acquire.until(latest).waiting(Math.min(wait, Math.min(ttl / 2, MAX_POLL)));
             }
             reply = lease.acquire(acquire, id);
         } while (!Boolean.TRUE.equals(reply.get("granted")));

@@ -3,20 +3,16 @@ package palisade.client;
 import static palisade.client.BootClock.now;
 
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.SocketTimeoutException;
-import java.nio.charset.StandardCharsets;
-import java.util.ArrayDeque;
+import java.net.URI;
+import java.net.URISyntaxException;
 import java.util.Arrays;
-import java.util.Deque;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.function.Predicate;
 
-/** One node: its address, the connections to it, and whether it works. */
+/** One node: its address, and whether it works. */
 final class Node {
     /**
      * After a node has failed, the client avoids it: it asks the other nodes first. The time for which it does so
@@ -29,18 +25,18 @@ final class Node {
      * the same time.
      */
     private static final long HEALTH_CHECK_INTERVAL = 1_000;
-    private static final long CONNECT_TIMEOUT = 2_000;
-    /** Older nodes close idle connections after 30 s. */
-    private static final long MAX_IDLE_TIME = 25_000;
 
     final String url;
     final String host;
     final int port;
     final boolean isTls;
+    /** Whether the host is an IP address. */
+    final boolean isAddress;
+    /** Whether the JDK's HTTP client accepts the host. It refuses {@code my_node}, and with TLS a dot at the end. */
+    final boolean hasStandardName;
 
-    private final Deque<Connection> idle = new ArrayDeque<>();
-    /** The connections of requests that wait for a lock at this node. */
-    private final Set<Connection> waits = ConcurrentHashMap.newKeySet();
+    /** The requests that wait for a lock at this node. */
+    private final Set<Exchange> waits = ConcurrentHashMap.newKeySet();
     /** Until when the client avoids this node, or 0. */
     private long avoidUntil;
     /** For how long the client avoided this node after its last failure, or 0 if the node has answered since. */
@@ -53,6 +49,16 @@ final class Node {
         this.host = host;
         this.port = port;
         this.url = scheme + "://" + host + ":" + port;
+        this.hasStandardName = hasServerAuthority(url) && !(isTls && host.endsWith("."));
+        this.isAddress = hasStandardName && host.matches("[0-9.]+|\\[.*");
+    }
+
+    private static boolean hasServerAuthority(String url) {
+        try {
+            return new URI(url).getHost() != null;
+        } catch (URISyntaxException error) {
+            return false;
+        }
     }
 
     /** Parses endpoints. One argument may contain several endpoints, separated by commas, semicolons or spaces. */
@@ -106,7 +112,10 @@ final class Node {
     private void checkHealth(Cluster cluster) {
         boolean isAlive = true;
         try {
-            send(cluster, "GET /healthz HTTP/1.1\r\nhost: " + host + "\r\n\r\n", HEALTH_CHECK_INTERVAL, false, body -> true);
+            var check = new Transport.Request("/healthz", Map.of(), null, false, body -> true);
+            if (cluster.transport.send(this, check, HEALTH_CHECK_INTERVAL).status() == 200) {
+                cluster.aliveAt = now();
+            }
         } catch (IOException | InterruptedException error) {
             isAlive = false;
             closeWaits();
@@ -134,116 +143,20 @@ final class Node {
         }
     }
 
-    // Requests.
+    // Requests that wait for a lock.
 
-    /** {@code isExpected} is false if the body does not belong to the request. */
-    record Reply(int status, Map<String, Object> body, boolean isExpected) {}
-
-    /**
-     * Sends a request. If a reused connection turns out to be closed, sends the request again on a new connection. The
-     * node may have closed the idle connection, or restarted.
-     *
-     * @param isWait whether the request may wait for a lock at the node. Such a request fails as soon as a health check
-     *     fails.
-     * @param belongs whether a body belongs to this request. After any other body, the connection is closed.
-     */
-    Reply send(Cluster cluster, String request, long limit, boolean isWait, Predicate<Map<String, Object>> belongs)
-            throws IOException, InterruptedException {
-        byte[] bytes = request.getBytes(StandardCharsets.UTF_8);
-        long until = now() + limit;
-        Connection connection = takeIdle();
-        IOException reuseError = null;
-        while (true) {
-            boolean isNew = connection == null;
-            if (isNew) {
-                try {
-                    connection = connect(cluster, Math.min(until - now(), CONNECT_TIMEOUT));
-                } catch (IOException error) {
-                    // Prefer the error of the reused connection, because it shows that the request may have arrived.
-                    throw reuseError != null ? reuseError : new Connection.NotConnected(error);
-                }
-            }
-            try {
-                if (isWait) {
-                    beginWait(connection);
-                }
-                int status = connection.send(bytes, until - now());
-                Map<String, Object> body = Json.readObject(connection.readBody());
-                Reply reply = new Reply(status, body, belongs.test(body));
-                if (connection.isReusable && reply.isExpected()) {
-                    putIdle(connection);
-                } else {
-                    connection.close();
-                }
-                return reply;
-            } catch (IOException error) {
-                connection.close();
-                if (Thread.interrupted()) {
-                    throw new InterruptedException();
-                }
-                boolean isEnded = isWait && !waits.contains(connection);
-                if (isNew || isEnded || error instanceof SocketTimeoutException) {
-                    throw error;
-                }
-                reuseError = error;
-            } finally {
-                waits.remove(connection);
-            }
-            closeIdle();
-            connection = null;
-        }
+    synchronized void beginWait(Exchange exchange) {
+        // After a failure the checks keep their pace, even if no wait lasts for a whole interval.
+        nextHealthCheck = waits.isEmpty() && avoidTime == 0 ? now() + HEALTH_CHECK_INTERVAL : nextHealthCheck;
+        waits.add(exchange);
     }
 
-    /** Connects within {@code limit} milliseconds. */
-    Connection connect(Cluster cluster, long limit) throws IOException, InterruptedException {
-        long until = now() + limit;
-        IOException last = null;
-        for (InetAddress address : cluster.names.resolve(host, limit)) {
-            try {
-                return new Connection(address, this, cluster.tls, Math.max(until - now(), 1));
-            } catch (IOException error) {
-                if (Thread.interrupted()) {
-                    throw new InterruptedException();
-                }
-                last = error;
-            }
-        }
-        throw last;
-    }
-
-    private synchronized Connection takeIdle() {
-        Connection connection = idle.pollLast();
-        if (connection != null && now() - connection.idleSince > MAX_IDLE_TIME) {
-            connection.close();
-            closeIdle(); // The other idle connections are even older.
-            return null;
-        }
-        return connection;
-    }
-
-    private synchronized void putIdle(Connection connection) {
-        connection.idleSince = now();
-        idle.addLast(connection);
-        while (now() - idle.getFirst().idleSince > MAX_IDLE_TIME) {
-            idle.removeFirst().close();
-        }
-    }
-
-    synchronized void closeIdle() {
-        idle.forEach(Connection::close);
-        idle.clear();
-    }
-
-    private synchronized void beginWait(Connection connection) {
-        nextHealthCheck = waits.isEmpty() ? now() + HEALTH_CHECK_INTERVAL : nextHealthCheck;
-        waits.add(connection);
+    void endWait(Exchange exchange) {
+        waits.remove(exchange);
     }
 
     /** Ends the requests that wait for a lock at this node. */
     void closeWaits() {
-        for (Connection connection : waits) {
-            waits.remove(connection); // Remove it first, so that send() knows that it was closed on purpose.
-            connection.close();
-        }
+        waits.forEach(Exchange::abort);
     }
 }

@@ -3,12 +3,15 @@ package palisade.client;
 import java.net.InetAddress;
 import java.net.URLEncoder;
 import java.net.UnknownHostException;
+import java.net.http.HttpClient;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import javax.net.ssl.SSLContext;
 
 /**
  * A client of one cluster. Make one for the whole process. Any number of threads, also virtual threads, may share it.
@@ -117,6 +120,14 @@ public class PalisadeClient implements AutoCloseable {
         String token;
         Path tokenFile;
         Path ca;
+        Path certificate;
+        Path key;
+        SSLContext sslContext;
+        HttpClient httpClient;
+        String proxy;
+        boolean isDirect;
+        final Map<String, String> headers = new LinkedHashMap<>();
+        String pathPrefix;
         String owner;
         long timeout = 5_000;
 
@@ -142,6 +153,60 @@ public class PalisadeClient implements AutoCloseable {
          */
         public Builder ca(Path file) {
             ca = file;
+            return this;
+        }
+
+        /** A PEM file with the client certificate and its chain, for a gateway that asks for one. */
+        public Builder certificate(Path file) {
+            certificate = file;
+            return this;
+        }
+
+        /** A PEM file with the private key of the {@link #certificate}, unless that file contains the key too. */
+        public Builder key(Path file) {
+            key = file;
+            return this;
+        }
+
+        /** Your own TLS settings, instead of {@link #ca}, {@link #certificate} and {@link #key}. */
+        public Builder sslContext(SSLContext context) {
+            sslContext = context;
+            return this;
+        }
+
+        /**
+         * Sends all requests through this proxy: {@code http://[user:password@]host:port}. By default, the client tries
+         * the JVM's proxy if there is one, and connects directly if that proxy does not reach the nodes.
+         */
+        public Builder proxy(String url) {
+            proxy = url;
+            return this;
+        }
+
+        /** Always connects directly, even if the JVM has a proxy. */
+        public Builder noProxy() {
+            isDirect = true;
+            return this;
+        }
+
+        /** Adds headers to every request. */
+        public Builder headers(Map<String, String> values) {
+            headers.putAll(values);
+            return this;
+        }
+
+        /** The path under which a gateway serves the API, such as {@code /locks}. */
+        public Builder pathPrefix(String path) {
+            pathPrefix = path;
+            return this;
+        }
+
+        /**
+         * Sends all requests with your HTTP client, which decides about TLS, proxies and DNS. It must not follow
+         * redirects. {@link PalisadeClient#close} does not close it.
+         */
+        public Builder httpClient(HttpClient client) {
+            httpClient = client;
             return this;
         }
 

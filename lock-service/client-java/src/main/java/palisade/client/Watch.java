@@ -1,7 +1,6 @@
 package palisade.client;
 
 import java.io.IOException;
-import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
@@ -24,7 +23,9 @@ public final class Watch implements AutoCloseable {
     private Credentials.Rejections rejections = new Credentials.Rejections();
     private String after;
     private Node node;
-    private volatile Connection connection;
+    /** The route of a new connection, until the first read from it has ended. Otherwise null. */
+    private Routes.Route route;
+    private volatile EventStream connection;
     private volatile boolean isClosed;
     private int failures;
 
@@ -57,6 +58,7 @@ public final class Watch implements AutoCloseable {
                 }
                 read(message);
             } catch (IOException error) {
+                message.clear();
                 if (Thread.interrupted()) {
                     disconnect();
                     throw new InterruptedException();
@@ -64,6 +66,7 @@ public final class Watch implements AutoCloseable {
             }
             Map<String, Object> data = Json.readObject(message.getOrDefault("data", ""));
             boolean isProblem = data.containsKey("code");
+            recordRoute(!data.isEmpty());
             if (data.isEmpty() || isProblem) {
                 disconnect();
                 if (isClosed || cluster.isClosed) {
@@ -89,21 +92,30 @@ public final class Watch implements AutoCloseable {
 
     private void open(String token) throws IOException, InterruptedException {
         node = cluster.chooseNode(Set.of());
-        String request = "GET /v1/events?" + query + (after == null ? "" : "&after=" + PalisadeClient.encoded(after))
-                + " HTTP/1.1\r\nhost: " + node.host + ":" + node.port + "\r\nuser-agent: palisade-java"
-                + (token == null ? "" : "\r\nauthorization: Bearer " + token) + "\r\n\r\n";
-        Connection opened = node.connect(cluster, Call.ATTEMPT_TIMEOUT);
-        connection = opened;
-        opened.send(request.getBytes(StandardCharsets.UTF_8), 2 * Call.ATTEMPT_TIMEOUT);
+        route = cluster.transport.routes.to(node, Call.ATTEMPT_TIMEOUT).get(0);
+        String path = "/v1/events?" + query + (after == null ? "" : "&after=" + PalisadeClient.encoded(after));
+        connection = cluster.transport.open(route, path, token == null ? Map.of() : Map.of("authorization", "Bearer " + token));
+    }
+
+    /** After the first read from a new connection, records whether its route has led to the node. */
+    private void recordRoute(boolean isFromNode) {
+        if (route != null && isFromNode) {
+            cluster.transport.routes.recordSuccess(route);
+        } else if (route != null) {
+            cluster.transport.routes.recordFailure(route, true);
+        }
+        route = null;
     }
 
     /** Reads a server-sent event, or an error reply, which is one line of JSON. */
     private void read(Map<String, String> message) throws IOException {
-        Connection current = connection;
+        EventStream current = connection;
         if (isClosed || current == null) {
             return;
         }
-        for (String line = current.readBodyLine(MAX_SILENCE_MS); line != null; line = current.readBodyLine(MAX_SILENCE_MS)) {
+        // The first heartbeat comes at once. On a busy machine it takes longer, so each failure adds time.
+        long limit = route == null ? MAX_SILENCE_MS : (2 + failures) * Call.ATTEMPT_TIMEOUT;
+        for (String line = current.readLine(limit); line != null; line = current.readLine(limit)) {
             int colon = line.indexOf(':');
             if (line.startsWith("{")) {
                 message.put("data", line);
@@ -120,7 +132,7 @@ public final class Watch implements AutoCloseable {
     }
 
     private void disconnect() {
-        Connection current = connection;
+        EventStream current = connection;
         if (current != null) {
             current.close();
             connection = null;

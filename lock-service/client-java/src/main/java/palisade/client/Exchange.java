@@ -1,0 +1,197 @@
+package palisade.client;
+
+import java.io.ByteArrayInputStream;
+import java.io.ByteArrayOutputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.net.ConnectException;
+import java.net.http.HttpClient;
+import java.net.http.HttpHeaders;
+import java.net.http.HttpRequest;
+import java.net.http.HttpRequest.BodyPublishers;
+import java.net.http.HttpResponse.BodySubscribers;
+import java.net.http.HttpResponse.ResponseInfo;
+import java.net.http.HttpTimeoutException;
+import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Flow;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+import java.util.function.Predicate;
+import java.util.zip.GZIPInputStream;
+
+/**
+ * One HTTP request and its reply. Adds what {@link HttpClient} lacks: a deadline that includes the body, a limit on the
+ * body's size, gzip, and the knowledge whether a failed request can have arrived.
+ */
+final class Exchange {
+    static final int MAX_BODY_BYTES = 16 * 1024 * 1024;
+    /** Up to this size, a body is parsed after each piece. */
+    private static final int MAX_EARLY_CHECK_BYTES = 256 * 1024;
+
+    /** {@code isExpected} is false if the body does not belong to the request. */
+    record Reply(int status, Map<String, Object> body, boolean isExpected) {
+        boolean isFromNode() {
+            return body.containsKey("code") || body.containsKey("position") || body.containsKey("granted");
+        }
+    }
+
+    /** Connecting failed, so the request was certainly not sent. */
+    static final class NotConnected extends IOException {
+        private static final long serialVersionUID = 1;
+
+        NotConnected(Throwable cause) {
+            super(cause.getMessage(), cause);
+        }
+    }
+
+    private final Predicate<Map<String, Object>> belongs;
+    /**
+     * The body's subscriber completes this future itself. The future of {@code sendAsync} completes in the JVM's common
+     * pool, so it is late if the program keeps that pool busy.
+     */
+    private final CompletableFuture<Reply> reply = new CompletableFuture<>();
+    /** Decided once: true when the HTTP client asks for the request's body, false if the exchange fails earlier. */
+    private final CompletableFuture<Boolean> isBodySent = new CompletableFuture<>();
+
+    /** {@code belongs} says whether a body belongs to the request. After any other JSON, the connection is closed. */
+    Exchange(Predicate<Map<String, Object>> belongs) {
+        this.belongs = belongs;
+    }
+
+    /**
+     * Sends a POST, or a GET if {@code body} is null, and waits up to {@code limit} milliseconds for the reply. After a
+     * timeout, an interrupt or {@link #abort}, the connection is closed.
+     */
+    Reply send(HttpClient client, HttpRequest.Builder request, String body, long limit)
+            throws IOException, InterruptedException {
+        if (body != null) {
+            request.setHeader("content-type", "application/json").POST(publisher(body));
+        }
+        var response = client.sendAsync(request.build(), head -> BodySubscribers.fromSubscriber(new Body(head)));
+        response.whenComplete((done, error) -> {
+            if (error != null) {
+                reply.completeExceptionally(error instanceof CompletionException ? error.getCause() : error);
+            } else {
+                // No subscriber gets the response in which a proxy asks for a password.
+                reply.complete(new Reply(done.statusCode(), Map.of(), false));
+            }
+        });
+        Throwable failure;
+        try {
+            return reply.get(limit, TimeUnit.MILLISECONDS);
+        } catch (InterruptedException error) {
+            response.cancel(true);
+            throw error;
+        } catch (TimeoutException error) {
+            failure = new HttpTimeoutException("no answer in time");
+        } catch (ExecutionException error) {
+            failure = error.getCause();
+        }
+        response.cancel(true);
+        // For a POST, the kind of error proves nothing: the HTTP client may have repeated a request that had arrived.
+        if (body != null ? isBodySent.complete(false) : isConnectError(failure)) {
+            throw new NotConnected(failure);
+        }
+        throw failure instanceof IOException error ? error : new IOException(failure);
+    }
+
+    /** Makes {@link #send} fail, from another thread. */
+    void abort() {
+        reply.completeExceptionally(new HttpTimeoutException("no answer in time"));
+    }
+
+    static boolean isConnectError(Throwable error) {
+        return error instanceof ConnectException || error.getCause() instanceof ConnectException;
+    }
+
+    /** Unpacks the body if a proxy has compressed it. */
+    static InputStream unpacked(HttpHeaders headers, InputStream body) throws IOException {
+        String encoding = headers.firstValue("content-encoding").orElse("");
+        return encoding.matches("(?i)(x-)?gzip") ? new GZIPInputStream(body) : body;
+    }
+
+    /** Publishes the request's body, unless {@link #send} has already reported that it was not sent. */
+    private HttpRequest.BodyPublisher publisher(String body) {
+        HttpRequest.BodyPublisher text = BodyPublishers.ofString(body);
+        return BodyPublishers.fromPublisher(subscriber -> {
+            isBodySent.complete(true);
+            (isBodySent.join() ? text : BodyPublishers.noBody()).subscribe(subscriber);
+        }, text.contentLength());
+    }
+
+    /** Collects the response's body. Cancelling its subscription closes the connection. */
+    private final class Body implements Flow.Subscriber<List<ByteBuffer>> {
+        private final ResponseInfo head;
+        private final ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+        private Flow.Subscription subscription;
+
+        Body(ResponseInfo head) {
+            this.head = head;
+        }
+
+        @Override
+        public void onSubscribe(Flow.Subscription pieces) {
+            subscription = pieces;
+            pieces.request(Long.MAX_VALUE);
+        }
+
+        @Override
+        public void onNext(List<ByteBuffer> pieces) {
+            for (ByteBuffer piece : pieces) {
+                byte[] copy = new byte[piece.remaining()];
+                piece.get(copy);
+                bytes.writeBytes(copy);
+            }
+            if (bytes.size() > MAX_BODY_BYTES) {
+                onError(new IOException("the answer is too long"));
+                subscription.cancel();
+            } else if (bytes.size() <= MAX_EARLY_CHECK_BYTES) {
+                closeIfForeign();
+            }
+        }
+
+        /** This cannot wait for {@link #onComplete}, because the connection is back in the pool by then. */
+        private void closeIfForeign() {
+            try {
+                Reply soFar = parse();
+                if (!soFar.body().isEmpty() && !soFar.isExpected()) {
+                    reply.complete(soFar);
+                    subscription.cancel();
+                }
+            } catch (IOException incomplete) {
+                // If the body is damaged, onComplete reports it.
+            }
+        }
+
+        @Override
+        public void onError(Throwable error) {
+            reply.completeExceptionally(error);
+        }
+
+        @Override
+        public void onComplete() {
+            try {
+                reply.complete(parse());
+            } catch (IOException error) {
+                onError(error);
+            }
+        }
+
+        private Reply parse() throws IOException {
+            try (InputStream content = unpacked(head.headers(), new ByteArrayInputStream(bytes.toByteArray()))) {
+                byte[] text = content.readNBytes(MAX_BODY_BYTES + 1);
+                if (text.length > MAX_BODY_BYTES) {
+                    throw new IOException("the answer is too long");
+                }
+                Map<String, Object> body = Json.readObject(new String(text, StandardCharsets.UTF_8));
+                return new Reply(head.statusCode(), body, belongs.test(body));
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+package palisade.client;
+
+import static palisade.client.BootClock.now;
+
+import java.io.IOException;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.nio.channels.UnresolvedAddressException;
+import java.util.Iterator;
+import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Predicate;
+import palisade.client.Routes.Route;
+
+/** Sends a request to one node, with the JDK's HTTP client. {@link Call} does the retries. */
+final class Transport {
+    /**
+     * A POST, or a GET if {@code body} is null.
+     *
+     * @param isWait whether the request may wait for a lock. Such a request fails as soon as a health check fails.
+     * @param belongs whether the body of a response belongs to this request
+     */
+    record Request(String path, Map<String, String> headers, String body, boolean isWait,
+            Predicate<Map<String, Object>> belongs) {}
+
+    final Routes routes;
+    private final HttpOptions options;
+    /** The program's own HTTP client, or null. */
+    private final HttpClient givenClient;
+    private final Tls tls;
+    /** Keeps the HTTP clients, and so their connections, from being garbage-collected. */
+    private final Map<HttpClients.Key, HttpClient> clients = new ConcurrentHashMap<>();
+
+    Transport(PalisadeClient.Builder builder, Settings settings, HostNames names) {
+        options = HttpOptions.of(builder, settings.token() != null || settings.tokenFile() != null);
+        routes = new Routes(builder, options.proxy(), settings.nodes(), names);
+        givenClient = builder.httpClient;
+        tls = givenClient == null ? Tls.of(builder, settings) : null;
+        // A new JVM needs long for its first HTTP client. That time must not count against a request.
+        client(new Route(settings.nodes().get(0), options.proxy(), null));
+    }
+
+    /** Sends the request, and waits up to {@code limit} milliseconds for the reply. */
+    Exchange.Reply send(Node node, Request request, long limit) throws IOException, InterruptedException {
+        if (Thread.interrupted()) {
+            throw new InterruptedException();
+        }
+        long until = now() + limit;
+        for (Iterator<Route> remaining = routes.to(node, limit).iterator(); ; ) {
+            Route route = remaining.next();
+            Exchange exchange = new Exchange(request.belongs());
+            try {
+                if (request.isWait()) {
+                    node.beginWait(exchange);
+                }
+                HttpRequest.Builder prepared = prepare(route, request.path(), request.headers());
+                Exchange.Reply reply = exchange.send(client(route), prepared, request.body(), until - now());
+                // A node's answer to a health check has no fields that a proxy's error page would lack.
+                if (reply.isFromNode() || request.path().equals("/healthz") && reply.status() == 200) {
+                    routes.recordSuccess(route);
+                } else {
+                    routes.recordFailure(route, false);
+                }
+                return reply;
+            } catch (IOException error) {
+                routes.recordFailure(route, error instanceof Exchange.NotConnected);
+                if (error instanceof Exchange.NotConnected && Call.causeOf(error) instanceof UnresolvedAddressException) {
+                    // DNS has failed since the last lookup.
+                    remaining = routes.withoutDns(route, until - now()).iterator();
+                }
+                if (!(error instanceof Exchange.NotConnected) || !remaining.hasNext() || now() >= until) {
+                    throw error;
+                }
+            } finally {
+                node.endWait(exchange);
+            }
+        }
+    }
+
+    /** Sends a GET whose response is a stream. The caller tells {@link #routes} whether the route works. */
+    EventStream open(Route route, String path, Map<String, String> headers) {
+        return new EventStream(client(route), prepare(route, path, headers).build());
+    }
+
+    private HttpRequest.Builder prepare(Route route, String path, Map<String, String> headers) {
+        HttpRequest.Builder request = HttpRequest.newBuilder(URI.create(route.origin() + options.pathPrefix() + path))
+                .version(HttpClient.Version.HTTP_1_1);
+        options.headers().forEach(request::setHeader);
+        headers.forEach(request::setHeader);
+        return request;
+    }
+
+    private HttpClient client(Route route) {
+        if (givenClient != null) {
+            return givenClient;
+        }
+        String tlsName = route.address() != null && route.node().isTls ? route.node().host : null;
+        return clients.computeIfAbsent(new HttpClients.Key(tls, route.proxy(), tlsName), HttpClients::get);
+    }
+
+    /** Leaves the HTTP clients to the garbage collector. A late release still gets one. */
+    void close() {
+        clients.clear();
+    }
+}
