@@ -3,4 +3,5 @@ module palisade.client {
     requires transitive java.net.http;
 
     exports palisade.client;
+    exports palisade.client.testing;
 }

@@ -16,6 +16,7 @@ import java.util.stream.Collectors;
 import javax.tools.ToolProvider;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import palisade.client.testing.TestNode;
 
 /** Compiles and runs the examples of {@code docs/reference/java.md}. */
 class PageTest {
@@ -88,6 +89,15 @@ class PageTest {
                 .replace("class Reports", "class Reports implements Job") + SERVICE;
         try (var cluster = new TestCluster(1).ready()) {
             assertEquals("this instance makes the report\n", run(folder, "Application", service, cluster.urls.get(0)));
+        }
+    }
+
+    @Test
+    void the_example_of_an_observer_prints_each_step(@TempDir Path folder) throws Exception {
+        String source = Files.readString(Path.of("examples/ObserveLocks.java")).replace("class ", "public class ");
+        try (var node = TestNode.start()) {
+            String printed = run(folder, "ObserveLocks", source, node.endpoint());
+            assertTrue(printed.matches("WAITING .*\nACQUIRED \\[invoices].*\nworking .*\nRELEASED .*\n"), printed);
         }
     }
 

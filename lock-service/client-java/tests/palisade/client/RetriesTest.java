@@ -139,6 +139,7 @@ class RetriesTest {
             return Answer.of(200, request.path().equals("/v1/acquire") ? GRANT : LEASE);
         })) {
             Lease lease = new Lease(nodes.client().build().cluster, nodes.client().build().lock("a"));
+            lease.reporter = new Reporter(nodes.client().build(), List.of("a"));
             Map<String, Object> grant = Map.of("ttl_ms", 3_000, "remaining_ms", 3_000, "renew_after_ms", 1_000);
             HeldLock lock = lease.hold(BootClock.now(), grant, Map.of());
             eventually("it is lost", () -> !lock.isHeld());

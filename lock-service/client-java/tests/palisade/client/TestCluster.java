@@ -95,10 +95,14 @@ final class TestCluster implements AutoCloseable {
     /** Ends the lease that holds a lock, as an administrator would. */
     void revoke(String lock) throws Exception {
         String lease = Json.text(Json.objects(view(lock).get("holders")).get(0), "lease_id");
-        String body = Json.write(Map.of("lease_id", lease, "now", true));
-        HTTP.send(HttpRequest.newBuilder(URI.create(urls.get(0) + "/v1/leases/revoke"))
-                .header("content-type", "application/json").POST(HttpRequest.BodyPublishers.ofString(body)).build(),
-                BodyHandlers.discarding());
+        post(urls.get(0) + "/v1/leases/revoke", Map.of("lease_id", lease, "now", true));
+    }
+
+    /** Returns the status of the response. */
+    static int post(String url, Map<String, Object> body) throws Exception {
+        HttpRequest request = HttpRequest.newBuilder(URI.create(url)).header("content-type", "application/json")
+                .POST(HttpRequest.BodyPublishers.ofString(Json.write(body))).build();
+        return HTTP.send(request, BodyHandlers.discarding()).statusCode();
     }
 
     static Map<String, Object> get(String url) throws Exception {

@@ -71,7 +71,7 @@ final class Cluster {
         names = new HostNames(nodes, background);
         timeout = options.timeout;
         credentials = new Credentials(settings.token(), settings.tokenFile());
-        transport = new Transport(options, settings, names);
+        transport = new Transport(options, settings, names, background);
         first = ThreadLocalRandom.current().nextInt(nodes.size());
     }
 
@@ -135,6 +135,16 @@ final class Cluster {
 
     void forget(Lease lease) {
         leases.remove(lease);
+    }
+
+    /** Renews the lease with this secret in the calling thread, if it belongs to this client. */
+    void renewNow(String secret) throws InterruptedException {
+        for (Lease lease : leases) {
+            if (lease.secret.equals(secret) && !isClosed) {
+                lease.renew();
+                lease.checkDeadlines();
+            }
+        }
     }
 
     /** Returns the lease with which this thread already holds one of these locks, or null. */

@@ -9,6 +9,8 @@ import java.net.http.HttpClient;
 import java.net.http.HttpHeaders;
 import java.net.http.HttpRequest;
 import java.net.http.HttpRequest.BodyPublishers;
+import java.net.http.HttpResponse;
+import java.net.http.HttpResponse.BodyHandler;
 import java.net.http.HttpResponse.BodySubscribers;
 import java.net.http.HttpResponse.ResponseInfo;
 import java.net.http.HttpTimeoutException;
@@ -19,10 +21,11 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Flow;
+import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
-import java.util.function.Predicate;
 import java.util.zip.GZIPInputStream;
 
 /**
@@ -50,38 +53,28 @@ final class Exchange {
         }
     }
 
-    private final Predicate<Map<String, Object>> belongs;
-    /**
-     * The body's subscriber completes this future itself. The future of {@code sendAsync} completes in the JVM's common
-     * pool, so it is late if the program keeps that pool busy.
-     */
+    private final Transport.Request content;
+    private final ExecutorService threads;
+    /** The body's subscriber completes this future itself, so that a busy common pool delays no reply. */
     private final CompletableFuture<Reply> reply = new CompletableFuture<>();
     /** Decided once: true when the HTTP client asks for the request's body, false if the exchange fails earlier. */
     private final CompletableFuture<Boolean> isBodySent = new CompletableFuture<>();
 
-    /** {@code belongs} says whether a body belongs to the request. After any other JSON, the connection is closed. */
-    Exchange(Predicate<Map<String, Object>> belongs) {
-        this.belongs = belongs;
+    Exchange(Transport.Request content, ExecutorService threads) {
+        this.content = content;
+        this.threads = threads;
     }
 
     /**
-     * Sends a POST, or a GET if {@code body} is null, and waits up to {@code limit} milliseconds for the reply. After a
-     * timeout, an interrupt or {@link #abort}, the connection is closed.
+     * Adds the body to the request, sends it, and waits up to {@code limit} milliseconds for the reply. After a timeout,
+     * an interrupt or {@link #abort}, the connection is closed. So it is after JSON that belongs to another request.
      */
-    Reply send(HttpClient client, HttpRequest.Builder request, String body, long limit)
-            throws IOException, InterruptedException {
+    Reply send(HttpClient client, HttpRequest.Builder request, long limit) throws IOException, InterruptedException {
+        String body = content.body();
         if (body != null) {
             request.setHeader("content-type", "application/json").POST(publisher(body));
         }
-        var response = client.sendAsync(request.build(), head -> BodySubscribers.fromSubscriber(new Body(head)));
-        response.whenComplete((done, error) -> {
-            if (error != null) {
-                reply.completeExceptionally(error instanceof CompletionException ? error.getCause() : error);
-            } else {
-                // No subscriber gets the response in which a proxy asks for a password.
-                reply.complete(new Reply(done.statusCode(), Map.of(), false));
-            }
-        });
+        Future<?> response = start(client, request.build());
         Throwable failure;
         try {
             return reply.get(limit, TimeUnit.MILLISECONDS);
@@ -101,12 +94,39 @@ final class Exchange {
         throw failure instanceof IOException error ? error : new IOException(failure);
     }
 
+    /** Sends the request in the background, because the HTTP client's lookup in DNS ignores timeouts and interrupts. */
+    private Future<?> start(HttpClient client, HttpRequest request) {
+        BodyHandler<Void> handler = head -> BodySubscribers.fromSubscriber(new Body(head));
+        if (content.isWait()) {
+            var response = client.sendAsync(request, handler);
+            response.whenComplete(this::finish);
+            return response;
+        }
+        // sendAsync ends in the JVM's common pool. With one or two CPUs, it even starts a thread for each request.
+        return threads.submit(() -> {
+            try {
+                finish(client.send(request, handler), null);
+            } catch (IOException | InterruptedException | RuntimeException error) {
+                finish(null, error);
+            }
+        });
+    }
+
+    private void finish(HttpResponse<Void> response, Throwable error) {
+        if (error != null) {
+            reply.completeExceptionally(error instanceof CompletionException ? error.getCause() : error);
+        } else {
+            // No subscriber gets the response in which a proxy asks for a password.
+            reply.complete(new Reply(response.statusCode(), Map.of(), false));
+        }
+    }
+
     /** Makes {@link #send} fail, from another thread. */
     void abort() {
         reply.completeExceptionally(new HttpTimeoutException("no answer in time"));
     }
 
-    static boolean isConnectError(Throwable error) {
+    private static boolean isConnectError(Throwable error) {
         return error instanceof ConnectException || error.getCause() instanceof ConnectException;
     }
 
@@ -184,13 +204,13 @@ final class Exchange {
         }
 
         private Reply parse() throws IOException {
-            try (InputStream content = unpacked(head.headers(), new ByteArrayInputStream(bytes.toByteArray()))) {
-                byte[] text = content.readNBytes(MAX_BODY_BYTES + 1);
+            try (InputStream stream = unpacked(head.headers(), new ByteArrayInputStream(bytes.toByteArray()))) {
+                byte[] text = stream.readNBytes(MAX_BODY_BYTES + 1);
                 if (text.length > MAX_BODY_BYTES) {
                     throw new IOException("the answer is too long");
                 }
                 Map<String, Object> body = Json.readObject(new String(text, StandardCharsets.UTF_8));
-                return new Reply(head.statusCode(), body, belongs.test(body));
+                return new Reply(head.statusCode(), body, content.belongs().test(body));
             }
         }
     }

@@ -8,7 +8,7 @@ import java.util.Map;
  */
 public final class HeldLock implements AutoCloseable {
     final Lease lease;
-    private final Map<String, Long> tokens;
+    final Map<String, Long> tokens;
 
     HeldLock(Lease lease, Map<String, Long> tokens) {
         this.lease = lease;

@@ -37,6 +37,8 @@ class Lease {
     private final Thread acquiringThread = Thread.currentThread();
     /** Whether only {@code acquiringThread} can release the locks, as in {@code call} and {@code lead}. */
     volatile boolean isBoundToThread;
+    /** Is told when the hold ends. */
+    volatile Reporter reporter;
 
     /** Whether the lease may exist in the cluster. */
     private boolean mayExist;
@@ -252,6 +254,8 @@ class Lease {
             // The listener gets its own thread, so that it may block and use the client.
             Cluster.daemon("palisade-lost").newThread(() -> lost.accept(error)).start();
         }
+        long lostAt = now();
+        Cluster.daemon("palisade-observer").newThread(() -> reporter.reportEnd(lostAt, error)).start();
         // After the maximum hold, the holder gets the stop time, and then the client releases the lock. After other
         // losses, the lease has usually ended already.
         boolean isOverdue = now() >= holdUntil;
@@ -266,7 +270,7 @@ class Lease {
         }
     }
 
-    private void renew() throws InterruptedException {
+    void renew() throws InterruptedException {
         Call call = new Call(cluster, "/v1/renew", Map.of("lease", secret)).renewal(ttl / 6);
         Map<String, Long> grantedBefore;
         synchronized (this) {
@@ -348,7 +352,12 @@ class Lease {
             isReleased = true;
             markLost("it has been released");
         }
-        free();
+        long releasedAt = now();
+        try {
+            free();
+        } finally {
+            reporter.reportEnd(releasedAt, error);
+        }
         if (error != null) {
             throw error;
         }

@@ -6,6 +6,11 @@ import java.util.Map;
 public final class LockHeldException extends RefusedException {
     private static final long serialVersionUID = 1;
 
+    /** Creates an exception with the code {@code lock_held}, for tests. */
+    public LockHeldException(String detail) {
+        super("lock_held", detail);
+    }
+
     LockHeldException(Map<String, Object> problem, String detail) {
         super(problem, detail, false);
     }

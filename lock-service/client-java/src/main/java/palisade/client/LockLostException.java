@@ -4,7 +4,8 @@ package palisade.client;
 public final class LockLostException extends PalisadeException {
     private static final long serialVersionUID = 1;
 
-    LockLostException(String message) {
+    /** Creates an exception, for example in a test. */
+    public LockLostException(String message) {
         super(message, false);
     }
 }

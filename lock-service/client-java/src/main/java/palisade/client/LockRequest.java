@@ -203,10 +203,25 @@ public final class LockRequest {
             throw new IllegalArgumentException("a ttl of " + ttl + " ms is too short to stop in " + stopTime
                     + " ms: take " + smallest + " ms or more");
         }
+        Reporter reporter = new Reporter(client, locks.stream().map(one -> (String) one.get("name")).toList());
+        reporter.reportWait();
+        HeldLock lock;
+        try {
+            lock = waitForLocks(ownLeaseIds, reporter);
+        } catch (InterruptedException | RuntimeException | Error error) {
+            reporter.reportFailure(error);
+            throw error;
+        }
+        reporter.reportGrant(lock.tokens.values().iterator().next());
+        return lock;
+    }
+
+    private HeldLock waitForLocks(Set<String> ownLeaseIds, Reporter reporter) throws InterruptedException {
         long until = now() + timeout;
         long wait = 0;
         while (true) {
             Lease lease = client.newLease(this);
+            lease.reporter = reporter;
             if (ownLeaseIds != null) {
                 ownLeaseIds.add(lease.id());
             }

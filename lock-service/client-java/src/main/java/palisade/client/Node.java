@@ -97,7 +97,7 @@ final class Node {
      * after that time, so that no caller has to test the node, and while requests wait at the node.
      */
     synchronized long avoidUntil(Cluster cluster) {
-        boolean isDue = avoidUntil > 0 && now() > avoidUntil || !waits.isEmpty() && now() > nextHealthCheck;
+        boolean isDue = avoidUntil > 0 && now() > avoidUntil || hasWaits() && now() > nextHealthCheck;
         if (isDue && !isCheckingHealth) {
             isCheckingHealth = true;
             cluster.background.execute(() -> checkHealth(cluster));
@@ -149,6 +149,10 @@ final class Node {
         // After a failure the checks keep their pace, even if no wait lasts for a whole interval.
         nextHealthCheck = waits.isEmpty() && avoidTime == 0 ? now() + HEALTH_CHECK_INTERVAL : nextHealthCheck;
         waits.add(exchange);
+    }
+
+    boolean hasWaits() {
+        return !waits.isEmpty();
     }
 
     void endWait(Exchange exchange) {

@@ -11,6 +11,8 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.Objects;
+import java.util.function.Consumer;
 import javax.net.ssl.SSLContext;
 
 /**
@@ -26,10 +28,12 @@ import javax.net.ssl.SSLContext;
 public class PalisadeClient implements AutoCloseable {
     final Cluster cluster;
     final String owner;
+    final Consumer<Observation> observer;
     final Traces traces = new Traces();
 
     PalisadeClient(Builder options) {
         cluster = new Cluster(options);
+        observer = options.observer;
         owner = options.owner != null ? options.owner : hostName() + ":" + ProcessHandle.current().pid();
     }
 
@@ -128,6 +132,7 @@ public class PalisadeClient implements AutoCloseable {
         boolean isDirect;
         final Map<String, String> headers = new LinkedHashMap<>();
         String pathPrefix;
+        Consumer<Observation> observer = observation -> {};
         String owner;
         long timeout = 5_000;
 
@@ -207,6 +212,15 @@ public class PalisadeClient implements AutoCloseable {
          */
         public Builder httpClient(HttpClient client) {
             httpClient = client;
+            return this;
+        }
+
+        /**
+         * Sets a listener that is told of every wait, grant, release and loss, for example for metrics. It runs in the
+         * thread that acquires or releases the lock, and for a loss in a thread of its own. Its exceptions are logged.
+         */
+        public Builder observer(Consumer<Observation> listener) {
+            observer = Objects.requireNonNull(listener, "observer");
             return this;
         }
 

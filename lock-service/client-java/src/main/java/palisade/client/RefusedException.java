@@ -10,6 +10,11 @@ public class RefusedException extends PalisadeException {
     /** All fields of the cluster's error reply. */
     final transient Map<String, Object> problem;
 
+    /** Creates an exception with a {@link #code}, for tests. */
+    public RefusedException(String code, String detail) {
+        this(Map.of("code", code), detail, false);
+    }
+
     RefusedException(Map<String, Object> problem, String detail, boolean maybeApplied) {
         super(detail + " (" + Json.text(problem, "code") + ")", maybeApplied);
         this.code = Json.text(problem, "code");

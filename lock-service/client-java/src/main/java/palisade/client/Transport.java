@@ -10,6 +10,7 @@ import java.nio.channels.UnresolvedAddressException;
 import java.util.Iterator;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutorService;
 import java.util.function.Predicate;
 import palisade.client.Routes.Route;
 
@@ -25,6 +26,7 @@ final class Transport {
             Predicate<Map<String, Object>> belongs) {}
 
     final Routes routes;
+    private final ExecutorService threads;
     private final HttpOptions options;
     /** The program's own HTTP client, or null. */
     private final HttpClient givenClient;
@@ -32,7 +34,8 @@ final class Transport {
     /** Keeps the HTTP clients, and so their connections, from being garbage-collected. */
     private final Map<HttpClients.Key, HttpClient> clients = new ConcurrentHashMap<>();
 
-    Transport(PalisadeClient.Builder builder, Settings settings, HostNames names) {
+    Transport(PalisadeClient.Builder builder, Settings settings, HostNames names, ExecutorService threads) {
+        this.threads = threads;
         options = HttpOptions.of(builder, settings.token() != null || settings.tokenFile() != null);
         routes = new Routes(builder, options.proxy(), settings.nodes(), names);
         givenClient = builder.httpClient;
@@ -49,13 +52,13 @@ final class Transport {
         long until = now() + limit;
         for (Iterator<Route> remaining = routes.to(node, limit).iterator(); ; ) {
             Route route = remaining.next();
-            Exchange exchange = new Exchange(request.belongs());
+            Exchange exchange = new Exchange(request, threads);
             try {
                 if (request.isWait()) {
                     node.beginWait(exchange);
                 }
                 HttpRequest.Builder prepared = prepare(route, request.path(), request.headers());
-                Exchange.Reply reply = exchange.send(client(route), prepared, request.body(), until - now());
+                Exchange.Reply reply = exchange.send(client(route), prepared, until - now());
                 // A node's answer to a health check has no fields that a proxy's error page would lack.
                 if (reply.isFromNode() || request.path().equals("/healthz") && reply.status() == 200) {
                     routes.recordSuccess(route);

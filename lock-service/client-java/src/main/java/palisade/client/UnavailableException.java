@@ -7,6 +7,11 @@ public final class UnavailableException extends PalisadeException {
     /** Whether the call failed because the client did not accept the nodes' certificates. */
     final boolean isUntrusted;
 
+    /** Creates an exception, for tests. See {@link #maybeApplied}. */
+    public UnavailableException(String reason, boolean maybeApplied) {
+        this(reason, maybeApplied, false);
+    }
+
     UnavailableException(String reason, boolean maybeApplied, boolean isUntrusted) {
         super("no node could serve the request in time (" + reason + ")"
                 + (maybeApplied ? "; the request may have had its effect" : ""), maybeApplied);

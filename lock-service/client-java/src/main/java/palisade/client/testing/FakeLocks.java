@@ -1,0 +1,210 @@
+package palisade.client.testing;
+
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.TimeUnit;
+import palisade.client.Internals;
+
+/** The locks of a {@link FakeCluster}, and its answers to requests. It relies on one acquire for each lease. */
+final class FakeLocks {
+    /** The secret of the lease of {@link FakeCluster#hold}. */
+    private static final String SOMEBODY_ELSE = "0".repeat(32);
+
+    /** A request for locks. */
+    private static final class Claim {
+        final String lease;
+        final List<String> names;
+        final Map<String, Object> request;
+        final long since = now();
+        /** The fencing token of each lock, after the grant. */
+        final Map<String, Long> tokens = new LinkedHashMap<>();
+
+        Claim(String lease, List<String> names, Map<String, Object> request) {
+            this.lease = lease;
+            this.names = names;
+            this.request = request;
+        }
+    }
+
+    private final Map<String, Long> ttlByLease = new HashMap<>();
+    private final Set<String> endedLeases = new HashSet<>();
+    private final Map<String, Claim> claimByLease = new HashMap<>();
+    private final Map<String, Claim> holderByName = new HashMap<>();
+    private final Map<String, Long> newestTokenByName = new HashMap<>();
+    private final List<Claim> queue = new ArrayList<>();
+    private long lastToken;
+    private long position;
+
+    synchronized boolean isHeld(String name) {
+        return holderByName.containsKey(name);
+    }
+
+    synchronized void hold(String name) {
+        if (isHeld(name)) {
+            throw new IllegalStateException(name + " is held already");
+        }
+        grant(new Claim(SOMEBODY_ELSE, List.of(name), Map.of("owner", "somebody else", "ttl_ms", 15_000L)));
+    }
+
+    synchronized void free(String name) {
+        if (!isHeld(name) || !holderByName.get(name).lease.equals(SOMEBODY_ELSE)) {
+            throw new IllegalStateException(name + " was not taken with hold(...)");
+        }
+        holderByName.remove(name);
+        grantToWaiters();
+    }
+
+    /** Returns the secret of the lease that held the lock. */
+    synchronized String takeAway(String name) {
+        if (!isHeld(name) || holderByName.get(name).lease.equals(SOMEBODY_ELSE)) {
+            throw new IllegalStateException("the program does not hold " + name);
+        }
+        String lease = holderByName.remove(name).lease;
+        grantToWaiters();
+        return lease;
+    }
+
+    /** Answers a request whose body or query has these fields. An acquire waits for up to {@code limit} milliseconds. */
+    synchronized Map<String, Object> answer(String path, Map<String, Object> request, long limit)
+            throws InterruptedException {
+        String lease = (String) request.get("lease");
+        return switch (path) {
+            case "/healthz" -> Map.of();
+            case "/v1/acquire" -> acquire(lease, request, now() + limit);
+            case "/v1/leases" -> {
+                ttlByLease.put(lease, (Long) request.get("ttl_ms"));
+                yield leaseReply(lease, Map.of());
+            }
+            case "/v1/renew" -> leaseReply(lease, Map.of("holds", holdsOf(lease)));
+            case "/v1/cancel", "/v1/leases/revoke" -> end(lease);
+            case "/v1/locks" -> view((String) request.get("name"));
+            case "/v1/fence" -> fence((String) request.get("lock"), Long.parseLong((String) request.get("token")));
+            default -> notImitated(path.equals("/v1/events") ? "watches" : path);
+        };
+    }
+
+    private Map<String, Object> acquire(String lease, Map<String, Object> request, long until) throws InterruptedException {
+        List<Map<?, ?>> locks = ((List<?>) request.get("locks")).stream().<Map<?, ?>>map(Map.class::cast).toList();
+        if (request.containsKey("minimum_hold_ms") || locks.stream().anyMatch(lock -> lock.containsKey("mode"))) {
+            return notImitated("shared locks, permits and a minimum hold");
+        }
+        if (!claimByLease.containsKey(lease) && !endedLeases.contains(lease)) {
+            Claim claim = new Claim(lease, locks.stream().map(lock -> (String) lock.get("name")).toList(), request);
+            ttlByLease.put(lease, (Long) request.get("ttl_ms"));
+            claimByLease.put(lease, claim);
+            queue.add(claim);
+            grantToWaiters();
+        }
+        Claim claim = claimByLease.get(lease);
+        long wait = (Long) request.get("wait_ms");
+        while (queue.contains(claim)) {
+            if (now() >= claim.since + wait) {
+                String name = claim.names.stream().filter(this::isHeld).findFirst().orElse(claim.names.get(0));
+                String reason = isHeld(name) ? " is held by " + holderByName.get(name).request.get("owner") : " has waiters";
+                queue.remove(claim);
+                claimByLease.remove(lease);
+                grantToWaiters();
+                return problem(wait == 0 ? "lock_held" : "wait_timeout", name + reason);
+            }
+            if (now() >= until) {
+                return Map.of("granted", false);
+            }
+            TimeUnit.MILLISECONDS.timedWait(this, Math.min(claim.since + wait, until) - now());
+        }
+        if (claim == null || holdsOf(lease).size() < claim.names.size()) {
+            return problem("grant_ended", "the request has ended");
+        }
+        return leaseReply(lease, Map.of("granted", true, "request_id", request.get("request_id"), "locks", holdsOf(lease)));
+    }
+
+    /** Grants locks in the order of the queue. A waiter reserves all its locks. */
+    private void grantToWaiters() {
+        Set<String> reserved = new HashSet<>();
+        for (Claim claim : List.copyOf(queue)) {
+            if (claim.names.stream().noneMatch(name -> isHeld(name) || reserved.contains(name))) {
+                queue.remove(claim);
+                grant(claim);
+            }
+            reserved.addAll(claim.names);
+        }
+        notifyAll();
+    }
+
+    private void grant(Claim claim) {
+        for (String name : claim.names) {
+            holderByName.put(name, claim);
+            claim.tokens.put(name, ++lastToken);
+            newestTokenByName.put(name, lastToken);
+        }
+    }
+
+    private List<Map<String, Object>> holdsOf(String lease) {
+        Claim claim = claimByLease.get(lease);
+        return claim == null ? List.of() : claim.names.stream()
+                .filter(name -> holderByName.get(name) == claim)
+                .map(name -> Map.<String, Object>of("lock", name, "token", claim.tokens.get(name)))
+                .toList();
+    }
+
+    private Map<String, Object> end(String lease) {
+        Claim claim = claimByLease.remove(lease);
+        endedLeases.add(lease);
+        queue.remove(claim);
+        holderByName.values().removeIf(holder -> holder == claim);
+        grantToWaiters();
+        return reply(Map.of("lease_id", Internals.leaseId(lease), "was_live", ttlByLease.remove(lease) != null,
+                "result", "cancelled"));
+    }
+
+    private Map<String, Object> view(String name) {
+        Claim holder = holderByName.get(name);
+        if (holder == null) {
+            return reply(Map.of("lock", name, "holders", List.of()));
+        }
+        Map<String, Object> fields = new HashMap<>(Map.of("lease_id", Internals.leaseId(holder.lease), "mode", "exclusive",
+                "token", holder.tokens.get(name), "owner", holder.request.get("owner"),
+                "remaining_ms", holder.request.get("ttl_ms")));
+        fields.put("value", holder.request.get("value"));
+        return reply(Map.of("lock", name, "holders", List.of(fields)));
+    }
+
+    private Map<String, Object> fence(String name, long token) {
+        long newest = newestTokenByName.getOrDefault(name, 0L);
+        String verdict = token < newest ? "superseded" : token == newest && token > 0 ? "current" : "unknown";
+        return reply(Map.of("lock", name, "token", token, "verdict", verdict));
+    }
+
+    private Map<String, Object> leaseReply(String lease, Map<String, Object> fields) {
+        Long ttl = ttlByLease.get(lease);
+        if (ttl == null) {
+            return problem("lease_ended", "the lease has ended");
+        }
+        Map<String, Object> reply = reply(fields);
+        reply.putAll(Map.of("lease", lease, "lease_id", Internals.leaseId(lease), "ttl_ms", ttl, "remaining_ms", ttl,
+                "renew_after_ms", ttl / 3));
+        return reply;
+    }
+
+    private Map<String, Object> reply(Map<String, Object> fields) {
+        Map<String, Object> reply = new HashMap<>(fields);
+        reply.put("position", ++position + ".0");
+        return reply;
+    }
+
+    private static Map<String, Object> notImitated(String what) {
+        return problem("invalid_request", "FakeCluster does not imitate " + what + ": use a real node, with TestNode");
+    }
+
+    private static Map<String, Object> problem(String code, String detail) {
+        return Map.of("code", code, "detail", detail, "retryable", false, "outcome", "not_applied");
+    }
+
+    private static long now() {
+        return System.nanoTime() / 1_000_000;
+    }
+}

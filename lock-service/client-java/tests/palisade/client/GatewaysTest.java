@@ -1,0 +1,221 @@
+package palisade.client;
+
+import static java.time.Duration.ofHours;
+import static java.time.Duration.ofMillis;
+import static java.time.Duration.ofSeconds;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static palisade.client.RawServer.FREE;
+import static palisade.client.RawServer.response;
+import static palisade.client.ScriptedNodes.GRANT;
+import static palisade.client.TestCluster.TEST_TIMEOUT;
+import static palisade.client.TestCluster.eventually;
+
+import java.net.InetSocketAddress;
+import java.net.ProxySelector;
+import java.net.http.HttpClient;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.UnaryOperator;
+import javax.net.ssl.SSLContext;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Test;
+import palisade.client.ScriptedNodes.Answer;
+
+/** Tests the options for proxies and gateways, the JVM's proxy, and waits behind a load balancer. */
+class GatewaysTest {
+    private static final String EVENT = "data: {\"type\":\"granted\",\"lock\":\"a\",\"position\":\"2.0\"}\n\n";
+    /** Nothing listens here. */
+    private static final String DEAD = "http://127.0.0.1:1";
+
+    private final ProxySelector jvmProxy = ProxySelector.getDefault();
+
+    @AfterEach
+    void restoreProxy() {
+        ProxySelector.setDefault(jvmProxy);
+    }
+
+    private static RawServer node() throws Exception {
+        return new RawServer((head, connection) -> response(200, head.contains("/v1/events") ? EVENT : FREE));
+    }
+
+    private static PalisadeClient.Builder client(String endpoints) {
+        return PalisadeClient.builder(endpoints).timeout(ofMillis(TEST_TIMEOUT));
+    }
+
+    /** Returns the message with which the options are refused. */
+    private static String refusal(UnaryOperator<PalisadeClient.Builder> options) {
+        return assertThrows(IllegalArgumentException.class, () -> options.apply(client(DEAD)).build()).getMessage();
+    }
+
+    @Test
+    void headers_and_the_prefix_go_with_calls_events_and_health_checks() throws Exception {
+        for (String prefix : List.of("/a/locks", "a/locks", "/a/locks/")) {
+            try (var node = node();
+                    var client = node.client().pathPrefix(prefix).headers(Map.of("X-Team", "billing")).build();
+                    var watch = client.watch("a")) {
+                client.holders("a");
+                watch.next();
+                client.cluster.nodes.get(0).recordFailure();
+                eventually("the node is checked", () -> {
+                    client.cluster.nodes.get(0).avoidUntil(client.cluster);
+                    return node.heads.stream().anyMatch(head -> head.contains("/healthz"));
+                });
+                for (String head : node.heads) {
+                    assertTrue(head.matches("(?s)GET /a/locks/(v1/|healthz).*x-team: billing\r\n.*"), head);
+                }
+            }
+        }
+    }
+
+    @Test
+    void build_refuses_wrong_options_and_shows_no_secret() throws Exception {
+        for (String prefix : List.of("a?b", "a#b", "a b", "a\n", "a//b", "//", "a/./b", "..", "a/%2E%2e")) {
+            assertTrue(refusal(builder -> builder.pathPrefix(prefix)).startsWith("pathPrefix: "), prefix);
+        }
+        for (String proxy : List.of("https://u:sesame@p:1", "http://u:sesame@p", "http://u:sesame @p:1", "u:sesame@p:1",
+                "http://u:sesame@p:1/path", "http://u:sesame@p:99999")) {
+            assertTrue(refusal(builder -> builder.proxy(proxy)).matches("proxy: (?!.*sesame).*"), proxy);
+        }
+        for (var header : List.of(Map.of("Host", "sesame"), Map.of("CONNECTION", "sesame"), Map.of("", "sesame"),
+                Map.of("Palisade-Timeout-Ms", "sesame"), Map.of("Authorization", "sesame"), Map.of("a: sesame", ""),
+                Map.of("a", "sesame\r\nb: c"))) {
+            assertTrue(refusal(builder -> builder.token("t").headers(header)).matches("headers: (?!.*sesame).*"), "" + header);
+        }
+        client(DEAD).headers(Map.of("Authorization", "Basic eA==")).build().close();
+    }
+
+    @Test
+    void build_refuses_options_that_contradict_each_other() throws Exception {
+        HttpClient own = HttpClient.newHttpClient();
+        SSLContext tls = SSLContext.getDefault();
+        Path file = Path.of("file");
+        Map<String, UnaryOperator<PalisadeClient.Builder>> options = Map.of("ca", builder -> builder.ca(file),
+                "certificate", builder -> builder.certificate(file), "key", builder -> builder.key(file),
+                "proxy", builder -> builder.proxy(DEAD), "noProxy", PalisadeClient.Builder::noProxy,
+                "sslContext", builder -> builder.sslContext(tls));
+        options.forEach((name, option) -> assertEquals("the option " + name + " cannot be used together with httpClient",
+                refusal(builder -> option.apply(builder).httpClient(own))));
+        assertTrue(refusal(builder -> builder.sslContext(tls).ca(file)).contains("ca cannot be used together with sslContext"));
+        assertTrue(refusal(builder -> builder.proxy(DEAD).noProxy()).contains("noProxy"));
+        assertTrue(refusal(builder -> builder.key(file)).contains("needs certificate"));
+        HttpClient following = HttpClient.newBuilder().followRedirects(HttpClient.Redirect.NORMAL).build();
+        assertTrue(refusal(builder -> builder.httpClient(following)).contains("redirects"));
+    }
+
+    @Test
+    void the_programs_http_client_is_used_and_stays_open() throws Exception {
+        try (var proxy = node()) {
+            HttpClient own = HttpClient.newBuilder().proxy(ProxySelector.of(proxy.address)).build();
+            for (int round = 0; round < 2; round++) {
+                try (var client = client(DEAD).httpClient(own).build()) {
+                    assertEquals(List.of(), client.holders("a"));
+                }
+            }
+            assertFalse(proxy.heads.get(0).contains("Upgrade"), proxy.heads.get(0));
+        }
+    }
+
+    @Test
+    void proxy_gets_the_request_and_the_password() throws Exception {
+        try (var proxy = node(); var client = client("n1.invalid").proxy(proxy.url.replace("//", "//u:a%40+b@")).build()) {
+            client.holders("a");
+            String head = proxy.heads.get(0);
+            assertTrue(head.startsWith("GET http://n1.invalid:7101/v1/locks") && head.contains("Basic dTphQCti\r\n"), head);
+        }
+    }
+
+    @Test
+    void proxy_that_refuses_gives_a_clear_error_and_no_direct_connection() throws Exception {
+        for (String[] row : new String[][] {{"http", "407", "valid user and password"}, {"https", "407", "disabledSchemes"},
+                {"https", "403", "the proxy refused to connect to it"}}) {
+            try (var node = node(); var proxy = new RawServer((head, connection) -> response(Integer.parseInt(row[1]), ""));
+                    var client = client(node.url.replace("http", row[0])).proxy(proxy.url.replace("//", "//u:sesame@"))
+                            .timeout(ofMillis(500)).build()) {
+                // On a busy machine, a call can end before the proxy answers.
+                eventually("the error says " + row[2], () -> {
+                    var error = assertThrows(UnavailableException.class, () -> client.holders("a"));
+                    assertFalse(error.getMessage().contains("sesame"));
+                    return error.getMessage().contains(row[2]);
+                });
+                assertEquals(List.of(), node.connections);
+            }
+        }
+    }
+
+    @Test
+    void the_jvms_proxy_is_tried_first_unless_noProxy_is_set() throws Exception {
+        try (var proxy = node(); var node = node()) {
+            ProxySelector.setDefault(ProxySelector.of(proxy.address));
+            node.client().noProxy().build().holders("a");
+            assertEquals(List.of(), proxy.heads);
+            node.client().build().holders("a");
+            assertTrue(proxy.heads.get(0).startsWith("GET " + node.url), proxy.heads.get(0));
+            try (var client = client("n1.invalid").build(); var watch = client.watch("a")) {
+                assertEquals(List.of(), client.holders("a"));
+                assertEquals("granted", watch.next().type());
+            }
+        }
+    }
+
+    @Test
+    void the_jvms_proxy_is_left_out_if_it_does_not_reach_the_nodes() throws Exception {
+        for (String failure : List.of(response(503, "no route"), response(403, ""), response(200, "<html>"), "")) {
+            try (var proxy = new RawServer((head, connection) -> failure); var node = node()) {
+                ProxySelector.setDefault(ProxySelector.of(proxy.address));
+                try (var client = node.client().build(); var watch = node.client().build().watch("a")) {
+                    for (int call = 0; call < 20; call++) {
+                        client.holders("a");
+                    }
+                    assertEquals("granted", watch.next().type());
+                }
+                assertTrue(proxy.heads.size() < 20, "it remembers the failure");
+            }
+        }
+        ProxySelector.setDefault(ProxySelector.of(new InetSocketAddress("127.0.0.1", 1)));
+        try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, GRANT))) {
+            nodes.client().build().lock("a").acquire().close();
+        }
+    }
+
+    @Test
+    void the_jvms_proxy_is_used_again_if_direct_connections_fail_too() throws Exception {
+        var requests = new AtomicInteger();
+        try (var proxy = new RawServer((head, connection) -> response(requests.incrementAndGet() < 3 ? 502 : 200,
+                requests.get() < 3 ? "" : FREE))) {
+            ProxySelector.setDefault(ProxySelector.of(proxy.address));
+            assertEquals(List.of(), client(DEAD).build().holders("a"));
+        }
+    }
+
+    /** A load balancer that answers the waits for a lock in this way, and passes everything else on. */
+    private static ScriptedNodes balancer(ScriptedNodes.Script waits) throws Exception {
+        return new ScriptedNodes(1, request -> !request.path().equals("/v1/acquire") ? Answer.of(200, GRANT)
+                : Json.number(request.body(), "wait_ms") == 0 ? Answer.problem(409, "lock_held", false) : waits.answer(request));
+    }
+
+    @Test
+    void acquire_outlasts_cut_connections_while_the_cluster_shows_signs_of_life() throws Exception {
+        var cuts = new AtomicInteger();
+        try (var balancer = balancer(request -> {
+            Thread.sleep(700);
+            return cuts.incrementAndGet() > 8 ? Answer.of(200, GRANT) : cuts.get() % 2 == 0 ? null : new Answer(502, "cut", 0);
+        })) {
+            balancer.client().timeout(ofSeconds(5)).build().lock("a").ttl(ofHours(1)).acquire().close();
+        }
+    }
+
+    @Test
+    void acquire_gives_up_if_nodes_pass_health_checks_but_have_no_leader() throws Exception {
+        try (var balancer = balancer(request -> Answer.problem(503, "no_leader", true))) {
+            var request = balancer.client().timeout(ofSeconds(2)).build().lock("a").ttl(ofHours(1));
+            long begin = BootClock.now();
+            assertThrows(UnavailableException.class, request.timeout(ofMillis(TEST_TIMEOUT))::acquire);
+            assertTrue(BootClock.now() - begin < TEST_TIMEOUT / 2);
+        }
+    }
+}

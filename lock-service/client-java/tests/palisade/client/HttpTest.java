@@ -1,0 +1,204 @@
+package palisade.client;
+
+import static java.time.Duration.ofMillis;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static palisade.client.RawServer.FREE;
+import static palisade.client.RawServer.response;
+import static palisade.client.TestCluster.TEST_TIMEOUT;
+import static palisade.client.TestCluster.eventually;
+
+import java.io.ByteArrayOutputStream;
+import java.io.IOException;
+import java.net.Socket;
+import java.net.http.HttpClient;
+import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
+import java.util.stream.Collectors;
+import java.util.zip.GZIPOutputStream;
+import org.junit.jupiter.api.Test;
+
+/** Tests the client with every kind of legal HTTP, and what it does with connections and threads. */
+class HttpTest {
+    private static final String CHUNKED = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n";
+
+    private static String gzip(String text) throws IOException {
+        var packed = new ByteArrayOutputStream();
+        try (var output = new GZIPOutputStream(packed)) {
+            output.write(text.getBytes(StandardCharsets.UTF_8));
+        }
+        return packed.toString(StandardCharsets.ISO_8859_1);
+    }
+
+    private static String chunk(String text) {
+        return Integer.toHexString(text.length()) + "\r\n" + text + "\r\n";
+    }
+
+    /** Sends one attempt, without retries. */
+    private static Exchange.Reply send(PalisadeClient client, String body, boolean isWait) throws Exception {
+        var request = new Transport.Request("/", Map.of(), body, isWait, reply -> "a".equals(reply.get("lock")));
+        return client.cluster.transport.send(client.cluster.nodes.get(0), request, TEST_TIMEOUT);
+    }
+
+    private static void awaitClosed(Socket connection) throws Exception {
+        eventually("the client has closed the connection", connection::isClosed);
+    }
+
+    @Test
+    void send_reads_every_legal_response_and_keeps_the_connection() throws Exception {
+        for (String legal : List.of(
+                "HTTP/1.1 100 Continue\r\n\r\n" + response(200, FREE),
+                "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n" + response(200, FREE),
+                "HTTP/1.1 200 OK\r\nContent-Length:\t " + FREE.length() + " \t\r\n\r\n" + FREE,
+                CHUNKED + "\r\n" + chunk(FREE.substring(0, 9)) + chunk(FREE.substring(9)) + chunk(""),
+                CHUNKED + "content-encoding: gzip\r\n\r\n" + chunk(gzip(FREE)) + chunk(""))) {
+            try (var server = new RawServer((head, connection) -> legal); var client = server.client().build()) {
+                for (int request = 0; request < 5; request++) {
+                    assertEquals(Json.readObject(FREE), send(client, "{}", false).body(), legal);
+                }
+                assertTrue(server.connections.size() < 5, legal);
+            }
+        }
+    }
+
+    @Test
+    void send_does_not_wait_for_the_body_of_a_204() throws Exception {
+        try (var server = new RawServer((head, connection) -> "HTTP/1.1 204 No Content\r\n\r\n")) {
+            assertEquals(204, send(server.client().build(), null, false).status());
+        }
+    }
+
+    @Test
+    void send_follows_no_redirect() throws Exception {
+        try (var server = new RawServer((head, connection) -> "HTTP/1.1 307 X\r\nlocation: /b\r\ncontent-length: 0\r\n\r\n")) {
+            assertEquals(307, send(server.client().build(), "{}", false).status());
+            assertEquals(1, server.heads.size());
+        }
+    }
+
+    @Test
+    void send_refuses_a_response_that_is_too_long() throws Exception {
+        String spaces = " ".repeat(Exchange.MAX_BODY_BYTES + 1);
+        for (String huge : List.of(response(200, spaces),
+                CHUNKED + "content-encoding: gzip\r\n\r\n" + chunk(gzip(spaces)) + chunk(""))) {
+            try (var server = new RawServer((head, connection) -> huge)) {
+                var error = assertThrows(IOException.class, () -> send(server.client().build(), null, false));
+                assertEquals("the answer is too long", error.getMessage());
+            }
+        }
+    }
+
+    @Test
+    void send_closes_the_connection_of_a_foreign_response() throws Exception {
+        String foreign = FREE.replace("\"a\"", "\"b\"");
+        for (String response : List.of(response(200, foreign), CHUNKED + "\r\n" + chunk(foreign) + chunk(""),
+                CHUNKED + "content-encoding: gzip\r\n\r\n" + chunk(gzip(foreign)) + chunk(""))) {
+            try (var server = new RawServer((head, connection) -> response);
+                    var client = server.client().httpClient(HttpClient.newHttpClient()).build()) {
+                for (int request = 0; request < 10; request++) {
+                    assertFalse(send(client, "{}", false).isExpected());
+                }
+                assertEquals(10, server.connections.size(), response);
+            }
+        }
+    }
+
+    @Test
+    void send_closes_the_connection_when_it_is_interrupted_or_aborted() throws Exception {
+        for (String partial : List.of("", CHUNKED + "\r\n")) {
+            for (String end : List.of("interrupt", "interrupt a wait", "abort a wait")) {
+                try (var server = new RawServer((head, connection) -> partial); var client = server.client().build()) {
+                    var sending = new FutureTask<>(() -> send(client, "{}", end.endsWith("wait")));
+                    new Thread(sending).start();
+                    eventually("the request has arrived", () -> !server.heads.isEmpty());
+                    if (end.startsWith("abort")) {
+                        client.cluster.nodes.get(0).closeWaits();
+                    } else {
+                        sending.cancel(true);
+                    }
+                    awaitClosed(server.connections.get(0));
+                }
+            }
+        }
+    }
+
+    @Test
+    void acquire_says_not_applied_only_if_nothing_was_sent() throws Exception {
+        var refused = PalisadeClient.builder("127.0.0.1:1").timeout(ofMillis(300)).build();
+        assertFalse(assertThrows(UnavailableException.class, () -> refused.lock("a").acquire()).maybeApplied());
+        // The server takes the request and stops. So the last error is a refused connection.
+        try (var server = new RawServer((head, connection) -> "")) {
+            var sending = new FutureTask<>(() -> assertThrows(IOException.class, () -> send(server.client().build(), "{}", false)));
+            new Thread(sending).start();
+            eventually("the request has arrived", () -> !server.heads.isEmpty());
+            server.stop();
+            assertFalse(sending.get() instanceof Exchange.NotConnected);
+        }
+    }
+
+    @Test
+    void next_reads_a_compressed_stream_and_close_ends_its_connection() throws Exception {
+        String event = "data: {\"type\":\"granted\",\"lock\":\"a\",\"position\":\"2.0\"}\n\n";
+        var packed = new ByteArrayOutputStream();
+        var output = new GZIPOutputStream(packed, true);
+        output.write(event.getBytes(StandardCharsets.UTF_8));
+        output.flush();
+        String stream = CHUNKED + "content-encoding: gzip\r\n\r\n" + chunk(packed.toString(StandardCharsets.ISO_8859_1));
+        try (var server = new RawServer((head, connection) -> stream)) {
+            try (var watch = server.client().build().watch("a")) {
+                assertEquals("granted", watch.next().type());
+            }
+            awaitClosed(server.connections.get(server.connections.size() - 1));
+        }
+    }
+
+    @Test
+    void next_ends_at_an_interrupt_or_a_close() throws Exception {
+        String heartbeat = CHUNKED + "\r\n" + chunk("event: heartbeat\ndata: {\"position\":\"1.0\"}\n\n");
+        for (Class<? extends Exception> end : List.of(InterruptedException.class, IllegalStateException.class)) {
+            try (var server = new RawServer((head, connection) -> heartbeat)) {
+                Watch watch = server.client().build().watch("a");
+                var reading = new FutureTask<>(() -> assertThrows(end, watch::next));
+                Thread reader = new Thread(reading);
+                reader.start();
+                eventually("the request has arrived", () -> !server.heads.isEmpty());
+                (end == InterruptedException.class ? (Runnable) reader::interrupt : (Runnable) watch::close).run();
+                reading.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS);
+                awaitClosed(server.connections.get(0));
+            }
+        }
+    }
+
+    private static Set<Thread> selectors() {
+        return Thread.getAllStackTraces().keySet().stream()
+                .filter(thread -> thread.getName().endsWith("SelectorManager"))
+                .collect(Collectors.toSet());
+    }
+
+    @Test
+    void many_clients_share_one_selector_that_ends_after_close() throws Exception {
+        Set<Thread> before = selectors();
+        List<PalisadeClient> clients = new ArrayList<>();
+        try (var proxy = new RawServer((head, connection) -> response(200, FREE))) {
+            for (int number = 0; number < 20; number++) {
+                clients.add(proxy.client().proxy(proxy.url).build());
+                clients.get(number).holders("a");
+            }
+            Set<Thread> started = selectors();
+            started.removeAll(before);
+            assertEquals(List.of(true), started.stream().map(Thread::isDaemon).toList());
+            clients.forEach(PalisadeClient::close);
+            eventually("the selector has ended", () -> {
+                System.gc();
+                return started.stream().noneMatch(Thread::isAlive);
+            });
+        }
+    }
+}

@@ -1,0 +1,202 @@
+package palisade.client;
+
+import static java.time.Duration.ZERO;
+import static java.time.Duration.ofMillis;
+import static java.time.Duration.ofSeconds;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static palisade.client.TestCluster.TEST_TIMEOUT;
+import static palisade.client.TestCluster.eventually;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.DynamicTest;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.TestFactory;
+import org.junit.jupiter.api.io.TempDir;
+import palisade.client.testing.FakeCluster;
+import palisade.client.testing.TestNode;
+
+/** Tests the package {@code palisade.client.testing}, and that the fake agrees with a real node. */
+class TestingTest {
+    private static TestNode node;
+
+    private interface Step {
+        void on(String name) throws Exception;
+    }
+
+    /** The fake, or a real node with the same controls. */
+    private record World(PalisadeClient client, Step hold, Step free, Step lose) {}
+
+    private interface Story {
+        void play(World world, String name) throws Exception;
+    }
+
+    @BeforeAll
+    static void start() throws Exception {
+        node = TestNode.start();
+    }
+
+    @AfterAll
+    static void stop() {
+        node.close();
+    }
+
+    private static World real() {
+        PalisadeClient other = node.client(options -> options.owner("somebody else").timeout(ofMillis(TEST_TIMEOUT)));
+        Map<String, HeldLock> held = new HashMap<>();
+        return new World(node.client(options -> options.timeout(ofMillis(TEST_TIMEOUT))),
+                name -> held.put(name, other.lock(name).acquire()), name -> held.remove(name).close(),
+                TestingTest::forceRelease);
+    }
+
+    private static void forceRelease(String name) throws Exception {
+        Map<String, Object> holder = Json.objects(node.client().view(name).get("holders")).get(0);
+        assertEquals(200, TestCluster.post(node.endpoint() + "/v1/locks/force-release",
+                Map.of("lock", name, "token", holder.get("token"), "lease_id", holder.get("lease_id"), "now", true)));
+    }
+
+    @TestFactory
+    Stream<DynamicTest> the_fake_agrees_with_a_real_node() {
+        Map<String, Story> stories = Map.of("held", TestingTest::held, "wait", TestingTest::waitUntilFree,
+                "loss", TestingTest::loss, "several", TestingTest::several, "tokens", TestingTest::tokens,
+                "interrupt", TestingTest::interrupt);
+        return stories.entrySet().stream().flatMap(story -> Stream.of(
+                DynamicTest.dynamicTest("real: " + story.getKey(), () -> story.getValue().play(real(), story.getKey())),
+                DynamicTest.dynamicTest("fake: " + story.getKey(), () -> {
+                    try (var fake = new FakeCluster()) {
+                        story.getValue().play(new World(fake.client(), fake::hold, fake::free, fake::lose), story.getKey());
+                    }
+                })));
+    }
+
+    private static void held(World world, String name) throws Exception {
+        world.hold.on(name);
+        var tried = assertThrows(LockHeldException.class, () -> world.client.lock(name).timeout(ZERO).acquire());
+        assertEquals("lock_held", tried.code());
+        assertTrue(tried.getMessage().contains(name + " is held by somebody else"), tried.getMessage());
+        assertThrows(LockHeldException.class, () -> world.client.lock(name).timeout(ofMillis(300)).acquire());
+        assertEquals("somebody else", world.client.holders(name).get(0).owner());
+        world.free.on(name);
+        assertEquals(List.of(), world.client.holders(name));
+    }
+
+    /** Starts a thread that waits for the lock. Returns when that thread has found the lock held. */
+    private static Thread startWaiter(World world, FutureTask<?> waiter) throws Exception {
+        Thread thread = new Thread(waiter);
+        thread.start();
+        eventually("it waits", () -> world.client.cluster.nodes.get(0).hasWaits());
+        return thread;
+    }
+
+    private static void waitUntilFree(World world, String name) throws Exception {
+        world.hold.on(name);
+        var waiter = new FutureTask<>(() -> world.client.lock(name).value("mine").acquire());
+        startWaiter(world, waiter);
+        assertFalse(waiter.isDone());
+        world.free.on(name);
+        try (HeldLock lock = waiter.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS)) {
+            Holder holder = world.client.holders(name).get(0);
+            assertEquals(List.of(lock.token(), "mine", "exclusive"), List.of(holder.token(), holder.value(), holder.mode()));
+        }
+    }
+
+    private static void interrupt(World world, String name) throws Exception {
+        world.hold.on(name);
+        var waiter = new FutureTask<>(() -> assertThrows(InterruptedException.class, world.client.lock(name)::acquire));
+        startWaiter(world, waiter).interrupt();
+        waiter.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS);
+        world.free.on(name);
+        eventually("nobody holds it", () -> world.client.holders(name).isEmpty());
+    }
+
+    private static void loss(World world, String name) throws Exception {
+        var reported = new CountDownLatch(1);
+        HeldLock lock = world.client.lock(name).ttl(ofSeconds(9)).onLost(why -> reported.countDown()).acquire();
+        world.lose.on(name);
+        assertTrue(reported.await(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
+        assertThrows(LockLostException.class, lock::token);
+        assertThrows(LockLostException.class, lock::close);
+        world.client.lock(name).timeout(ZERO).acquire().close();
+    }
+
+    private static void several(World world, String name) throws Exception {
+        world.hold.on(name);
+        assertThrows(LockHeldException.class, () -> world.client.lock("free").and(name).timeout(ZERO).acquire());
+        assertEquals(List.of(), world.client.holders("free"));
+        world.free.on(name);
+        try (HeldLock both = world.client.lock("free").and(name).acquire()) {
+            assertEquals(List.of("free", name), List.copyOf(both.tokens().keySet()));
+        }
+    }
+
+    private static void tokens(World world, String name) throws Exception {
+        long first = world.client.lock(name).lead(HeldLock::token);
+        try (HeldLock second = world.client.lock(name).acquire()) {
+            assertTrue(second.token() > first);
+            assertEquals(Fence.SUPERSEDED, world.client.fence(name, first));
+            assertEquals(Fence.CURRENT, world.client.fence(name, second.token()));
+            assertEquals(Fence.UNKNOWN, world.client.fence(name, second.token() + 1_000));
+        }
+    }
+
+    @Test
+    void lose_is_visible_at_once_and_needs_a_lock_of_the_program() throws Exception {
+        try (var fake = new FakeCluster()) {
+            PalisadeClient client = fake.client();
+            for (int round = 0; round < 20; round++) {
+                HeldLock lock = client.lock("a").acquire();
+                assertThrows(IllegalStateException.class, () -> fake.hold("a"));
+                assertThrows(IllegalStateException.class, () -> fake.free("a"));
+                fake.lose("a");
+                assertFalse(lock.isHeld() || fake.isHeld("a"));
+            }
+            fake.hold("a");
+            assertThrows(IllegalStateException.class, () -> fake.lose("a"));
+        }
+    }
+
+    @Test
+    void the_fake_refuses_what_it_does_not_imitate() throws Exception {
+        try (var fake = new FakeCluster()) {
+            PalisadeClient client = fake.client();
+            for (Step step : List.<Step>of(name -> client.lock(name).shared().acquire(), name -> client.watch(name).next(),
+                    name -> client.lock(name).minimumHold(ofSeconds(1)).acquire())) {
+                assertTrue(assertThrows(RefusedException.class, () -> step.on("a")).getMessage().contains("TestNode"));
+            }
+        }
+    }
+
+    @Test
+    void start_explains_a_missing_program_and_a_failed_start(@TempDir Path folder) throws Exception {
+        Path program = folder.resolve("palisaded");
+        assertTrue(assertThrows(IOException.class, () -> TestNode.start(program.toString())).getMessage().contains("PALISADED"));
+        Files.writeString(program, "#!/bin/sh\necho no space left >&2\n").toFile().setExecutable(true);
+        assertTrue(assertThrows(IOException.class, () -> TestNode.start(program.toString())).getMessage().contains("no space"));
+    }
+
+    @Test
+    void close_stops_the_node_and_deletes_its_data() throws Exception {
+        List<ProcessHandle> before = ProcessHandle.current().children().toList();
+        TestNode own = TestNode.start();
+        ProcessHandle process = ProcessHandle.current().children().filter(child -> !before.contains(child)).findAny().orElseThrow();
+        String[] arguments = process.info().arguments().orElseThrow();
+        Path data = Path.of(arguments[arguments.length - 1]);
+        assertTrue(Files.exists(data));
+        own.close();
+        assertFalse(process.isAlive() || Files.exists(data));
+        assertThrows(IOException.class, () -> TestCluster.get(own.endpoint() + "/healthz"));
+    }
+}
