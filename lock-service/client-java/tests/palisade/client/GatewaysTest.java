@@ -163,6 +163,22 @@ class GatewaysTest {
     }
 
     @Test
+    void the_system_properties_name_an_http_proxy_but_no_socks_proxy() throws Exception {
+        try (var proxy = node(); var node = node()) {
+            Map<String, String> properties = Map.of("http.proxyHost", "127.0.0.1",
+                    "http.proxyPort", "" + proxy.address.getPort(), "socksProxyHost", "127.0.0.1", "socksProxyPort", "1");
+            System.getProperties().putAll(properties);
+            try {
+                client("n1.invalid").build().holders("a");
+                System.clearProperty("http.proxyHost");
+                node.client().build().holders("a");
+            } finally {
+                properties.keySet().forEach(System::clearProperty);
+            }
+        }
+    }
+
+    @Test
     void the_jvms_proxy_is_left_out_if_it_does_not_reach_the_nodes() throws Exception {
         for (String failure : List.of(response(503, "no route"), response(403, ""), response(200, "<html>"), "")) {
             try (var proxy = new RawServer((head, connection) -> failure); var node = node()) {

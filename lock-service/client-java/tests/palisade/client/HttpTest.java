@@ -1,6 +1,7 @@
 package palisade.client;
 
 import static java.time.Duration.ofMillis;
+import static org.junit.jupiter.api.Assertions.assertAll;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -24,6 +25,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.stream.Collectors;
 import java.util.zip.GZIPOutputStream;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.function.Executable;
 
 /** Tests the client with every kind of legal HTTP, and what it does with connections and threads. */
 class HttpTest {
@@ -66,6 +68,28 @@ class HttpTest {
                 assertTrue(server.connections.size() < 5, legal);
             }
         }
+    }
+
+    @Test
+    void send_reads_rare_forms_of_responses() throws Exception {
+        String size = Integer.toHexString(FREE.length());
+        List<Executable> checks = new ArrayList<>();
+        for (String legal : List.of(
+                CHUNKED + "\r\n" + chunk(FREE) + "0\r\nserver-timing: 1\r\n\r\n",
+                CHUNKED + "\r\n" + size + ";a=b\r\n" + FREE + "\r\n" + chunk(""),
+                "HTTP/1.1 200 \r\nTransfer-Encoding:Chunked \r\nx: folded\r\n line\r\n\r\n" + chunk(FREE) + chunk(""),
+                "HTTP/1.0 200 OK\r\n\r\n" + FREE)) {
+            checks.add(() -> {
+                try (var server = new RawServer((head, connection) -> {
+                    connection.getOutputStream().write(legal.getBytes(StandardCharsets.ISO_8859_1));
+                    connection.shutdownOutput();
+                    return "";
+                })) {
+                    assertEquals(Json.readObject(FREE), send(server.client().build(), "{}", false).body(), legal);
+                }
+            });
+        }
+        assertAll(checks);
     }
 
     @Test

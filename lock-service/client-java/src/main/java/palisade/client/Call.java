@@ -252,6 +252,11 @@ class Call {
             untrustedInRow = isUntrusted ? untrustedInRow + 1 : 0;
             maybeApplied |= !(error instanceof Exchange.NotConnected);
             recordFailure(node, reason(error), limit);
+            if (!isRenewal && wait == 0) {
+                // If the timer fired late, this process was busy. That time does not count against the cluster.
+                long late = Math.max(now() - sent - limit, 0);
+                until = Math.max(until, Math.min(until + late, began + MAX_REPEAT_TIME));
+            }
             return null;
         }
     }

@@ -250,12 +250,13 @@ class Lease {
         }
         isReported = true;
         LOG.log(System.Logger.Level.WARNING, error.getMessage());
-        if (lost != null) {
-            // The listener gets its own thread, so that it may block and use the client.
-            Cluster.daemon("palisade-lost").newThread(() -> lost.accept(error)).start();
+        // The listener gets its own thread, so that it may block and use the client.
+        Thread listener = lost == null ? null : Cluster.daemon("palisade-lost").newThread(() -> lost.accept(error));
+        if (listener != null) {
+            listener.start();
         }
         long lostAt = now();
-        Cluster.daemon("palisade-observer").newThread(() -> reporter.reportEnd(lostAt, error)).start();
+        Cluster.daemon("palisade-observer").newThread(() -> reporter.reportLossAfter(listener, lostAt, error)).start();
         // After the maximum hold, the holder gets the stop time, and then the client releases the lock. After other
         // losses, the lease has usually ended already.
         boolean isOverdue = now() >= holdUntil;

@@ -15,6 +15,8 @@ import palisade.client.Observation.Kind;
  */
 final class Reporter {
     private static final System.Logger LOG = System.getLogger("palisade.client");
+    /** How many milliseconds the report of a loss waits for the program's own listener. */
+    private static final long LISTENER_HEAD_START = 250;
 
     private final Consumer<Observation> observer;
     private final Traces traces;
@@ -61,6 +63,18 @@ final class Reporter {
             grantReported.join();
             tell(endStep(loss == null ? Kind.RELEASED : Kind.LOST, time, loss));
         }
+    }
+
+    /** Reports a loss, but lets the thread of the program's listener go first. {@code listener} may be null. */
+    void reportLossAfter(Thread listener, long time, LockLostException loss) {
+        try {
+            if (listener != null) {
+                listener.join(LISTENER_HEAD_START);
+            }
+        } catch (InterruptedException nobodyDoesThis) {
+            // The report only comes earlier.
+        }
+        reportEnd(time, loss);
     }
 
     private Observation endStep(Kind kind, long time, Throwable error) {
