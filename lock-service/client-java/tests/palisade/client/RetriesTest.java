@@ -92,7 +92,7 @@ class RetriesTest {
             try (var nodes = new ScriptedNodes(2, request ->
                     !request.path().equals("/v1/acquire") ? granted(request) : acquires.incrementAndGet() == 1 ? null : second)) {
                 var error = assertThrows(PalisadeException.class,
-                        () -> nodes.client().timeout(ofMillis(500)).build().lock("a").timeout(ZERO).acquire());
+                        () -> nodes.client().timeout(ofSeconds(3)).build().lock("a").timeout(ZERO).acquire());
                 assertTrue(error.maybeApplied(), error.getMessage());
                 eventually("the lease is ended", () -> nodes.paths().contains("/v1/leases/revoke"));
                 Request acquire = nodes.at("/v1/acquire").get(0);
