@@ -84,7 +84,8 @@ class GatewaysTest {
         for (var header : List.of(Map.of("Host", "sesame"), Map.of("CONNECTION", "sesame"), Map.of("", "sesame"),
                 Map.of("Palisade-Timeout-Ms", "sesame"), Map.of("Authorization", "sesame"), Map.of("a: sesame", ""),
                 Map.of("a", "sesame\r\nb: c"))) {
-            assertTrue(refusal(builder -> builder.token("t").headers(header)).matches("headers: (?!.*sesame).*"), "" + header);
+            String message = refusal(builder -> builder.token("t").headers(header));
+            assertTrue(message.matches("headers: (?!.*sesame).*"), message);
         }
         client(DEAD).headers(Map.of("Authorization", "Basic eA==")).build().close();
     }
@@ -98,9 +99,11 @@ class GatewaysTest {
                 "certificate", builder -> builder.certificate(file), "key", builder -> builder.key(file),
                 "proxy", builder -> builder.proxy(DEAD), "noProxy", PalisadeClient.Builder::noProxy,
                 "sslContext", builder -> builder.sslContext(tls));
-        options.forEach((name, option) -> assertEquals("the option " + name + " cannot be used together with httpClient",
+        options.forEach((name, option) ->
+                assertEquals("the option " + name + " cannot be used together with httpClient",
                 refusal(builder -> option.apply(builder).httpClient(own))));
-        assertTrue(refusal(builder -> builder.sslContext(tls).ca(file)).contains("ca cannot be used together with sslContext"));
+        assertTrue(refusal(builder -> builder.sslContext(tls).ca(file))
+                .contains("ca cannot be used together with sslContext"));
         assertTrue(refusal(builder -> builder.proxy(DEAD).noProxy()).contains("noProxy"));
         assertTrue(refusal(builder -> builder.key(file)).contains("needs certificate"));
         HttpClient following = HttpClient.newBuilder().followRedirects(HttpClient.Redirect.NORMAL).build();
@@ -122,18 +125,22 @@ class GatewaysTest {
 
     @Test
     void proxy_gets_the_request_and_the_password() throws Exception {
-        try (var proxy = node(); var client = client("n1.invalid").proxy(proxy.url.replace("//", "//u:a%40+b@")).build()) {
+        try (var proxy = node();
+                var client = client("n1.invalid").proxy(proxy.url.replace("//", "//u:a%40+b@")).build()) {
             client.holders("a");
             String head = proxy.heads.get(0);
-            assertTrue(head.startsWith("GET http://n1.invalid:7101/v1/locks") && head.contains("Basic dTphQCti\r\n"), head);
+            assertTrue(head.startsWith("GET http://n1.invalid:7101/v1/locks") && head.contains("Basic dTphQCti\r\n"),
+                    head);
         }
     }
 
     @Test
     void proxy_that_refuses_gives_a_clear_error_and_no_direct_connection() throws Exception {
-        for (String[] row : new String[][] {{"http", "407", "valid user and password"}, {"https", "407", "disabledSchemes"},
+        for (String[] row : new String[][] {{"http", "407", "valid user and password"},
+                {"https", "407", "disabledSchemes"},
                 {"https", "403", "the proxy refused to connect to it"}}) {
-            try (var node = node(); var proxy = new RawServer((head, connection) -> response(Integer.parseInt(row[1]), ""));
+            try (var node = node();
+                    var proxy = new RawServer((head, connection) -> response(Integer.parseInt(row[1]), ""));
                     var client = client(node.url.replace("http", row[0])).proxy(proxy.url.replace("//", "//u:sesame@"))
                             .timeout(ofMillis(500)).build()) {
                 // On a busy machine, a call can end before the proxy answers.
@@ -166,7 +173,8 @@ class GatewaysTest {
     void the_system_properties_name_an_http_proxy_but_no_socks_proxy() throws Exception {
         try (var proxy = node(); var node = node()) {
             Map<String, String> properties = Map.of("http.proxyHost", "127.0.0.1",
-                    "http.proxyPort", "" + proxy.address.getPort(), "socksProxyHost", "127.0.0.1", "socksProxyPort", "1");
+                    "http.proxyPort", "" + proxy.address.getPort(),
+                    "socksProxyHost", "127.0.0.1", "socksProxyPort", "1");
             System.getProperties().putAll(properties);
             try {
                 client("n1.invalid").build().holders("a");
@@ -211,7 +219,8 @@ class GatewaysTest {
     /** A load balancer that answers the waits for a lock in this way, and passes everything else on. */
     private static ScriptedNodes balancer(ScriptedNodes.Script waits) throws Exception {
         return new ScriptedNodes(1, request -> !request.path().equals("/v1/acquire") ? Answer.of(200, GRANT)
-                : Json.number(request.body(), "wait_ms") == 0 ? Answer.problem(409, "lock_held", false) : waits.answer(request));
+                : Json.number(request.body(), "wait_ms") == 0
+                        ? Answer.problem(409, "lock_held", false) : waits.answer(request));
     }
 
     @Test
@@ -219,7 +228,8 @@ class GatewaysTest {
         var cuts = new AtomicInteger();
         try (var balancer = balancer(request -> {
             Thread.sleep(700);
-            return cuts.incrementAndGet() > 8 ? Answer.of(200, GRANT) : cuts.get() % 2 == 0 ? null : new Answer(502, "cut", 0);
+            Answer cut = cuts.incrementAndGet() % 2 == 0 ? null : new Answer(502, "cut", 0);
+            return cuts.get() > 8 ? Answer.of(200, GRANT) : cut;
         })) {
             balancer.client().timeout(ofSeconds(5)).build().lock("a").ttl(ofHours(1)).acquire().close();
         }

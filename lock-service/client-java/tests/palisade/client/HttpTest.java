@@ -101,7 +101,8 @@ class HttpTest {
 
     @Test
     void send_follows_no_redirect() throws Exception {
-        try (var server = new RawServer((head, connection) -> "HTTP/1.1 307 X\r\nlocation: /b\r\ncontent-length: 0\r\n\r\n")) {
+        try (var server = new RawServer((head, connection) ->
+                "HTTP/1.1 307 X\r\nlocation: /b\r\ncontent-length: 0\r\n\r\n")) {
             assertEquals(307, send(server.client().build(), "{}", false).status());
             assertEquals(1, server.heads.size());
         }
@@ -159,7 +160,8 @@ class HttpTest {
         assertFalse(assertThrows(UnavailableException.class, () -> refused.lock("a").acquire()).maybeApplied());
         // The server takes the request and stops. So the last error is a refused connection.
         try (var server = new RawServer((head, connection) -> "")) {
-            var sending = new FutureTask<>(() -> assertThrows(IOException.class, () -> send(server.client().build(), "{}", false)));
+            var sending = new FutureTask<>(() ->
+                    assertThrows(IOException.class, () -> send(server.client().build(), "{}", false)));
             new Thread(sending).start();
             eventually("the request has arrived", () -> !server.heads.isEmpty());
             server.stop();
@@ -174,7 +176,8 @@ class HttpTest {
         var output = new GZIPOutputStream(packed, true);
         output.write(event.getBytes(StandardCharsets.UTF_8));
         output.flush();
-        String stream = CHUNKED + "content-encoding: gzip\r\n\r\n" + chunk(packed.toString(StandardCharsets.ISO_8859_1));
+        String stream = CHUNKED + "content-encoding: gzip\r\n\r\n"
+                + chunk(packed.toString(StandardCharsets.ISO_8859_1));
         try (var server = new RawServer((head, connection) -> stream)) {
             try (var watch = server.client().build().watch("a")) {
                 assertEquals("granted", watch.next().type());

@@ -115,7 +115,8 @@ final class JudgeProgram {
                 if (request.get("key") != null) {
                     options.key(Path.of(Json.text(request, "key")));
                 }
-                Json.object(request.get("headers")).forEach((name, value) -> options.headers(Map.of(name, (String) value)));
+                Json.object(request.get("headers"))
+                        .forEach((name, value) -> options.headers(Map.of(name, (String) value)));
                 options.proxy(Json.text(request, "proxy")).pathPrefix(Json.text(request, "path_prefix"));
                 client = new BuggyClient(options);
                 return Map.of();

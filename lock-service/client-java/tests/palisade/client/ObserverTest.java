@@ -93,7 +93,8 @@ class ObserverTest {
         }));
         List<HeldLock> locks = new CopyOnWriteArrayList<>();
         for (int number = 0; number < 20; number++) {
-            locks.add(slow.lock("a" + number).maximumHold(ofMillis(50)).onLost(why -> losses.incrementAndGet()).acquire());
+            locks.add(slow.lock("a" + number).maximumHold(ofMillis(50)).onLost(why -> losses.incrementAndGet())
+                    .acquire());
         }
         eventually("all losses are reported", () -> losses.get() == 20 && gate.getQueueLength() == 20);
         gate.release(20);

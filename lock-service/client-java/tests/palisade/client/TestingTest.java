@@ -77,7 +77,8 @@ class TestingTest {
                 DynamicTest.dynamicTest("real: " + story.getKey(), () -> story.getValue().play(real(), story.getKey())),
                 DynamicTest.dynamicTest("fake: " + story.getKey(), () -> {
                     try (var fake = new FakeCluster()) {
-                        story.getValue().play(new World(fake.client(), fake::hold, fake::free, fake::lose), story.getKey());
+                        story.getValue().play(new World(fake.client(), fake::hold, fake::free, fake::lose),
+                                story.getKey());
                     }
                 })));
     }
@@ -109,7 +110,8 @@ class TestingTest {
         world.free.on(name);
         try (HeldLock lock = waiter.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS)) {
             Holder holder = world.client.holders(name).get(0);
-            assertEquals(List.of(lock.token(), "mine", "exclusive"), List.of(holder.token(), holder.value(), holder.mode()));
+            assertEquals(List.of(lock.token(), "mine", "exclusive"),
+                    List.of(holder.token(), holder.value(), holder.mode()));
         }
     }
 
@@ -172,7 +174,8 @@ class TestingTest {
     void the_fake_refuses_what_it_does_not_imitate() throws Exception {
         try (var fake = new FakeCluster()) {
             PalisadeClient client = fake.client();
-            for (Step step : List.<Step>of(name -> client.lock(name).shared().acquire(), name -> client.watch(name).next(),
+            for (Step step : List.<Step>of(name -> client.lock(name).shared().acquire(),
+                    name -> client.watch(name).next(),
                     name -> client.lock(name).minimumHold(ofSeconds(1)).acquire())) {
                 assertTrue(assertThrows(RefusedException.class, () -> step.on("a")).getMessage().contains("TestNode"));
             }
@@ -182,16 +185,19 @@ class TestingTest {
     @Test
     void start_explains_a_missing_program_and_a_failed_start(@TempDir Path folder) throws Exception {
         Path program = folder.resolve("palisaded");
-        assertTrue(assertThrows(IOException.class, () -> TestNode.start(program.toString())).getMessage().contains("PALISADED"));
+        assertTrue(assertThrows(IOException.class, () -> TestNode.start(program.toString())).getMessage()
+                .contains("PALISADED"));
         Files.writeString(program, "#!/bin/sh\necho no space left >&2\n").toFile().setExecutable(true);
-        assertTrue(assertThrows(IOException.class, () -> TestNode.start(program.toString())).getMessage().contains("no space"));
+        assertTrue(assertThrows(IOException.class, () -> TestNode.start(program.toString())).getMessage()
+                .contains("no space"));
     }
 
     @Test
     void close_stops_the_node_and_deletes_its_data() throws Exception {
         List<ProcessHandle> before = ProcessHandle.current().children().toList();
         TestNode own = TestNode.start();
-        ProcessHandle process = ProcessHandle.current().children().filter(child -> !before.contains(child)).findAny().orElseThrow();
+        ProcessHandle process =
+                ProcessHandle.current().children().filter(child -> !before.contains(child)).findAny().orElseThrow();
         String[] arguments = process.info().arguments().orElseThrow();
         Path data = Path.of(arguments[arguments.length - 1]);
         assertTrue(Files.exists(data));

@@ -66,7 +66,8 @@ class TlsTest {
         });
         gateway.createContext("/", exchange -> {
             try (exchange) {
-                requestedNames = ((ExtendedSSLSession) ((HttpsExchange) exchange).getSSLSession()).getRequestedServerNames();
+                requestedNames = ((ExtendedSSLSession) ((HttpsExchange) exchange).getSSLSession())
+                        .getRequestedServerNames();
                 exchange.sendResponseHeaders(200, RawServer.FREE.length());
                 exchange.getResponseBody().write(RawServer.FREE.getBytes(StandardCharsets.UTF_8));
             }
@@ -106,7 +107,8 @@ class TlsTest {
         }
         trusting("127.0.0.1").certificate(file("both.pem")).build().holders("a");
         client("127.0.0.1").sslContext(tls).build().holders("a");
-        assertThrows(UnavailableException.class, () -> trusting("127.0.0.1").timeout(ofMillis(500)).build().holders("a"));
+        assertThrows(UnavailableException.class, () ->
+                trusting("127.0.0.1").timeout(ofMillis(500)).build().holders("a"));
     }
 
     @Test
@@ -139,7 +141,8 @@ class TlsTest {
     void proxy_gets_the_password_and_makes_a_tunnel() throws Exception {
         try (var proxy = new RawServer((head, connection) -> head.contains("Basic dTpw\r\n")
                 ? RawServer.tunnel(connection, port) : RawServer.response(407, ""))) {
-            trusting("a.test").certificate(file("both.pem")).proxy(proxy.url.replace("//", "//u:p@")).build().holders("a");
+            trusting("a.test").certificate(file("both.pem")).proxy(proxy.url.replace("//", "//u:p@")).build()
+                    .holders("a");
             assertTrue(proxy.heads.get(0).startsWith("CONNECT a.test:" + port), proxy.heads.get(0));
         }
     }

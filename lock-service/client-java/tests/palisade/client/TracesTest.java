@@ -69,7 +69,8 @@ class TracesTest {
         List<String> arguments = new ArrayList<>(List.of("-d", folder.toString()));
         for (Matcher file = Pattern.compile("(?m)^([\\w.]+)\\.(\\w+): (.*(\n .*)*)").matcher(API); file.find(); ) {
             String source = "package io.opentelemetry." + file.group(1) + "; import io.opentelemetry.context.*;"
-                    + " import io.opentelemetry.api.common.*; import io.opentelemetry.api.trace.*; public " + file.group(3);
+                    + " import io.opentelemetry.api.common.*; import io.opentelemetry.api.trace.*; public "
+                    + file.group(3);
             arguments.add(Files.writeString(folder.resolve(file.group(2) + ".java"), source).toString());
         }
         assertEquals(0, ToolProvider.getSystemJavaCompiler().run(null, null, null, arguments.toArray(String[]::new)));

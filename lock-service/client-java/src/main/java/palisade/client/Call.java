@@ -102,9 +102,9 @@ class Call {
     }
 
     /**
-     * Marks this call as part of a wait for a lock. It then gives up only if the whole cluster has shown no sign of life
-     * for the client's timeout, or at {@code time}. Behind a load balancer, several attempts in a row can fail although
-     * most nodes work.
+     * Marks this call as part of a wait for a lock. It then gives up only if the whole cluster has shown no sign of
+     * life for the client's timeout, or at {@code time}. Behind a load balancer, several attempts in a row can fail
+     * although most nodes work.
      */
     Call patientUntil(long time) {
         patientUntil = time;

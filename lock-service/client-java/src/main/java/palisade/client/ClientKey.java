@@ -30,7 +30,8 @@ final class ClientKey {
         char[] noPassword = {};
         KeyStore store = KeyStore.getInstance("JKS");
         store.load(null, null);
-        store.setKeyEntry("client", read(file, chain.get(0).getPublicKey()), noPassword, chain.toArray(Certificate[]::new));
+        store.setKeyEntry("client", read(file, chain.get(0).getPublicKey()), noPassword,
+                chain.toArray(Certificate[]::new));
         KeyManagerFactory factory = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
         factory.init(store, noPassword);
         return factory.getKeyManagers();

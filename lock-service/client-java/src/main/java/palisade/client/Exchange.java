@@ -66,8 +66,9 @@ final class Exchange {
     }
 
     /**
-     * Adds the body to the request, sends it, and waits up to {@code limit} milliseconds for the reply. After a timeout,
-     * an interrupt or {@link #abort}, the connection is closed. So it is after JSON that belongs to another request.
+     * Adds the body to the request, sends it, and waits up to {@code limit} milliseconds for the reply. After a
+     * timeout, an interrupt or {@link #abort}, the connection is closed. So it is after JSON that belongs to another
+     * request.
      */
     Reply send(HttpClient client, HttpRequest.Builder request, long limit) throws IOException, InterruptedException {
         String body = content.body();

@@ -27,8 +27,8 @@ final class HostNames {
     }
 
     /**
-     * The addresses of a host, the most promising first. {@code current} is the one that the JDK's HTTP client would find
-     * now, or null if DNS fails.
+     * The addresses of a host, the most promising first. {@code current} is the one that the JDK's HTTP client would
+     * find now, or null if DNS fails.
      */
     record Addresses(List<InetAddress> all, InetAddress current) {}
 

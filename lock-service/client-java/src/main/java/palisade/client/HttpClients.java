@@ -16,8 +16,8 @@ final class HttpClients {
     private static final Map<HttpClient, Key> IN_USE = new WeakHashMap<>();
 
     /**
-     * The settings of an HTTP client. {@code proxy} is null for direct connections. {@code tlsName} is the name that the
-     * server's certificate must have, or null for the host of each URL.
+     * The settings of an HTTP client. {@code proxy} is null for direct connections. {@code tlsName} is the name that
+     * the server's certificate must have, or null for the host of each URL.
      */
     record Key(Tls tls, InetSocketAddress proxy, String tlsName) {}
 

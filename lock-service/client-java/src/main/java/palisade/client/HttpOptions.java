@@ -31,7 +31,8 @@ record HttpOptions(InetSocketAddress proxy, Map<String, String> headers, String 
             URI url = parseProxy(options.proxy);
             proxy = InetSocketAddress.createUnresolved(url.getHost(), url.getPort());
             if (url.getRawUserInfo() != null && headers.put("proxy-authorization", basic(url)) != null) {
-                throw new IllegalArgumentException("headers: proxy-authorization cannot be set if the proxy has a user");
+                throw new IllegalArgumentException(
+                        "headers: proxy-authorization cannot be set if the proxy has a user");
             }
         }
         return new HttpOptions(proxy, headers, parsePathPrefix(options.pathPrefix));

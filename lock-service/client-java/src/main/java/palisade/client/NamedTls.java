@@ -31,8 +31,8 @@ final class NamedTls extends SSLContextSpi {
         } catch (IllegalArgumentException notAllowedInTls) {
             // The server does not learn the name. Its certificate is checked all the same.
         }
-        client.sslParameters(parameters)
-                .sslContext(new SSLContext(new NamedTls(context, name), context.getProvider(), context.getProtocol()) {});
+        SSLContext named = new SSLContext(new NamedTls(context, name), context.getProvider(), context.getProtocol()) {};
+        client.sslParameters(parameters).sslContext(named);
     }
 
     @Override

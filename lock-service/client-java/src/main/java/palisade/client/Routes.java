@@ -19,8 +19,8 @@ import java.util.concurrent.ConcurrentHashMap;
  */
 final class Routes {
     /**
-     * A way to a node. If {@code address} is not null, it replaces the host name in the URL. {@code proxy} is null for a
-     * direct connection.
+     * A way to a node. If {@code address} is not null, it replaces the host name in the URL. {@code proxy} is null for
+     * a direct connection.
      */
     record Route(Node node, InetSocketAddress proxy, InetAddress address) {
         String origin() {
@@ -28,7 +28,8 @@ final class Routes {
                 return node.url;
             }
             String host = address.getHostAddress();
-            return (node.isTls ? "https://" : "http://") + (host.contains(":") ? "[" + host + "]" : host) + ":" + node.port;
+            String scheme = node.isTls ? "https" : "http";
+            return scheme + "://" + (host.contains(":") ? "[" + host + "]" : host) + ":" + node.port;
         }
     }
 

@@ -19,7 +19,8 @@ record Tls(SSLContext context, Object source) {
                 SSLContext given = options.sslContext != null ? options.sslContext : SSLContext.getDefault();
                 return new Tls(given, given);
             }
-            List<Certificate> authorities = settings.ca() == null ? List.of() : Trust.read("ca", settings.ca(), settings.pem());
+            List<Certificate> authorities = settings.ca() == null
+                    ? List.of() : Trust.read("ca", settings.ca(), settings.pem());
             List<Certificate> chain =
                     options.certificate == null ? List.of() : Trust.read("certificate", options.certificate, null);
             Path key = options.key != null ? options.key : options.certificate;

@@ -127,7 +127,8 @@ final class Traces {
     }
 
     /** Calls the method of this type that accepts the arguments. {@code object} is null for a static method. */
-    private Object call(String type, Object object, String name, Object... arguments) throws ReflectiveOperationException {
+    private Object call(String type, Object object, String name, Object... arguments)
+            throws ReflectiveOperationException {
         for (Method method : type(type).getMethods()) {
             Class<?>[] wanted = method.getParameterTypes();
             if (method.getName().equals(name) && wanted.length == arguments.length

@@ -68,7 +68,8 @@ final class Transport {
                 return reply;
             } catch (IOException error) {
                 routes.recordFailure(route, error instanceof Exchange.NotConnected);
-                if (error instanceof Exchange.NotConnected && Call.causeOf(error) instanceof UnresolvedAddressException) {
+                if (error instanceof Exchange.NotConnected
+                        && Call.causeOf(error) instanceof UnresolvedAddressException) {
                     // DNS has failed since the last lookup.
                     remaining = routes.withoutDns(route, until - now()).iterator();
                 }

@@ -94,7 +94,8 @@ public final class Watch implements AutoCloseable {
         node = cluster.chooseNode(Set.of());
         route = cluster.transport.routes.to(node, Call.ATTEMPT_TIMEOUT).get(0);
         String path = "/v1/events?" + query + (after == null ? "" : "&after=" + PalisadeClient.encoded(after));
-        connection = cluster.transport.open(route, path, token == null ? Map.of() : Map.of("authorization", "Bearer " + token));
+        Map<String, String> headers = token == null ? Map.of() : Map.of("authorization", "Bearer " + token);
+        connection = cluster.transport.open(route, path, headers);
     }
 
     /** After the first read from a new connection, records whether its route has led to the node. */

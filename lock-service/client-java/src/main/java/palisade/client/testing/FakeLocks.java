@@ -69,7 +69,9 @@ final class FakeLocks {
         return lease;
     }
 
-    /** Answers a request whose body or query has these fields. An acquire waits for up to {@code limit} milliseconds. */
+    /**
+     * Answers a request whose body or query has these fields. An acquire waits for up to {@code limit} milliseconds.
+     */
     synchronized Map<String, Object> answer(String path, Map<String, Object> request, long limit)
             throws InterruptedException {
         String lease = (String) request.get("lease");
@@ -88,7 +90,8 @@ final class FakeLocks {
         };
     }
 
-    private Map<String, Object> acquire(String lease, Map<String, Object> request, long until) throws InterruptedException {
+    private Map<String, Object> acquire(String lease, Map<String, Object> request, long until)
+            throws InterruptedException {
         List<Map<?, ?>> locks = ((List<?>) request.get("locks")).stream().<Map<?, ?>>map(Map.class::cast).toList();
         if (request.containsKey("minimum_hold_ms") || locks.stream().anyMatch(lock -> lock.containsKey("mode"))) {
             return notImitated("shared locks, permits and a minimum hold");
@@ -105,7 +108,8 @@ final class FakeLocks {
         while (queue.contains(claim)) {
             if (now() >= claim.since + wait) {
                 String name = claim.names.stream().filter(this::isHeld).findFirst().orElse(claim.names.get(0));
-                String reason = isHeld(name) ? " is held by " + holderByName.get(name).request.get("owner") : " has waiters";
+                String reason = isHeld(name)
+                        ? " is held by " + holderByName.get(name).request.get("owner") : " has waiters";
                 queue.remove(claim);
                 claimByLease.remove(lease);
                 grantToWaiters();
@@ -119,7 +123,8 @@ final class FakeLocks {
         if (claim == null || holdsOf(lease).size() < claim.names.size()) {
             return problem("grant_ended", "the request has ended");
         }
-        return leaseReply(lease, Map.of("granted", true, "request_id", request.get("request_id"), "locks", holdsOf(lease)));
+        return leaseReply(lease,
+                Map.of("granted", true, "request_id", request.get("request_id"), "locks", holdsOf(lease)));
     }
 
     /** Grants locks in the order of the queue. A waiter reserves all its locks. */
@@ -166,8 +171,8 @@ final class FakeLocks {
         if (holder == null) {
             return reply(Map.of("lock", name, "holders", List.of()));
         }
-        Map<String, Object> fields = new HashMap<>(Map.of("lease_id", Internals.leaseId(holder.lease), "mode", "exclusive",
-                "token", holder.tokens.get(name), "owner", holder.request.get("owner"),
+        Map<String, Object> fields = new HashMap<>(Map.of("lease_id", Internals.leaseId(holder.lease),
+                "mode", "exclusive", "token", holder.tokens.get(name), "owner", holder.request.get("owner"),
                 "remaining_ms", holder.request.get("ttl_ms")));
         fields.put("value", holder.request.get("value"));
         return reply(Map.of("lock", name, "holders", List.of(fields)));

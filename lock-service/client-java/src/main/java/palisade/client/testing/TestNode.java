@@ -57,7 +57,8 @@ public final class TestNode implements AutoCloseable {
             node = new TestNode(folder, command.start());
         } catch (IOException error) {
             Files.delete(folder);
-            throw new IOException("cannot run " + program + ": put palisaded on the PATH, or set PALISADED to its path", error);
+            throw new IOException("cannot run " + program
+                    + ": put palisaded on the PATH, or set PALISADED to its path", error);
         }
         Thread reader = new Thread(node::readOutput, "palisade-test-node");
         reader.setDaemon(true);
@@ -67,7 +68,8 @@ public final class TestNode implements AutoCloseable {
             return node;
         } catch (ExecutionException | TimeoutException error) {
             node.close();
-            String what = error instanceof TimeoutException ? " was not ready after " + START_SECONDS + " s" : " did not start";
+            String what = error instanceof TimeoutException
+                    ? " was not ready after " + START_SECONDS + " s" : " did not start";
             throw new IOException(program + what + ". It printed:\n" + node.output, error.getCause());
         } catch (InterruptedException error) {
             node.close();
