@@ -47,10 +47,8 @@ class RetriesTest {
                 List<Request> sent = nodes.at(path);
                 assertEquals(2, sent.size());
                 assertEquals(sent.get(0).body(), sent.get(1).body());
+                assertNotEquals(sent.get(0).node(), sent.get(1).node());
             }
-            // Only the acquire moves to another node. The release failed on a reused connection, so the client first
-            // retried it on a new connection to the same node.
-            assertNotEquals(nodes.at("/v1/acquire").get(0).node(), nodes.at("/v1/acquire").get(1).node());
         }
     }
 
@@ -94,7 +92,7 @@ class RetriesTest {
             try (var nodes = new ScriptedNodes(2, request ->
                     !request.path().equals("/v1/acquire") ? granted(request) : acquires.incrementAndGet() == 1 ? null : second)) {
                 var error = assertThrows(PalisadeException.class,
-                        () -> nodes.client().timeout(ofMillis(500)).build().lock("a").timeout(ZERO).acquire());
+                        () -> nodes.client().timeout(ofSeconds(3)).build().lock("a").timeout(ZERO).acquire());
                 assertTrue(error.maybeApplied(), error.getMessage());
                 eventually("the lease is ended", () -> nodes.paths().contains("/v1/leases/revoke"));
                 Request acquire = nodes.at("/v1/acquire").get(0);
@@ -141,6 +139,7 @@ class RetriesTest {
             return Answer.of(200, request.path().equals("/v1/acquire") ? GRANT : LEASE);
         })) {
             Lease lease = new Lease(nodes.client().build().cluster, nodes.client().build().lock("a"));
+            lease.reporter = new Reporter(nodes.client().build(), List.of("a"));
             Map<String, Object> grant = Map.of("ttl_ms", 3_000, "remaining_ms", 3_000, "renew_after_ms", 1_000);
             HeldLock lock = lease.hold(BootClock.now(), grant, Map.of());
             eventually("it is lost", () -> !lock.isHeld());
