@@ -106,7 +106,7 @@ func (c *Client) open(
 		return nil, nil, &noReply{reason: err.Error()}
 	}
 	// Some proxies, such as tinyproxy, close each connection after one response without saying so. Tunnels stay open.
-	request.Close = c.hasProxy && request.URL.Scheme == "http"
+	request.Close = c.hasProxy && request.URL.Scheme == "http" || n.hasSuspectConnection.Swap(false)
 	request.Header = c.headers.Clone()
 	// The node should answer shortly before this client hangs up.
 	request.Header.Set("Palisade-Timeout-Ms", strconv.FormatInt(milliseconds(limit-minTime(limit/10, time.Second)), 10))
@@ -123,6 +123,7 @@ func (c *Client) open(
 		failure.wasReused = used != nil && used.Reused
 		if failure.wasReused && !errors.Is(ctx.Err(), context.Canceled) {
 			c.closeIdle() // The other old connections are probably dead too, and each would cost an attempt.
+			n.hasSuspectConnection.Store(true)
 		}
 		return nil, nil, failure
 	}
@@ -180,7 +181,8 @@ func (c *Client) send(ctx context.Context, n *node, r *request, body []byte, lim
 		return nil, &noReply{reason: "its reply belongs to another request", arrived: true}
 	}
 	if answer.status == http.StatusProxyAuthRequired {
-		return nil, &noReply{reason: proxyPasswordHint, misconfigured: true}
+		// A faulty proxy may have passed the request on, and delivered the response to another one.
+		return nil, &noReply{reason: proxyPasswordHint, arrived: true}
 	}
 	return answer, nil
 }

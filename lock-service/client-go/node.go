@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -25,6 +26,9 @@ const (
 type node struct {
 	url    string
 	client *Client
+	// With HTTP/2, which the program's client may use, a dead connection outlives a failed request. So the next request
+	// tells net/http to use its connection for the last time.
+	hasSuspectConnection atomic.Bool
 
 	mutex sync.Mutex
 	// backoffUntil is when the node's backoff ends, or zero if the node works. backoff is the length of the latest

@@ -385,3 +385,50 @@ func TestLockOutlastsALoadBalancerThatCutsAllWaits(t *testing.T) {
 	take(t, c, "a", palisade.Wait(patience))
 	cycle(t, patientClient(t, s), 100)
 }
+
+// A faulty gateway can answer 407 to a request that it has passed on.
+func TestLockRepeatsARequestAfter407(t *testing.T) {
+	var count atomic.Int64
+	url := startServer(t, func(w http.ResponseWriter, r *http.Request) {
+		if count.Add(1) == 1 {
+			w.WriteHeader(http.StatusProxyAuthRequired)
+			return
+		}
+		w.WriteHeader(http.StatusConflict)
+		fmt.Fprint(w, `{"code":"lock_held","detail":"taken"}`)
+	})
+	client, err := palisade.New(palisade.Config{Endpoints: []string{url}, Timeout: patience})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	if _, err := client.TryLock(context.Background(), "a"); !errors.Is(err, palisade.ErrHeld) {
+		t.Error(err)
+	}
+}
+
+func TestHTTPClientLeavesASilentConnectionOfHTTP2(t *testing.T) {
+	var silent atomic.Value
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !silent.CompareAndSwap(nil, r.RemoteAddr) && silent.Load() == r.RemoteAddr {
+			<-r.Context().Done()
+			return
+		}
+		answerView(w, r)
+	}))
+	server.EnableHTTP2 = true
+	server.StartTLS()
+	defer server.Close()
+	config := palisade.Config{Endpoints: []string{server.URL}, HTTPClient: server.Client(), Timeout: patience}
+	client, err := palisade.New(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	// The first connection answers only once.
+	for i := 0; i < 2; i++ {
+		if _, err := client.Holders(context.Background(), "a"); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

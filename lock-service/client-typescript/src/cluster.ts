@@ -310,7 +310,8 @@ function isFinal(reply: Json): boolean {
 /** Turns an answer that is not final into a failure, which also says how long to pause before the next attempt. */
 function toFailure(status: number, reply: Json): NoAnswer {
   if (status === 421) return new NoAnswer(PEER_PORT_HINT, false);
-  if (status === 407) return new NoAnswer(PROXY_PASSWORD_HINT, false, true);
+  // A faulty proxy may have passed the request on, and delivered the response to another one.
+  if (status === 407) return new NoAnswer(PROXY_PASSWORD_HINT, true);
   if (!isProblem(reply)) return new NoAnswer(`HTTP ${status}, not from Palisade`, true);
   const failure = new NoAnswer(new RefusedError(reply).message, reply.outcome === "unknown");
   if (reply.code === "unauthenticated") failure.refusal = new RefusedError(reply);

@@ -73,7 +73,8 @@ export class HttpTransport implements Transport {
       const options = { ...this.route(path, headers), method: body === undefined ? "GET" : "POST", agent: this.agent };
       const request = (this.endpoint.isHttps ? https : http).request(options);
       signal.addEventListener("abort", () => {
-        request.destroy(signal.reason as Error);
+        // With an error as argument, a socket that is on its way back to the pool would emit it to nobody.
+        request.destroy();
         // A request that still waits for its agent reports no error yet.
         reject(signal.reason as Error);
       });
@@ -86,7 +87,8 @@ export class HttpTransport implements Transport {
       });
       request.on("error", (error) => {
         // The other old connections are probably dead too, and each would cost an attempt.
-        if (request.reusedSocket && error.name !== "AbortError") this.closeIdle();
+        const isCancelled = (signal.reason as Error | undefined)?.name === "AbortError";
+        if (request.reusedSocket && !isCancelled) this.closeIdle();
         reject(error);
       });
       request.end(body);

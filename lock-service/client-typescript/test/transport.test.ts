@@ -13,7 +13,7 @@ import { pipeline } from "node:stream";
 import { after, test, type TestContext } from "node:test";
 import { gzipSync } from "node:zlib";
 
-import { Client, UnavailableError, type ClientOptions } from "../src/index.js";
+import { Client, LockHeldError, UnavailableError, type ClientOptions } from "../src/index.js";
 import { eventually, TEST_TIMEOUT } from "./cluster.js";
 import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
@@ -248,4 +248,28 @@ void test("lock asks a single address twice before it waits longer", async (t) =
   await new Client(nodes.urls, { timeout: TEST_TIMEOUT }).withLock("a", () => undefined);
   const limits = nodes.requests.slice(0, 3).map(({ headers }) => headers["palisade-timeout-ms"]);
   assert.deepEqual(limits, ["900", "900", "1800"]);
+});
+
+void test("lock repeats a request after 407, which a faulty gateway may have passed on", async (t) => {
+  let count = 0;
+  const server = http.createServer((_, response) => {
+    count += 1;
+    if (count === 1) response.writeHead(407).end();
+    else response.writeHead(409).end(JSON.stringify(TAKEN));
+  });
+  const client = new Client(await listen(t, server), { timeout: TEST_TIMEOUT });
+  await assert.rejects(client.lock("a", { timeout: 0 }), LockHeldError);
+});
+
+void test("watch can be aborted after its stream has ended", async (t) => {
+  const server = http.createServer((request, response) => {
+    response.end(request.url?.startsWith("/v1/events") ? 'id: 1.0\ndata: {"type":"granted"}\n\n' : VIEW);
+  });
+  const client = new Client(await listen(t, server), { timeout: TEST_TIMEOUT });
+  const stop = new AbortController();
+  await assert.rejects(async () => {
+    for await (const event of client.watch("a", { signal: stop.signal })) stop.abort(new Error(event.type));
+  }, /granted/);
+  // An error of the socket would end the process before this call returns.
+  await client.holders("a");
 });

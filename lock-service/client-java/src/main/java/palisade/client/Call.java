@@ -278,7 +278,7 @@ class Call {
         hasNodeError |= code != null;
         if (code == null) {
             // Status 421 comes from the port that nodes use for each other. That port executes no client requests.
-            maybeApplied |= status != 421 && status != 407;
+            maybeApplied |= status != 421;
             reason = switch (status) {
                 case 421 -> PEER_PORT_HINT;
                 case 407 -> PROXY_PASSWORD_HINT + (node.isTls ? TUNNEL_PASSWORD_HINT : "");
