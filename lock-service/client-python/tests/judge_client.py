@@ -4,6 +4,7 @@
     {"id": 2, "f": "lock", "name": "x", "ttl_ms": 2000, "timeout_ms": 3000}
     {"id": 3, "f": "check"}    {"id": 4, "f": "unlock"}    {"id": 5, "f": "cancel"}
     {"id": 6, "f": "cycles", "workers": 64, "ms": 2000}
+    {"id": 6, "f": "plain_cycles", "workers": 16, "ms": 1000}
     {"id": 7, "f": "tasks", "workers": 300, "locks": 300, "prefix": "p/", "ms": 4000}
     {"id": 8, "f": "take", "count": 200, "prefix": "p/", "ttl_ms": 15000}    {"id": 9, "f": "give_back"}
 
@@ -15,16 +16,19 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import ssl
 import sys
 from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any, TypeVar
 
+import httpx
+
 import palisade
 from palisade import _cluster, _lease
 from palisade._background import now
-from palisade._http import Sockets
 from palisade._lease import Lease
+from palisade._sockets import Sockets
 
 T = TypeVar("T")
 
@@ -86,7 +90,7 @@ class User:
             number = request["id"]
             calls = {"open": self.open, "lock": self.take, "check": self.check, "unlock": self.unlock}
             calls |= {"cancel": self.cancel, "cycles": self.cycles, "tasks": self.tasks}
-            calls |= {"take": self.take_many, "give_back": self.give_back}
+            calls |= {"take": self.take_many, "give_back": self.give_back, "plain_cycles": self.plain_cycles}
             result = await calls[request["f"]](request)
         except BaseException as error:
             kind = next((name for known, name in ERRORS.items() if isinstance(error, known)), "usage")
@@ -96,7 +100,8 @@ class User:
 
     async def open(self, request: dict[str, Any]) -> dict[str, int]:
         token = Path(request["token_file"]) if request.get("token_file") else None
-        self.client = palisade.AsyncClient(request.get("endpoints"), ca=request.get("ca"), token=token)
+        options = {name: request.get(name) for name in ("ca", "proxy", "certificate", "key", "headers", "path_prefix")}
+        self.client = palisade.AsyncClient(request.get("endpoints"), token=token, **options)
         return {}
 
     async def take(self, request: dict[str, Any]) -> dict[str, int]:
@@ -177,6 +182,25 @@ class User:
             return count
 
         return {"cycles": sum(await asyncio.gather(*map(work, range(request["workers"]))))}
+
+    async def plain_cycles(self, request: dict[str, Any]) -> dict[str, int]:
+        """Like `cycles`, with nothing but httpx."""
+        until = now() + request["ms"] / 1000
+
+        async def work(worker: int) -> int:
+            count, name = 0, f"plain-cycles/{worker}"
+            while now() < until:
+                granted = await http.post("/v1/acquire", json={"locks": [{"name": name}], "ttl_ms": 15000})
+                grant = granted.raise_for_status().json()
+                hold = {"lease": grant["lease"], "token": grant["locks"][0]["token"]}
+                (await http.post("/v1/release", json=hold)).raise_for_status()
+                count += 1
+            return count
+
+        limits = httpx.Limits(max_keepalive_connections=None)
+        transport = httpx.AsyncHTTPTransport(verify=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), limits=limits)
+        async with httpx.AsyncClient(base_url=self.client._cluster._nodes[0].url, transport=transport) as http:
+            return {"cycles": sum(await asyncio.gather(*map(work, range(request["workers"]))))}
 
 
 def plant(bug: str) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _background
+from palisade import _keeper
 from test_retries import GRANT, LEASE, Nodes, Request, complete
 
 OTHER = "0" * 32
@@ -153,13 +153,12 @@ class Answers(unittest.TestCase):
         self.assertEqual(nodes.bodies("/v1/leases/revoke"), [])
 
     def test_maximum_hold_leaves_the_stop_time_after_a_pause(self) -> None:
-        async def pause() -> None:
-            time.sleep(1.5)
-
         nodes = self.in_turn((200, GRANT))
         lock = self.client(nodes).lock("a", maximum_hold=0.5, stop_time=1).acquire()
         paused_until = time.monotonic() + 1.5
-        _background.start(pause)
+        _keeper._pause()
+        time.sleep(1.5)
+        _keeper._resume()
         eventually("it is freed", lambda: nodes.bodies("/v1/leases/revoke"))
         self.assertGreaterEqual(time.monotonic(), paused_until + 1)
         self.assertFalse(lock.held)

@@ -97,7 +97,7 @@ class Inputs(unittest.TestCase):
 
 
 def _token(client: palisade.Client) -> str | None:
-    return client._cluster.credentials.headers()[0].removeprefix("authorization: Bearer ").strip() or None
+    return client._cluster.credentials.headers()[0].removeprefix("Bearer ").strip() or None
 
 
 def _endpoints(client: palisade.Client) -> list[str]:

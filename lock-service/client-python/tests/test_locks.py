@@ -296,14 +296,15 @@ class Locks(unittest.TestCase):
     def test_a_finalizer_in_the_background_thread_frees_a_lock(self) -> None:
         refused: list[str] = []
 
-        async def finalize(lock: palisade.Lock) -> None:
+        def finalize(lock: palisade.Lock) -> None:
             try:
                 self.client.holders(self.name)
             except RuntimeError as error:
                 refused.append(str(error))
             lock.release()
 
-        _background.start(finalize, self.client.lock(self.name).acquire())
+        lock = self.client.lock(self.name).acquire()
+        _background.start(lambda: finalize(lock))
         eventually("it is free", lambda: refused and not view(self.name)["holders"])
         self.assertIn("finalizer", refused[0])
 
@@ -493,30 +494,6 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await self.client.holders(self.name), [])
 
 
-# Simulates a lease that is added and removed just when the background thread has found no leases and is about to stop.
-LOCK_AT_THE_END = """
-import asyncio
-from unittest import mock
-from palisade import _keeper
-
-class Leases(dict):
-    answers = iter([True, False, True])
-
-    def __bool__(self):
-        return next(self.answers, False)
-
-_keeper.leases, _keeper.start = Leases(), mock.Mock()
-asyncio.run(_keeper._keep_all())
-assert not _keeper._is_keeping
-"""
-
-
-class Keeper(unittest.TestCase):
-    def test_later_locks_are_renewed_if_one_comes_and_goes_at_the_end(self) -> None:
-        # Use a separate process, because the test process renews the locks of other tests.
-        subprocess.run([sys.executable, "-c", LOCK_AT_THE_END], check=True, timeout=PATIENCE)
-
-
 class Security(unittest.TestCase):
     def test_https_needs_the_authority_and_a_cluster_with_tokens_one_of_them(self) -> None:
         folder = cluster.folder
@@ -554,7 +531,7 @@ class Security(unittest.TestCase):
                 palisade.Client(url, ca=ca).lock("billing/a").acquire()
             with self.assertRaisesRegex(palisade.Unavailable, "name the CA"):
                 palisade.Client(url, timeout=2).lock("billing/a").acquire()
-            with self.assertRaisesRegex(palisade.Unavailable, "connection was closed"):
+            with self.assertRaisesRegex(palisade.Unavailable, "connection was closed|perhaps the node serves https"):
                 palisade.Client(f"http://localhost:{port}", timeout=2).lock("billing/a").acquire()
             with self.assertRaisesRegex(palisade.Unavailable, "http, not https"):
                 https = cluster.urls[0].replace("http:", "https:")

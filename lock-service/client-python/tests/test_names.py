@@ -32,8 +32,8 @@ class Names(unittest.TestCase):
         patch.start()
         self.addCleanup(patch.stop)
 
-    def getaddrinfo(self, host: str, port: int, **options: Any) -> Any:
-        if not options.get("flags"):
+    def getaddrinfo(self, host: str, port: int, *_: object, **options: Any) -> Any:
+        if not options.get("flags") and host.endswith(".test"):
             self.lookups.append(host)
             self.answers.wait(60)
             address = self.address

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import json
+import socket
 import ssl
 import tempfile
 import threading
@@ -17,7 +18,6 @@ from unittest import mock
 
 import palisade
 from palisade import _cluster
-from palisade._sockets import Threads
 
 Request = dict[str, Any]
 LEASE = {"ttl_ms": 15000, "renew_after_ms": 5000}
@@ -237,14 +237,14 @@ class Retries(unittest.TestCase):
                 return 200, LEASE
             return None if body["wait_ms"] else (409, {"code": "lock_held", "detail": "taken"})
 
-        async def connect_once(*arguments: Any) -> Any:
+        def connect_once(*arguments: Any, **options: Any) -> Any:
             if nodes.connections:
                 stop.set()
                 raise ConnectionRefusedError
-            return await connect(*arguments)
+            return connect(*arguments, **options)
 
-        nodes, stop, connect = Nodes(self, 1, answer), threading.Event(), Threads.connect
-        with mock.patch.object(Threads, "connect", connect_once), self.assertRaises(palisade.Stopped):
+        nodes, stop, connect = Nodes(self, 1, answer), threading.Event(), socket.create_connection
+        with mock.patch("socket.create_connection", connect_once), self.assertRaises(palisade.Stopped):
             palisade.Client(nodes.urls, timeout=1).lock("a", timeout=5, stop=stop).acquire()
 
     def test_a_call_ends_at_its_deadline_even_if_the_answer_drips(self) -> None:

@@ -15,6 +15,7 @@ To understand the source, read `_client.py` first, then `_lock.py`, `_lease.py` 
 from ._client import AsyncClient, Client, Holder
 from ._errors import LockHeld, LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._lock import AsyncLock, Lock
+from ._observer import Observation
 from ._watch import Event
 
 __all__ = [
@@ -26,6 +27,7 @@ __all__ = [
     "Lock",
     "LockHeld",
     "LockLost",
+    "Observation",
     "PalisadeError",
     "Refused",
     "Stopped",

@@ -7,9 +7,10 @@ such a reply holds a lock that somebody else was granted.
 from __future__ import annotations
 
 import hashlib
+from typing import Any
 from urllib.parse import parse_qsl
 
-from ._connection import Json
+Json = dict[str, Any]
 
 # The fields that a successful reply of each route has.
 FIELDS = {
@@ -56,7 +57,10 @@ def is_answer_to(path: str, body: Json | None, after: str | None, reply: Json) -
         return bool(reply["lock"] == asked.get("name"))
     if route == "/v1/fence":
         return bool(reply["lock"] == asked.get("lock") and reply["token"] == int(asked["token"]))
-    return after is None or _numbers(reply["position"]) > _numbers(after)
+    try:
+        return after is None or _numbers(reply["position"]) > _numbers(after)
+    except ValueError:
+        return False
 
 
 def _numbers(position: str) -> list[int]:

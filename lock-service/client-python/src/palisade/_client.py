@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import functools
 import inspect
 import math
@@ -15,17 +14,21 @@ from pathlib import Path
 from typing import Any, Callable, Generic, Optional, Protocol, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
 
-from ._background import call_in_thread_and_wait, start
+import httpx
+
+from ._answers import Json
+from ._background import call_in_thread, log
 from ._cluster import Cluster
-from ._connection import Json
 from ._election import Follower
 from ._errors import LockHeld, LockLost, Stopped
-from ._http import Sockets
 from ._keeper import finish
 from ._lease import Lease, Options
 from ._lock import AsyncLock, BaseLock, Lock, Lost
 from ._login import find_cluster
-from ._sockets import run
+from ._observer import Observer
+from ._route import Route, check_headers, client_tls, parse_path_prefix, parse_proxy
+from ._settings import Credentials, parse_endpoints
+from ._sockets import Sockets, run
 from ._watch import AsyncEvents, Events
 
 T = TypeVar("T")
@@ -58,6 +61,7 @@ class BaseClient(Generic[L]):
     """What `Client` and `AsyncClient` have in common."""
 
     _lock_type: type[L]
+    _transport_type: type
 
     def __init__(
         self,
@@ -67,6 +71,13 @@ class BaseClient(Generic[L]):
         ca: str | Path | None = None,
         owner: str | None = None,
         timeout: float = 5.0,
+        proxy: str | None = None,
+        certificate: str | Path | None = None,
+        key: str | Path | None = None,
+        headers: Mapping[str, str] | None = None,
+        path_prefix: str | None = None,
+        transport: httpx.BaseTransport | httpx.AsyncBaseTransport | None = None,
+        observer: Observer | None = None,
     ) -> None:
         """Creates a client of a cluster. It sends nothing yet.
 
@@ -79,13 +90,42 @@ class BaseClient(Generic[L]):
         owner: a text that shows people who holds the locks. By default, it is the host and the process id.
         timeout: how long a call may take, retries included, in seconds. The time spent waiting for a lock does not
             count.
+        proxy: `http://[USER:PASSWORD@]HOST:PORT` of a proxy for all requests. Without it, connections are direct,
+            whatever `HTTP_PROXY` says.
+        certificate, key: PEM files with a client certificate and its private key. Leave out `key` if the file of the
+            certificate contains it.
+        headers: further headers for every request.
+        path_prefix: the path under which a gateway serves the HTTP API, such as `/locks`.
+        transport: your own transport of httpx, instead of `proxy`, `ca`, `certificate` and `key`. The client never
+            closes it. `AsyncClient` needs an asynchronous one, and then renews its locks in your asyncio loop.
+        observer: a function that gets an `Observation` for each wait, grant, release and loss. The client calls it in a
+            separate thread, for one observation after the other.
         """
         _check_seconds(timeout=timeout)
+        if observer is not None and (not callable(observer) or inspect.iscoroutinefunction(observer)):
+            raise TypeError("observer must be a plain function that takes an Observation")
+        if transport is not None:
+            if not isinstance(transport, self._transport_type):
+                expected = self._transport_type.__name__
+                raise TypeError(f"transport must be an httpx.{expected}, not {type(transport).__name__}")
+            for name, value in {"proxy": proxy, "ca": ca, "certificate": certificate, "key": key}.items():
+                if value:
+                    raise ValueError(f"{name} has no effect together with transport: set it on the transport")
         pem = None
         if urls is None:
             urls, token, ca, pem = find_cluster(token, ca)
-        self._cluster = Cluster(urls, token, ca, pem, timeout)
-        self._owner = owner
+        endpoints, credentials = parse_endpoints(urls), Credentials(token)
+        needs_tls = transport is None and any(endpoint.is_https for endpoint in endpoints)
+        route = Route(
+            tls=client_tls(needs_tls, ca, pem, certificate, key),
+            ca=ca,
+            proxy=parse_proxy(proxy),
+            headers=check_headers(headers, has_token=any(credentials.headers())),
+            path_prefix=parse_path_prefix(path_prefix),
+            transport=transport,
+        )
+        self._cluster = Cluster(endpoints, credentials, route, timeout)
+        self._owner, self._observer = owner, observer
 
     def lock(
         self,
@@ -156,6 +196,7 @@ class BaseClient(Generic[L]):
             maximum_hold=math.inf if maximum_hold is None else maximum_hold,
             traceparent=traceparent,
             stop=stop,
+            observer=self._observer,
         )
         return self._lock_type(Lease(self._cluster, options), lost)
 
@@ -165,6 +206,7 @@ class Client(BaseClient[Lock]):
     too."""
 
     _lock_type = Lock
+    _transport_type = httpx.BaseTransport
 
     def with_lock(
         self, name: str | Callable[..., str], *, skip: bool = False, **options: Any
@@ -248,11 +290,17 @@ class Client(BaseClient[Lock]):
         stop: an event, such as `threading.Event`. When any thread sets it, this method stops waiting and returns None.
             `work` must check the event too.
         """
-        tell = functools.partial(call_in_thread_and_wait, "palisade-leader", on_leader or (lambda _: None))
+
+        def tell(leader: Holder | None) -> None:
+            try:
+                if on_leader is not None:
+                    on_leader(leader)
+            except Exception:
+                log.exception("on_leader has failed")
+
         follower = Follower(self._cluster, name, tell)
         if on_leader is not None:
-            # Use an empty context instead of the caller's trace, because an election may last for days.
-            contextvars.Context().run(start, follower.follow_in_background)
+            call_in_thread("palisade-leader", lambda: run(follower.follow(self._cluster.threads)))
         try:
             while True:
                 leadership = self.lock(
@@ -270,7 +318,7 @@ class Client(BaseClient[Lock]):
                         raise
                     return None
         finally:
-            follower.is_over = True
+            follower.stop()
 
     def holders(self, name: str) -> list[Holder]:
         """Returns who holds the lock now. If the lock is used with `lead`, the first holder is the leader."""
@@ -294,18 +342,20 @@ class Client(BaseClient[Lock]):
         return Events(self._cluster, {"prefix": prefix} if name is None else {"lock": name}, after)
 
     def close(self) -> None:
-        """Waits a few seconds for locks that are being freed in the background, and closes idle connections.
+        """Waits a few seconds for locks that are being freed and for the observer, and closes idle connections.
 
         The same happens automatically when the process ends.
         """
-        run(finish(self._cluster.threads))
+        run(finish(self._cluster.threads.sleep))
         self._cluster.threads.close()
+        self._cluster.local.background.close()
 
 
 class AsyncClient(BaseClient[AsyncLock]):
     """A client of one cluster, for asyncio. It has the same methods as `Client`."""
 
     _lock_type = AsyncLock
+    _transport_type = httpx.AsyncBaseTransport
 
     def with_lock(
         self, name: str | Callable[..., str], *, skip: bool = False, **options: Any
@@ -347,12 +397,7 @@ class AsyncClient(BaseClient[AsyncLock]):
 
         on_leader: a function that is called in the caller's asyncio loop.
         """
-
-        async def tell(leader: Holder | None) -> None:
-            if on_leader is not None:
-                on_leader(leader)
-
-        follower = Follower(self._cluster, name, tell)
+        follower = Follower(self._cluster, name, on_leader or (lambda _: None))
         following = on_leader and asyncio.ensure_future(follower.follow(self._cluster.tasks()))
         try:
             while True:
@@ -382,8 +427,9 @@ class AsyncClient(BaseClient[AsyncLock]):
 
     async def close(self) -> None:
         """Like `Client.close`."""
-        await finish(self._cluster.tasks())
-        self._cluster.tasks().close()
+        await finish(asyncio.sleep)
+        await self._cluster.tasks().close()
+        self._cluster.local.background.close()
 
 
 async def _holders(cluster: Cluster, sockets: Sockets, name: str) -> list[Holder]:

@@ -11,17 +11,16 @@ import json
 import math
 import os
 import random
-from collections.abc import Callable, Iterable
-from pathlib import Path
+from collections.abc import Callable
 
-from ._answers import is_answer_to
-from ._background import now, warn
-from ._connection import Json
+from ._answers import Json, is_answer_to
+from ._background import Workers, call_in_thread, now, start_or_call, warn
 from ._errors import Refused, Unavailable
-from ._http import NoAnswer, Node, Sockets
+from ._http import PROXY_LOGIN, NoAnswer, Node
 from ._names import HostNames
-from ._settings import Credentials, parse_endpoints, tls_context
-from ._sockets import Tasks, Threads
+from ._route import Route
+from ._settings import Credentials, Endpoint
+from ._sockets import PARALLEL_REQUESTS, Sockets, Tasks, Threads, run_job
 from ._trace import header
 
 # How long the client waits for one node before it asks the next node. A round asks each node once. This time doubles
@@ -45,36 +44,44 @@ RETRIES_PER_SECOND = 10.0
 PEER_PORT = "nodes use this port for each other; clients use another one, by default from 7101 on"
 
 
+class Local:
+    """The connections and threads of a client in one process. A forked child gets its own."""
+
+    def __init__(self, route: Route) -> None:
+        self.process = os.getpid()
+        # Background jobs have their own connections and turns, so that the program's calls cannot delay them.
+        self.threads, self.background = Threads(route), Threads(route)
+        self.renewals, self.releases = Workers(PARALLEL_REQUESTS), Workers(PARALLEL_REQUESTS // 4)
+        self.observations = Workers(1, functools.partial(call_in_thread, "palisade-observer"))
+
+
 class Cluster:
     """The nodes of a cluster, and which of them to ask."""
 
-    def __init__(
-        self,
-        urls: str | Iterable[str],
-        token: str | Path | None,
-        ca: str | Path | None,
-        pem: bytes | None,
-        timeout: float,
-    ) -> None:
-        listed = parse_endpoints(urls)
-        tls = tls_context(ca, pem) if any(endpoint.is_https for endpoint in listed) else None
-        self.credentials = Credentials(token)
-        names = HostNames([endpoint.host for endpoint in listed])
-        self._nodes = [Node(endpoint, tls, ca, names) for endpoint in listed]
+    def __init__(self, endpoints: list[Endpoint], credentials: Credentials, route: Route, timeout: float) -> None:
+        self.credentials, self._route = credentials, route
+        names = HostNames([endpoint.host for endpoint in endpoints])
+        self._nodes = [Node(endpoint, route, names) for endpoint in endpoints]
         # Clients begin with different nodes, which spreads the load. Each client uses its node until that node fails.
         self._preferred = random.randrange(len(self._nodes))
         self._retries_left, self._refilled_at = MAX_RETRY_BURST, now()
         self._tasks: dict[asyncio.AbstractEventLoop, Tasks] = {}
         self.timeout = timeout
-        self._threads = Threads()
+        self._local = Local(route)
+
+    @property
+    def local(self) -> Local:
+        if self._local.process != os.getpid():
+            inherited, self._local = self._local, Local(self._route)
+            # This closes only the child's copies of the parent's sockets.
+            inherited.threads.close()
+            inherited.background.close()
+        return self._local
 
     @property
     def threads(self) -> Threads:
-        """The connections for blocking calls, which all threads share. A forked child gets its own connections."""
-        if self._threads.process != os.getpid():
-            self._threads.close()  # This closes only the child's copies of the parent's sockets.
-            self._threads = Threads()
-        return self._threads
+        """The connections for blocking calls, which all threads share."""
+        return self.local.threads
 
     def tasks(self) -> Tasks:
         """The connections of the running loop."""
@@ -83,7 +90,7 @@ class Cluster:
         if found is None:
             # Forget the loops that are closed, because a program can call `asyncio.run` many times.
             self._tasks = {other: tasks for other, tasks in list(self._tasks.items()) if not other.is_closed()}
-            found = self._tasks[loop] = Tasks()
+            found = self._tasks[loop] = Tasks(self._route)
         return found
 
     async def call(
@@ -112,7 +119,7 @@ class Cluster:
         """
         content = None if body is None else json.dumps(body)
         is_answer = functools.partial(is_answer_to, path, body, after)
-        headers = "" if is_renewal else header(traceparent)
+        headers = {} if is_renewal else header(traceparent)
         called, ends_at = now(), math.inf if until is None else until
         failures: dict[Node, NoAnswer] = {}
         asked: list[Node] = []  # in this round
@@ -142,9 +149,8 @@ class Cluster:
                     raise Unavailable(_describe_failures(failures), maybe_applied)
                 node = self._choose_node(asked)
                 token = self._token_header(node, rejected)
-                status, reply = await node.request(
-                    sockets, path, content, headers + token, limit, check_stop, is_answer
-                )
+                all_headers = {**headers, "authorization": token} if token else headers
+                status, reply = await node.request(sockets, path, content, all_headers, limit, check_stop, is_answer)
             except NoAnswer as error:
                 failure = error
                 self._record_failure(node, sent, error)
@@ -183,7 +189,11 @@ class Cluster:
                 has_warned = True
             pause = failure.pause
             asked.append(node)
-            if len(asked) >= len(self._nodes):
+            if wait and now() - sent >= ATTEMPT:
+                # The request has waited, and keeps its place only if it is repeated at once. So a new round begins,
+                # even if the only address is a load balancer.
+                asked, is_retry, pause_limit = [node], False, FIRST_PAUSE
+            elif len(asked) >= len(self._nodes):
                 asked, is_retry, attempt = [], True, min(2 * attempt, LONGEST_ATTEMPT)
                 # Leave at least half of the remaining time for the next attempt.
                 pause = max(pause, min(pause_limit * random.random(), (ends_at - now()) / 2))
@@ -196,17 +206,17 @@ class Cluster:
     def probe_nodes_with_waits(self) -> None:
         """Probes the nodes at which a request waits. Nothing else detects a hung node, whose connections stay open."""
 
-        async def ask(node: Node) -> None:
+        def ask(node: Node) -> None:
             sent = now()
             try:
-                await node.request(self.tasks(), "/healthz", None, "", ATTEMPT)
+                run_job(node.request(self.local.background, "/healthz", None, {}, ATTEMPT))
             except NoAnswer as error:
                 node.hung_at = now()
                 self._record_failure(node, sent, error)
 
         for node in self._nodes:
             if now() - node.waited_at < PROBE_INTERVAL:
-                asyncio.get_running_loop().create_task(ask(node))
+                start_or_call(functools.partial(ask, node))
 
     def _choose_node(self, asked: list[Node]) -> Node:
         """Returns the node to ask next, which is not in `asked`. Prefers the nodes that are not in backoff."""
@@ -278,6 +288,8 @@ def _failure_of_reply(status: int, reply: Json) -> NoAnswer:
     """Turns a reply that is not final into a failure, which also says how long to pause."""
     if status == 421:
         return NoAnswer(PEER_PORT, False)
+    if status == 407:
+        return NoAnswer(PROXY_LOGIN, False, is_permanent=True)
     if "code" not in reply:
         return NoAnswer(f"HTTP {status}, not from Palisade", True)
     # If this node knows no leader or was too slow, ask the next node at once. After other errors, pause: if one node is

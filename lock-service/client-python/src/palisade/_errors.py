@@ -15,10 +15,15 @@ class PalisadeError(Exception):
 class Refused(PalisadeError):
     """The cluster rejected the request, which had no effect.
 
-    `code` is one of the codes in the HTTP API's reference; `problem` is the cluster's whole error reply.
+    `code` is one of the codes in the HTTP API's reference; `problem` is the cluster's whole error reply. A test
+    can pass a message instead: `LockHeld("busy")`.
     """
 
-    def __init__(self, problem: dict[str, Any]) -> None:
+    _default_code = "refused"
+
+    def __init__(self, problem: dict[str, Any] | str = "the cluster has refused the request") -> None:
+        if isinstance(problem, str):
+            problem = {"code": self._default_code, "detail": problem}
         super().__init__(problem)
         self.problem = problem
         self.code: str = problem["code"]
@@ -30,11 +35,13 @@ class Refused(PalisadeError):
 class LockHeld(Refused):
     """Somebody else has the lock, and it did not become free within `timeout`."""
 
+    _default_code = "lock_held"
+
 
 class Unavailable(PalisadeError):
     """No node could serve the request."""
 
-    def __init__(self, reason: str, maybe_applied: bool = False) -> None:
+    def __init__(self, reason: str = "no reason given", maybe_applied: bool = False) -> None:
         super().__init__(reason, maybe_applied)
         self.reason = reason
         self.maybe_applied = maybe_applied

@@ -1,23 +1,27 @@
-"""One request to one node, over HTTP/1.1. Nothing here retries."""
+"""One request to one node, with httpx. Nothing here retries."""
 
 from __future__ import annotations
 
 import functools
+import json
 import os
+import re
 import ssl
 from collections.abc import Callable
-from pathlib import Path
-from typing import Union
 
-from ._answers import is_from_palisade
+import httpx
+
+from ._answers import Json, is_from_palisade
 from ._background import now
-from ._connection import Connection, Json
+from ._exchange import Failed, Reader
 from ._names import HostNames
+from ._route import Route
 from ._settings import Endpoint, why_not_trusted
-from ._sockets import Tasks, Threads
+from ._sockets import Sockets
 
-Sockets = Union[Threads, Tasks]
-
+MAX_ANSWER = 16 * 1024 * 1024
+# Seconds without any data after which a stream of events counts as lost. Nodes send a heartbeat every 10 s.
+MAX_SILENCE = 15.0
 # How long a node may take to accept a connection.
 LONGEST_CONNECT = 1.0
 # How long the client waits for the body of a response after the head has arrived. Nodes send both together.
@@ -25,6 +29,11 @@ LONGEST_BODY = 2.0
 # After a node has failed, the client prefers the other nodes for a while. This backoff doubles with each further
 # failure.
 SHORTEST_BACKOFF, LONGEST_BACKOFF = 0.5, 5.0
+# After these errors, httpx has not sent the request.
+NOT_CONNECTED = (httpx.ConnectError, httpx.ConnectTimeout, httpx.ProxyError, httpx.InvalidURL)
+PROXY_LOGIN = (
+    "the proxy answered 407: it needs a user and password, or others; set proxy=http://USER:PASSWORD@HOST:PORT"
+)
 
 
 class NoAnswer(Exception):
@@ -46,14 +55,12 @@ class Node:
     Threads share this object without a mutex. At worst, one more thread sends a request to a failed node.
     """
 
-    def __init__(self, endpoint: Endpoint, tls: ssl.SSLContext | None, ca: str | Path | None, names: HostNames) -> None:
+    def __init__(self, endpoint: Endpoint, route: Route, names: HostNames) -> None:
         self.url = str(endpoint)
-        self._names = names
-        self._host, self._ports = endpoint.host, endpoint.ports
-        self._tls, self._ca = tls if endpoint.is_https else None, ca
-        self._headers = f"HTTP/1.1\r\nhost: {endpoint.authority}\r\nuser-agent: palisade-python\r\n"
+        self._endpoint, self._route, self._names = endpoint, route, names
+        self._ports = endpoint.ports
         # The address that worked last.
-        self._address: object = None
+        self._address: tuple[str, int] | None = None
         self._failures, self._failed_at = 0, 0.0
         # Why the last request has failed.
         self.failure: NoAnswer | None = None
@@ -86,87 +93,152 @@ class Node:
         sockets: Sockets,
         path: str,
         body: str | None,
-        headers: str,
+        headers: dict[str, str],
         limit: float,
         check_stop: Callable[[], object] | None = None,
         is_answer: Callable[[Json], bool] = lambda _: True,
     ) -> tuple[int, Json]:
         """Sends a request, and returns the status and the reply. The request is a POST if it has a body.
 
-        If the response is a stream of events, the field `events` of the reply is the open connection.
+        If the response is a stream of events, the field `events` of the reply is its `Reader`.
 
         is_answer: whether a reply belongs to this request. After any other reply, the connection is closed.
         """
-        # Ask the node to answer shortly before the client gives up.
-        headers = f"{self._headers}{headers}palisade-timeout-ms: {max(int(limit * 900), 1)}\r\n"
-        if body is None:
-            data = f"GET {path} {headers}\r\n"
-        else:  # JSON is in ASCII, so it has as many bytes as characters.
-            headers += f"content-type: application/json\r\ncontent-length: {len(body)}\r\n"
-            data = f"POST {path} {headers}\r\n{body}"
-        connection = sockets.take_idle(self) or await self._connect(sockets, min(limit, LONGEST_CONNECT))
-        # Connecting has its own time limit, so `limit` starts only now.
-        sent = now()
-        try:
-            connection.write(data.encode(), sent + limit)
-            check_stop = check_stop and functools.partial(self._check_wait, sent, check_stop)
-            status = await connection.read_head(sent + limit, check_stop)
-            if connection.is_stream:
-                reply: Json = {"position": None, "events": connection}
-            else:
-                reply = await connection.read_json(now() + min(limit, LONGEST_BODY))
-            if not is_from_palisade(reply):
-                connection.is_reusable &= path == "/healthz"
-            elif not is_answer(reply):
-                raise ValueError("the reply belongs to another request")
-        except BaseException as error:
-            connection.close()
-            if not isinstance(error, (OSError, EOFError, ValueError)):
-                raise
-            raise NoAnswer(f"no answer ({_describe_error(error)})", True) from None
-        if connection.is_stream:
+        # A request that can be stopped is long: it waits for a lock, or for events.
+        is_long = check_stop is not None
+        headers = {
+            "user-agent": "palisade-python",
+            **self._route.headers,
+            **headers,
+            "host": self._endpoint.authority,
+            # Ask the node to answer shortly before the client gives up.
+            "palisade-timeout-ms": str(max(int(limit * 900), 1)),
+        }
+        if body is not None:
+            headers["content-type"] = "application/json"
+        if is_long:
+            # A thread can end a request early only if the request has opened its connection itself.
+            headers["connection"] = "close"
+        connect_until = now() + min(limit, LONGEST_CONNECT)
+        addresses = await self._find_addresses(sockets, min(limit, LONGEST_CONNECT))
+        first_error: Exception | None = None
+        for number, address in enumerate(addresses):
+            connect = max(connect_until - now(), 0.001) / (len(addresses) - number)
+            timeout = httpx.Timeout(max(limit, MAX_SILENCE) if is_long else limit, connect=connect)
+            try:
+                request = self._build_request(address, path, body, headers, timeout)
+                check_wait = check_stop and functools.partial(self._check_wait, now(), check_stop)
+                reader = await sockets.send(self, request, is_long)
+                # Connecting has its own time limit.
+                status, reply = await _read_reply(reader, now() + connect + limit, check_wait)
+            except Failed as failed:
+                if not isinstance(failed.cause, NOT_CONNECTED):
+                    raise NoAnswer(f"no answer ({_describe_error(failed.cause)})", True) from None
+                first_error = first_error or failed.cause
+                continue
+            self._address, self._ports = address, (address[1],)
+            if is_from_palisade(reply) and not is_answer(reply):
+                reader.close()
+                reader.discard_connection()
+                raise NoAnswer("no answer (the reply belongs to another request)", True)
+            if not is_from_palisade(reply) and path != "/healthz":
+                reader.discard_connection()
             return status, reply
-        if connection.is_reusable:
-            sockets.put_idle(self, connection)
-        else:
-            connection.close()
-        return status, reply
+        assert first_error is not None
+        raise self._explain_failure_to_connect(first_error)
 
     def _check_wait(self, sent: float, check_stop: Callable[[], object]) -> None:
         self.waited_at = now()
         if self.hung_at > sent:
-            raise OSError("the node gives no sign of life")
+            raise Failed(httpx.ReadError("the node gives no sign of life"))
         check_stop()
 
-    async def _connect(self, sockets: Sockets, limit: float) -> Connection:
-        until = now() + limit
-        failure: OSError | None = None
-        try:
-            addresses = await self._names.resolve(self._host, limit, sockets.sleep)
-            found = [(*kind, (ip, port, *rest)) for port in self._ports for *kind, (ip, _, *rest) in addresses]
-        except OSError as error:
-            found, failure = [], error
-        found.sort(key=lambda address: address[4] != self._address)
-        for number, address in enumerate(found):
+    async def _find_addresses(self, sockets: Sockets, limit: float) -> list[tuple[str, int]]:
+        """Returns the hosts and ports to try. A proxy, or the program's own transport, resolves names itself."""
+        hosts = [self._endpoint.host]
+        if self._route.is_direct:
             try:
-                share = (until - now()) / (len(found) - number)
-                connection = await sockets.connect(address, self._host, self._tls, share)
+                found = await self._names.resolve(self._endpoint.host, limit, sockets.sleep)
             except OSError as error:
-                failure = failure or error
-            else:
-                self._address, self._ports = address[4], (address[4][1],)
-                return connection
-        assert failure is not None
-        if isinstance(failure, ssl.SSLCertVerificationError):
-            raise NoAnswer(f"cannot connect ({why_not_trusted(failure, self._ca)})", False, True)
-        is_http = isinstance(failure, ssl.SSLError) and "WRONG_VERSION" in str(failure)
-        why = "the node serves http, not https" if is_http else _describe_error(failure)
-        raise NoAnswer(f"cannot connect ({why})", False, is_http)
+                raise NoAnswer(f"cannot connect ({_describe_error(error)})", False) from None
+            hosts = [f"{ip}%{rest[1]}" if rest[1:] and rest[1] else ip for *_, (ip, _, *rest) in found]
+        addresses = [(host, port) for port in self._ports for host in hosts]
+        return sorted(addresses, key=lambda address: address != self._address)
+
+    def _build_request(
+        self, address: tuple[str, int], path: str, body: str | None, headers: dict[str, str], timeout: httpx.Timeout
+    ) -> httpx.Request:
+        scheme, target = "https" if self._endpoint.is_https else "http", self._route.path_prefix + path
+        try:
+            url = httpx.URL(scheme=scheme, host=address[0], port=address[1], raw_path=target.encode())
+        except httpx.InvalidURL as error:
+            raise Failed(error) from None
+        # The URL has an IP address, so tell TLS which name the certificate must have.
+        name = {"sni_hostname": self._endpoint.host} if self._route.is_direct else {}
+        return httpx.Request(
+            "GET" if body is None else "POST",
+            url,
+            headers=[(header.encode(), value.encode()) for header, value in headers.items()],
+            content=body,
+            extensions={"timeout": timeout.as_dict(), **name},
+        )
+
+    def _explain_failure_to_connect(self, error: Exception) -> NoAnswer:
+        # The program's own transport may have sent the request, and then failed in a retry.
+        maybe_arrived = self._route.transport is not None
+        cause = _root_cause(error)
+        if isinstance(error, httpx.ProxyError):
+            if str(error).startswith("407"):
+                return NoAnswer(PROXY_LOGIN, maybe_arrived, is_permanent=True)
+            return NoAnswer(f"the proxy refused to CONNECT to the node ({error})", maybe_arrived)
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            return NoAnswer(f"cannot connect ({why_not_trusted(cause, self._route.ca)})", maybe_arrived, True)
+        if isinstance(cause, ssl.SSLError) and "WRONG_VERSION" in str(cause):
+            return NoAnswer("cannot connect (the node serves http, not https)", maybe_arrived, True)
+        through = " through the proxy" if self._route.proxy else ""
+        return NoAnswer(f"cannot connect{through} ({_describe_error(error)})", maybe_arrived)
 
 
-def _describe_error(error: BaseException) -> str:
-    if isinstance(error, EOFError):
+async def _read_reply(reader: Reader, until: float, check_stop: Callable[[], object] | None) -> tuple[int, Json]:
+    """Returns the status, and the body as a JSON object. Any other body, such as a proxy's error page, is `{}`."""
+    try:
+        head: httpx.Response = await reader.read(until, check_stop)
+        if head.headers.get("content-type", "").lower().startswith("text/event-stream"):
+            return head.status_code, {"position": None, "events": reader}
+        body, until = bytearray(), now() + LONGEST_BODY
+        while piece := await reader.read(until):
+            body += piece
+            if len(body) > MAX_ANSWER:
+                raise Failed(httpx.ReadError("the answer is too long"))
+    except BaseException:
+        reader.close()
+        raise
+    try:
+        value = json.loads(body.decode())
+    except ValueError:
+        value = None
+    return head.status_code, value if isinstance(value, dict) else {}
+
+
+def _root_cause(error: BaseException) -> BaseException:
+    """Returns the error of TLS or of the operating system that httpx has wrapped, or else `error`."""
+    cause: BaseException | None = error
+    while cause is not None and not (isinstance(cause, OSError) and cause.errno):
+        cause = cause.__cause__ or cause.__context__
+    return cause or error
+
+
+def _describe_error(error: Exception) -> str:
+    if isinstance(error, httpx.TimeoutException):
+        return "timed out"
+    cause = _root_cause(error)
+    if isinstance(cause, ssl.SSLError):
+        wants_certificate = "ALERT" in str(cause) and re.search("CERTIFICATE|UNKNOWN_CA", str(cause))
+        return f"{cause}; check the client's certificate=... and key=..." if wants_certificate else str(cause)
+    if isinstance(cause, OSError) and (cause.errno or 0) > 0:
+        return os.strerror(cause.errno or 0).lower()
+    if isinstance(error, httpx.RemoteProtocolError) and "disconnected" in str(error):
         return "the connection was closed"
-    if isinstance(error, OSError) and (error.errno or 0) > 0:
-        return os.strerror(error.errno or 0).lower()
+    if isinstance(error, httpx.RemoteProtocolError) and re.match("illegal (request|status) line", str(error)):
+        return "the response is not HTTP; perhaps the node serves https"
     return str(error) or type(error).__name__

@@ -1,131 +1,124 @@
-"""Renews all leases of this process, and ends the leases that are no longer needed, in the background thread."""
+"""The thread that watches all leases of this process.
+
+It only reads the clock, and leaves requests and the program's functions to other threads. It never waits for a mutex
+that another thread uses. So nothing that is slow delays a renewal, or the report of a loss.
+"""
 
 from __future__ import annotations
 
-import asyncio
+import _thread
 import atexit
 import contextlib
 import os
-from typing import TYPE_CHECKING
+import queue
+from collections.abc import Awaitable
+from typing import Callable, Protocol
 
-from ._background import is_running, now, resume, start, warn
+from ._background import CHECK_INTERVAL, now, start, wait_for_threads
 from ._cluster import PROBE_INTERVAL, Cluster
-from ._errors import PalisadeError, Refused
-from ._http import Sockets
+from ._sockets import Threads, close_idle_connections, run
 
-if TYPE_CHECKING:
-    from ._lease import Lease
-
-# The longest pause between two checks of the leases.
-CHECK_INTERVAL = 0.25
 # How long `close`, or a process that ends, waits for the leases that are being freed.
 LONGEST_END = 3.0
-LEASE_IS_GONE = ("lease_ended", "lease_not_found")
-
-# The leases that the background thread renews, by secret. Any thread may add or remove a lease. Each change is a single
-# atomic operation, so it needs no mutex.
-leases: dict[str, Lease] = {}
-# The secrets of the leases that are being freed in the background.
-_freeing: dict[str, None] = {}
-# Whether `_keep_all` is running. Only the background thread changes this flag.
-_is_keeping = False
 
 
-def start_renewals(secret: str, lease: Lease) -> None:
-    """Lets the background thread renew a lease until the lease is removed from `leases`."""
+class Kept(Protocol):
+    """What the thread needs of a lease."""
+
+    cluster: Cluster
+    is_wanted: bool
+
+    def poll(self) -> float:
+        """Does what is due, without waiting. Returns the time at which it must be called again."""
+
+
+# The leases that the thread watches, by secret. Any thread may add or remove a lease. Each change is a single atomic
+# operation, so it needs no mutex.
+leases: dict[str, Kept] = {}
+# Has an item for each background job that `finish` waits for.
+unfinished: set[object] = set()
+# Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
+_is_keeping = _thread.allocate_lock()
+_is_paused = False
+# An item in this queue wakes the thread.
+_wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+
+def start_renewals(secret: str, lease: Kept) -> None:
+    """Lets the thread watch a lease until the lease is removed from `leases`."""
     leases[secret] = lease
-    if not (_is_keeping and is_running()):
-        start(_keep_all)
+    if not _resume():
+        del leases[secret]
+        raise RuntimeError("cannot start the thread that renews locks")
 
 
-async def _keep_all() -> None:
-    global _is_keeping
-    if _is_keeping:
-        return
-    _is_keeping = True
-    try:
-        await _poll_leases()
-    finally:
-        _is_keeping = False
-    if leases:  # Another thread added a lease while `_is_keeping` was still true.
-        start(_keep_all)
+def wake() -> None:
+    """Lets the thread check all leases now."""
+    _wake_ups.put(None)
 
 
-async def _poll_leases() -> None:
+async def finish(sleep: Callable[[float], Awaitable[None]]) -> None:
+    """Waits until leases that are being freed have ended and observers know it, but at most for `LONGEST_END`."""
+    until = now() + LONGEST_END
+    while (any(not lease.is_wanted for lease in list(leases.values())) or unfinished) and now() < until:
+        await sleep(0.01)
+
+
+def _keep_all() -> None:
+    # Check again after the release, because `_resume` starts no thread while the mutex is locked.
+    while not _is_paused and _is_keeping.acquire(blocking=False):
+        try:
+            _poll_leases()
+        finally:
+            _is_keeping.release()
+
+
+def _poll_leases() -> None:
+    global _wake_ups
+    _wake_ups = queue.SimpleQueue()  # gevent may have replaced the class since the import.
     probed_at = 0.0
-    while leases:
+    while not _is_paused:
         kept = list(leases.values())
         next_poll = min([now() + CHECK_INTERVAL, *(lease.poll() for lease in kept)])
         if now() - probed_at >= PROBE_INTERVAL:
             probed_at = now()
             for cluster in {lease.cluster for lease in kept}:
                 cluster.probe_nodes_with_waits()
-        # asyncio's timers do not run while the machine is suspended, so read the clock often.
-        await asyncio.sleep(max(next_poll - now(), 0.001))
+        del kept
+        # Timers do not run while the machine is suspended, so read the clock often.
+        with contextlib.suppress(queue.Empty):
+            _wake_ups.get(timeout=max(next_poll - now(), 0.001))
 
 
-async def free(
-    sockets: Sockets, cluster: Cluster, secret: str, undecided: str | None, until: float, traceparent: str | None
-) -> None:
-    """Ends a lease, which frees its locks and removes its requests from the queues.
-
-    `undecided` is the id of an acquire request whose outcome is unknown. That request may have been granted. So this
-    function cancels it first, which frees the lock even before its minimum hold is over.
-    """
-    try:
-        if undecided is not None:
-            cancelled = {"lease": secret, "request_id": undecided}
-            await cluster.call(sockets, "/v1/cancel", cancelled, until=until, traceparent=traceparent)
-        await cluster.call(sockets, "/v1/leases/revoke", {"lease": secret}, until=until, traceparent=traceparent)
-    except Refused as error:
-        if error.code not in LEASE_IS_GONE:
-            raise
+def _pause() -> None:
+    """Ends the thread before a fork."""
+    global _is_paused
+    _is_paused = True
+    wake()
+    wait_for_threads()
 
 
-def free_later(cluster: Cluster, secret: str, undecided: str | None, ttl: float) -> None:
-    """Calls `free` in the background thread. Tries for one TTL, because the lease expires after that anyway."""
-
-    async def free_here() -> None:
-        try:
-            await free(cluster.tasks(), cluster, secret, undecided, until, None)
-        except PalisadeError as error:
-            warn("a lock could not be released and becomes free after its TTL of %s s: %s", ttl, error)
-        finally:
-            _freeing.pop(secret, None)
-
-    until = now() + ttl
-    _freeing[secret] = None
-    start(free_here)
-
-
-async def finish(sockets: Sockets) -> None:
-    """Waits until the leases that are being freed have ended, but at most for `LONGEST_END`."""
-    until = now() + LONGEST_END
-    while (_freeing or any(not lease.is_wanted for lease in list(leases.values()))) and now() < until:
-        await sockets.sleep(0.01)
-
-
-def _finish_process() -> None:
-    from ._sockets import Threads, run
-
-    with contextlib.suppress(Exception):
-        run(finish(Threads()))
-
-
-def _resume() -> None:
-    """After a fork, the thread is only started again if there is something to do."""
-    if leases or _freeing:
-        resume()
+def _resume() -> bool:
+    """Starts the thread if it is needed. Returns False if that is impossible."""
+    global _is_paused
+    _is_paused = False
+    return not leases or _is_keeping.locked() or start(_keep_all)
 
 
 def _begin_child() -> None:
     """Forgets the parent's leases in a forked child."""
     global _is_keeping
-    _is_keeping = False
+    _is_keeping = _thread.allocate_lock()
     leases.clear()
-    _freeing.clear()
+    unfinished.clear()
+
+
+def _finish_process() -> None:
+    with contextlib.suppress(Exception):
+        run(finish(Threads.sleep))
+        close_idle_connections()
 
 
 atexit.register(_finish_process)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_parent=_resume, after_in_child=_begin_child)
+    os.register_at_fork(before=_pause, after_in_parent=_resume, after_in_child=_begin_child)

@@ -15,12 +15,14 @@ import random
 from dataclasses import dataclass
 from typing import Any, Callable
 
-from ._background import now, warn
+from ._answers import Json
+from ._background import CHECK_INTERVAL, call_in_thread, now, warn
 from ._cluster import ATTEMPT, Cluster
-from ._connection import CHECK_INTERVAL, Json
 from ._errors import LockHeld, LockLost, PalisadeError, Refused, Stopped, Unavailable
-from ._http import Sockets
-from ._keeper import LEASE_IS_GONE, free, free_later, leases, start_renewals
+from ._keeper import leases, start_renewals, wake
+from ._observer import Observer, Reporter
+from ._release import LEASE_IS_GONE, free, free_later
+from ._sockets import Sockets, run_job
 
 # The longest time that the cluster lets a request wait in a queue. After this time, the client queues again.
 LONGEST_WAIT = 24 * 3600.0
@@ -47,6 +49,7 @@ class Options:
     maximum_hold: float
     traceparent: str | None
     stop: Any
+    observer: Observer | None
 
     @property
     def names(self) -> str:
@@ -70,9 +73,11 @@ class Lease:
             )
         self.cluster = cluster
         self._options = options
+        self.reporter = Reporter(cluster, options.observer, options.locks)
         self._lease_fields = {"ttl_ms": math.ceil(options.ttl * 1000), "owner": options.owner}
-        # Called once, in the background thread, if the lock is lost. Must not block.
-        self.on_loss: Callable[[LockLost], object] = lambda _: None
+        # Called once, in the background thread, if the lock is lost. Must not block. It tells the program first, and
+        # then calls `report_end`.
+        self.on_loss: Callable[[Lease, LockLost], object] = lambda *_: None
         # False after the caller has finished with the lock, or was interrupted. If the caller does not manage to end
         # the lease itself, the background thread ends it.
         self.is_wanted = True
@@ -145,8 +150,22 @@ class Lease:
             return self._loss != RELEASED
         return False
 
+    def report_end(self, error: BaseException | None = None) -> None:
+        """Tells the observer, once, how the wait or the hold has ended. `error` is why a wait has failed."""
+        if self._process != os.getpid():
+            return
+        if self.tokens:
+            error = None if self._loss in (None, RELEASED) else self.loss_error(self._loss or "")
+        self.reporter.end(error, self._reported_at)
+
+    def end_grant(self, reason: str) -> None:
+        """Records that the cluster has taken the locks away."""
+        self._grant_end = reason
+        wake()
+
     async def acquire(self, sockets: Sockets) -> None:
         self._process = os.getpid()
+        self.reporter.begin_wait()
         timeout = self._options.timeout
         until = math.inf if timeout is None else now() + timeout
         wait = 0.0
@@ -183,7 +202,8 @@ class Lease:
 
     async def _request(self, sockets: Sockets, wait: float, until: float) -> None:
         """Makes one attempt to get the locks. During a wait, it sends several HTTP requests with the same ids."""
-        call = functools.partial(self.cluster.call, sockets, traceparent=self._options.traceparent)
+        traceparent = self._options.traceparent or self.reporter.traceparent
+        call = functools.partial(self.cluster.call, sockets, traceparent=traceparent)
         sent, secret = now(), os.urandom(16).hex()
         # Store the secret before sending anything, so that the lease can be ended after an interruption.
         self.secret, self._undecided = secret, None
@@ -225,9 +245,12 @@ class Lease:
             await self._renew(sockets)
         if self._grant_end is not None or now() >= self.deadline:
             raise Unavailable(f"the lock was granted, but could not be renewed{self._failure}", maybe_applied=True)
+        self.reporter.begin_hold(tokens[self._options.locks[0]["name"]])
         self._hold_until = now() + self._options.maximum_hold
+        self._loss = None
+        # Only now does the background thread treat the lock as held.
         self.tokens = {lock["name"]: tokens[lock["name"]] for lock in self._options.locks}
-        self._undecided = self._loss = None
+        self._undecided = None
 
     def _check_stop(self) -> None:
         """Raises an exception if the program has set `stop`, or no longer wants the lock."""
@@ -247,7 +270,8 @@ class Lease:
         others = [
             other
             for other in list(leases.values())
-            if (other.caller is self.caller or self.caller in other.work)
+            if isinstance(other, Lease)
+            and (other.caller is self.caller or self.caller in other.work)
             and (other.tokens and other.cluster is self.cluster and other.is_wanted and not other.is_lost)
         ]
         for lock in self._options.locks:
@@ -281,6 +305,8 @@ class Lease:
         if not self.is_wanted:
             # Do nothing the first time, because the caller may be about to end the lease itself.
             if self._was_unwanted and time >= self._caller_ends_until:
+                if self.reporter.is_open:
+                    call_in_thread("palisade-observer", self.report_end, self.loss_error("it is no longer wanted"))
                 self._end_later()
             self._was_unwanted = True
             return math.inf
@@ -291,7 +317,8 @@ class Lease:
                 return self._report_loss(loss)
         if time >= self._renew_at:
             self._renew_at = math.inf
-            asyncio.get_running_loop().create_task(self._renew(self.cluster.tasks()))
+            local = self.cluster.local
+            local.renewals.submit(lambda: run_job(self._renew(local.background)))
         return min(self._renew_at, self.deadline if self.tokens else math.inf, self._hold_until)
 
     def _report_loss(self, loss: LockLost) -> float:
@@ -299,7 +326,7 @@ class Lease:
         if self._reported_at is None:
             self._reported_at = now()
             warn("%s", loss)
-            self.on_loss(loss)
+            self.on_loss(self, loss)
         # Count from the report, which is late if the process was paused.
         free_at = self._reported_at + self._options.stop_time
         if self._reported_at < self._hold_until:
@@ -329,7 +356,7 @@ class Lease:
                 self._failure = f" ({error})"
                 self._renew_at = now() + 0.5
                 if granted is not None and isinstance(error, Refused) and error.code in LEASE_IS_GONE:
-                    self._grant_end = f"the cluster ended its lease{self._failure}"
+                    self.end_grant(f"the cluster ended its lease{self._failure}")
             return
         if not self._is_current(secret, granted):
             return
@@ -339,8 +366,8 @@ class Lease:
         elif _has_all(reply["holds"], granted):
             self._extend_deadline(sent, reply)
         else:
-            self._grant_end = "its lease no longer holds it"
-            self._failure = f" ({self._grant_end})"
+            self._failure = " (its lease no longer holds it)"
+            self.end_grant("its lease no longer holds it")
 
     def _is_current(self, secret: str, granted: dict[str, int] | None) -> bool:
         """Whether a renewal still counts. It says nothing about a later lease, or about a grant that came after it."""
@@ -390,8 +417,8 @@ class Lease:
             self._caller_ends_until = 0.0
 
     def _end_later(self) -> None:
-        if self.secret is not None:
-            free_later(self.cluster, self.secret, self._undecided, self._options.ttl)
+        if (secret := self.secret) is not None:
+            free_later(self.cluster, secret, self._undecided, self._options.ttl)
             self._stop_renewals()
             self.secret = None
 

@@ -7,7 +7,6 @@ An exception from a signal handler can interrupt any of these methods at any poi
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import threading
 import weakref
@@ -110,9 +109,9 @@ class Lock(BaseLock):
             for _ in range(9):
                 pass
             return self
-        except BaseException:
+        except BaseException as error:
             self._lease.is_wanted = False
-            self._end()
+            self._end(error)
             raise
 
     def release(self) -> None:
@@ -137,9 +136,9 @@ class Lock(BaseLock):
         try:
             self._wait()
             return self
-        except BaseException:
+        except BaseException as error:
             self._lease.is_wanted = False
-            self._end()
+            self._end(error)
             raise
 
     @_ends_with_statement
@@ -153,15 +152,15 @@ class Lock(BaseLock):
                 raise
 
     def _wait(self) -> None:
-        if self._lost is not None:
-            # Call `lost` in a new thread, so that it may block and use the client.
-            self._lease.on_loss = functools.partial(call_in_thread, "palisade-lost", self._lost)
+        # Call `lost` in a new thread, so that it may block and use the client.
+        self._lease.on_loss = functools.partial(call_in_thread, "palisade-lost", _tell_loss, self._lost)
         run(self._lease.acquire(self._lease.cluster.threads))
 
-    def _end(self) -> None:
+    def _end(self, error: BaseException | None = None) -> None:
         # A finalizer may call this in the background thread, which must not wait. That thread ends the lease later
         # anyway.
         if not is_background():
+            self._lease.report_end(error)
             run(self._lease.end(self._lease.cluster.threads))
 
 
@@ -171,13 +170,13 @@ class AsyncLock(BaseLock):
     async def acquire(self) -> AsyncLock:
         """Waits for the lock. Raises `LockHeld` if it does not become free in time."""
         self._claim(asyncio.current_task())
-        self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lease.work, self._lost)
+        self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lost)
         try:
             await self._lease.acquire(self._lease.cluster.tasks())
             return self
-        except BaseException:
+        except BaseException as error:
             self._lease.is_wanted = False
-            await self._end()
+            await self._end(error)
             raise
 
     async def release(self) -> None:
@@ -224,7 +223,8 @@ class AsyncLock(BaseLock):
         self.check()
         return task.result()
 
-    async def _end(self) -> None:
+    async def _end(self, error: BaseException | None = None) -> None:
+        self._lease.report_end(error)
         await self._lease.end(self._lease.cluster.tasks())
 
 
@@ -245,16 +245,24 @@ async def _cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
         raise cancelled
 
 
-def _report_loss(
-    loop: asyncio.AbstractEventLoop, work: set[asyncio.Future[Any]], lost: Lost | None, loss: LockLost
-) -> None:
+def _tell_loss(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
+    """Tells the program of a loss, and then the observer."""
+    try:
+        if lost is not None:
+            lost(loss)
+    finally:
+        lease.report_end()
+
+
+def _report_loss(loop: asyncio.AbstractEventLoop, lost: Lost | None, lease: Lease, loss: LockLost) -> None:
     """Cancels the work and calls `lost`, both in the program's asyncio loop."""
 
     def stop() -> None:
-        for task in work:
+        for task in lease.work:
             task.cancel()
-        if lost is not None:
-            lost(loss)
+        _tell_loss(lost, lease, loss)
 
-    with contextlib.suppress(RuntimeError):  # the loop has been closed
+    try:
         loop.call_soon_threadsafe(stop)
+    except RuntimeError:  # the loop has been closed
+        call_in_thread("palisade-observer", lease.report_end)

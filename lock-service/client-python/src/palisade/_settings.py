@@ -8,6 +8,8 @@ import contextlib
 import re
 import ssl
 import string
+import tempfile
+import textwrap
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -83,7 +85,10 @@ def decode(content: bytes) -> str:
 
 
 class Credentials:
-    """The access token, as a header. A file is read again for each request, because it may be replaced."""
+    """The access token, as the value of the header `authorization`.
+
+    A file is read again for each request, because it may be replaced.
+    """
 
     def __init__(self, token: str | Path | None) -> None:
         # `Path("")`, which an empty environment variable produces, means that there is no file.
@@ -116,7 +121,7 @@ def _read_file(file: Path) -> str:
 def _authorization(token: str, source: str) -> str:
     if not re.fullmatch("(?!bearer )[ -~]+", token, re.IGNORECASE):
         raise ValueError(f"{source} has no access token: it is empty, or has characters that none has")
-    return f"authorization: Bearer {token}\r\n"
+    return f"Bearer {token}"
 
 
 def tls_context(ca: str | Path | None, content: bytes | None = None) -> ssl.SSLContext:
@@ -135,22 +140,60 @@ def tls_context(ca: str | Path | None, content: bytes | None = None) -> ssl.SSLC
     return context
 
 
-def _read_certificates(content: bytes) -> bytes:
-    """Returns the certificates in DER, one after another.
+def _pem_text(content: bytes) -> str:
+    """Decodes a PEM file.
 
-    In PEM, line breaks may be missing or written as `\\n`. Comments may be in any encoding, and the whole file may be
-    in UTF-16.
+    Line breaks may be missing or written as `\\n`. Comments may be in any encoding, and the file may be in UTF-16.
     """
-    if content.startswith(b"\x30") and b"-----BEGIN" not in content:
-        return content
     text = re.sub(rb"[\0\x80-\xff]", b"", content).decode().replace("\\r", "").replace("\\n", "\n")
     lines = text.strip().splitlines()
     # Skip certificates that are commented out. If all line breaks were lost, a comment does not reach to the end.
     if len(lines) > 1:
         lines = [line for line in lines if not re.match(r"\s*(#|;|//).*-----BEGIN", line)]
-    _, *rest = "\n".join(lines).split("-----BEGIN CERTIFICATE-----")
+    return "\n".join(lines)
+
+
+def _read_certificates(content: bytes) -> bytes:
+    """Returns the certificates in DER, one after another."""
+    if content.startswith(b"\x30") and b"-----BEGIN" not in content:
+        return content
+    _, *rest = _pem_text(content).split("-----BEGIN CERTIFICATE-----")
     bodies = [re.sub(r"\s", "", body.partition("-----END CERTIFICATE-----")[0]) for body in rest]
     return b"".join(base64.b64decode(body, validate=True) for body in bodies)
+
+
+def load_client_certificate(context: ssl.SSLContext, certificate: str | Path, key: str | Path | None) -> None:
+    """Lets `context` show a certificate. Without `key`, the key must be in the file of the certificate."""
+    certificate_file, key_file = Path(certificate), Path(key or certificate)
+    content = read_bytes(certificate_file)
+    key_content = read_bytes(key_file) if key else content
+
+    def refuse_password() -> str:
+        raise ValueError(f"key: {key_file} is encrypted; expected a key without a password")
+
+    if certificate_file.is_file() and key_file.is_file():
+        with contextlib.suppress(ssl.SSLError):  # Try again below, in the form that OpenSSL expects.
+            return context.load_cert_chain(certificate_file, key_file, refuse_password)
+    chain, keys = _rewrite_pem(content, "CERTIFICATE"), _rewrite_pem(key_content, "[A-Z ]*PRIVATE KEY")
+    if not chain:
+        raise ValueError(f"certificate: {certificate_file} has no certificate; expected PEM")
+    if not keys:
+        raise ValueError(f"key: {key_file} has no private key; name a PEM file that has it with key=...")
+    # Python reads keys only from files. Only this user can open the folder.
+    with tempfile.TemporaryDirectory() as folder:
+        both = Path(folder, "client.pem")
+        both.write_text(chain + keys)
+        try:
+            context.load_cert_chain(both, password=refuse_password)
+        except ssl.SSLError:
+            raise ValueError(f"key: {key_file} does not belong to {certificate_file}, or one is damaged") from None
+
+
+def _rewrite_pem(content: bytes, label: str) -> str:
+    """Returns the blocks whose label matches the pattern, as regular PEM."""
+    blocks = re.findall(f"-----BEGIN ({label})-----(.*?)-----END", _pem_text(content), re.DOTALL)
+    lines = [(name, textwrap.fill("".join(body.split()), 64)) for name, body in blocks]
+    return "".join(f"-----BEGIN {name}-----\n{body}\n-----END {name}-----\n" for name, body in lines)
 
 
 def why_not_trusted(error: ssl.SSLCertVerificationError, ca: str | Path | None) -> str:

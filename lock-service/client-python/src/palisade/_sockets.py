@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import queue
-import socket
-import ssl
 import time
 import weakref
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, TypeVar
+from typing import Any, Callable, Generic, TypeVar, Union
 
-from ._background import is_background, now
-from ._connection import Connection
+import httpx
+
+from ._background import is_background
+from ._exchange import AsyncInbox, Exchange, Inbox, Reader, TaskExchange, ThreadExchange
+from ._route import Route
 
 T = TypeVar("T")
 
@@ -28,15 +28,21 @@ T = TypeVar("T")
 # lock. Further quick requests wait for their turn, so that hundreds of threads or tasks need few connections. Requests
 # that wait in the queue of a lock have their own connections.
 PARALLEL_REQUESTS = 32
-# A connection stops receiving when it has more unread bytes than this.
-MAX_UNREAD = 1024 * 1024
+
+# Not a `WeakSet`: its callbacks can run in any thread, and swallow the exceptions of signal handlers.
+_all_threads: list[weakref.ref[Threads]] = []
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine that uses `Threads`, and returns its result."""
+    """Runs a coroutine that uses `Threads` for the program, and returns its result."""
     if is_background():
         work.close()
         raise RuntimeError("a finalizer cannot wait for the cluster: it may run in any thread")
+    return run_job(work)
+
+
+def run_job(work: Coroutine[Any, Any, T]) -> T:
+    """Like `run`, for the client's own background jobs."""
     try:
         work.send(None)
     except StopIteration as end:
@@ -52,48 +58,41 @@ class Turn:
     """
 
 
-class Sockets:
-    """The base of `Threads` and `Tasks`. It stores the idle connections to each node for the next request."""
+class Transports(Generic[T]):
+    """The transports of httpx, each with the exchanges that use it now.
 
-    def __init__(self) -> None:
-        self._idle: defaultdict[object, list[Connection]] = defaultdict(list)
+    Each node has one transport for quick requests, and one for long requests. The pool of httpx checks all its
+    connections for each request, so hundreds of waiting requests would slow the quick ones down.
+    """
 
-    def take_idle(self, node: object) -> Connection | None:
-        idle = self._idle[node]
-        while True:
-            try:
-                connection = idle.pop()
-            except IndexError:  # No connection is idle.
-                return None
-            if connection.is_open() and not connection.unread:
-                return connection
-            connection.close()
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self._all: dict[object, tuple[T, set[Exchange]]] = {}
 
-    def put_idle(self, node: object, connection: Connection) -> None:
-        if len(self._idle[node]) < PARALLEL_REQUESTS:
-            self._idle[node].append(connection)
-        else:
-            connection.close()
+    def find(self, node: object, is_long: bool) -> tuple[T, set[Exchange]]:
+        return self._all.get((node, is_long)) or self._all.setdefault((node, is_long), (self._create(), set()))
 
-    def close(self) -> None:
-        for idle in self._idle.values():
-            while idle:
-                idle.pop().close()
+    def remove_idle(self) -> list[T]:
+        """Returns the transports that no exchange uses, which the caller must close."""
+        idle = [self._all.pop(key, None) for key, (_, running) in self._all.copy().items() if not running]
+        return [found[0] for found in idle if found]
 
 
-class Threads(Sockets):
+class Threads:
     """Blocks the calling thread. An exception from a signal handler can interrupt any of these methods at any point."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.process = os.getpid()
+    def __init__(self, route: Route) -> None:
+        self._route = route
+        self._transports = Transports(lambda: httpx.HTTPTransport(**route.transport_options()))
+        _all_threads[:] = [*(each for each in _all_threads if each() is not None), weakref.ref(self)]
         self._free: list[Turn] = []
         self._waiting: deque[queue.SimpleQueue[Turn]] = deque()
         # An interrupted thread may never give its turn back. Python then deletes the turn, and `take_turn` creates a
         # new turn.
         self._turns: list[weakref.ref[Turn]] = []
 
-    async def sleep(self, seconds: float) -> None:
+    @staticmethod
+    async def sleep(seconds: float) -> None:
         time.sleep(seconds)
 
     async def take_turn(self) -> Turn:
@@ -120,66 +119,35 @@ class Threads(Sockets):
                 return self._waiting.popleft().put(turn)
         self._free.append(turn)
 
-    async def connect(self, address: Any, host: str, tls: ssl.SSLContext | None, limit: float) -> SocketConnection:
-        family, kind, protocol, _, place = address
-        plain = socket.socket(family, kind, protocol)
-        try:
-            plain.settimeout(max(limit, 0.001))
-            plain.connect(place)
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            return SocketConnection(tls.wrap_socket(plain, server_hostname=host) if tls else plain)
-        except BaseException:
-            plain.close()
-            raise
-
-
-class SocketConnection(Connection):
-    def __init__(self, connected: socket.socket) -> None:
-        super().__init__()
-        self._socket = connected
-
-    def write(self, data: bytes, until: float) -> None:
-        self._socket.settimeout(max(until - now(), 0.001))
-        self._socket.sendall(data)
-
-    async def receive(self, until: float) -> None:
-        limit = max(until - now(), 0.001)
-        self._socket.settimeout(limit)
-        try:
-            data = self._socket.recv(65536)
-        except socket.timeout:
-            raise socket.timeout(f"nothing within {limit:.1f} s") from None
-        if not data:
-            raise EOFError
-        self.unread += data
-
-    def is_open(self) -> bool:
-        self._socket.settimeout(0)
-        try:
-            # Call `recv` of the plain socket, not that of `SSLSocket`.
-            return socket.socket.recv(self._socket, 1, socket.MSG_PEEK) != b""
-        except BlockingIOError:
-            return True
-        except OSError:
-            return False
+    async def send(self, node: object, request: httpx.Request, is_long: bool) -> Reader:
+        own = self._route.transport
+        if own is None:
+            transport, running = self._transports.find(node, is_long)
+            return ThreadExchange(transport, request, Inbox(), running).begin(is_long)
+        if isinstance(own, httpx.BaseTransport):
+            return ThreadExchange(own, request, Inbox(), self._route.running).begin(is_long)
+        # This is a background job of an `AsyncClient`, whose transport works only in the program's loop.
+        assert self._route.loop is not None
+        return TaskExchange(self._route.loop, own, request, Inbox(), self._route.running).begin(is_long)
 
     def close(self) -> None:
-        self._socket.close()
+        for transport in self._transports.remove_idle():
+            transport.close()
 
 
-class Tasks(Sockets):
+class Tasks:
     """For the tasks of one asyncio loop."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, route: Route) -> None:
+        self._route = route
+        self._transports = Transports(lambda: httpx.AsyncHTTPTransport(**route.transport_options()))
         self._free = [Turn() for _ in range(PARALLEL_REQUESTS)]
         self._waiting: deque[asyncio.Future[Turn]] = deque()
-        # Not a `WeakSet`: its callbacks can run in any thread, and swallow the exceptions of signal handlers.
-        self._open: set[StreamConnection] = set()
         # The generator that closes the open connections when `asyncio.run` ends.
         self._connection_closer: AsyncIterator[None] | None = None
 
-    async def sleep(self, seconds: float) -> None:
+    @staticmethod
+    async def sleep(seconds: float) -> None:
         await asyncio.sleep(seconds)
 
     async def take_turn(self) -> Turn:
@@ -202,85 +170,37 @@ class Tasks(Sockets):
                 return
         self._free.append(turn)
 
-    async def connect(self, address: Any, host: str, tls: ssl.SSLContext | None, limit: float) -> StreamConnection:
+    async def send(self, node: object, request: httpx.Request, is_long: bool) -> Reader:
+        loop, own = asyncio.get_running_loop(), self._route.transport
+        if isinstance(own, httpx.AsyncBaseTransport):
+            self._route.loop = loop
+            return TaskExchange(loop, own, request, AsyncInbox(), self._route.running).begin(is_long)
         if self._connection_closer is None:
-            self._connection_closer = _close_with_loop(self._open)
+            self._connection_closer = _close_with_loop(self._transports)
             await self._connection_closer.__anext__()
-        loop = asyncio.get_running_loop()
-        family, _, protocol, _, place = address
-        connecting = loop.create_connection(
-            lambda: StreamConnection(loop, self._open), place[0], place[1],
-            family=family, proto=protocol, ssl=tls, server_hostname=host if tls else None,
-        )  # fmt: skip
-        return (await within(limit, asyncio.ensure_future(connecting)))[1]
+        transport, running = self._transports.find(node, is_long)
+        return TaskExchange(loop, transport, request, AsyncInbox(), running).begin(is_long)
+
+    async def close(self) -> None:
+        await _close_idle(self._transports)
 
 
-class StreamConnection(Connection, asyncio.BufferedProtocol):
-    """A connection for asyncio.
-
-    It has its own buffer, because for a plain `asyncio.Protocol`, asyncio allocates 256 KiB whenever data arrives.
-    """
-
-    _transport: asyncio.Transport
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, all_open: set[StreamConnection]) -> None:
-        super().__init__()
-        self._loop, self._all_open = loop, all_open
-        self._buffer = memoryview(bytearray(16384))
-        self._is_paused = False
-        self._error: Exception | None = None
-        self._reader: asyncio.Future[None] | None = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
-        self._all_open.add(self)
-
-    def get_buffer(self, sizehint: int) -> memoryview:
-        return self._buffer
-
-    def buffer_updated(self, nbytes: int) -> None:
-        self.unread += self._buffer[:nbytes]
-        if len(self.unread) > MAX_UNREAD:
-            self._is_paused = True
-            self._transport.pause_reading()
-        self._wake()
-
-    def connection_lost(self, error: Exception | None) -> None:
-        self._error = error
-        self._all_open.discard(self)
-        self._wake()
-
-    def write(self, data: bytes, until: float) -> None:
-        self._transport.write(data)
-
-    async def receive(self, until: float) -> None:
-        known, limit = len(self.unread), until - now()
-        if self._is_paused:
-            self._is_paused = False
-            self._transport.resume_reading()
-        if self.is_open():
-            self._reader = self._loop.create_future()
-            timer = self._loop.call_later(limit, self._wake)
-            try:
-                await self._reader
-            finally:
-                timer.cancel()
-        if len(self.unread) == known:
-            raise socket.timeout(f"nothing within {limit:.1f} s") if self.is_open() else self._error or EOFError()
-
-    def is_open(self) -> bool:
-        return self in self._all_open
-
-    def close(self) -> None:
-        self._transport.abort()
-
-    def _wake(self) -> None:
-        if self._reader and not self._reader.done():
-            self._reader.set_result(None)
+Sockets = Union[Threads, Tasks]
 
 
-async def _close_with_loop(connections: set[StreamConnection]) -> AsyncIterator[None]:
+def close_idle_connections() -> None:
+    """Closes the idle connections of the threads of all clients."""
+    for reference in list(_all_threads):
+        if threads := reference():
+            threads.close()
+
+
+async def _close_idle(transports: Transports[httpx.AsyncHTTPTransport]) -> None:
+    for transport in transports.remove_idle():
+        await transport.aclose()
+
+
+async def _close_with_loop(transports: Transports[httpx.AsyncHTTPTransport]) -> AsyncIterator[None]:
     """Closes the connections when `asyncio.run` ends.
 
     This works because `asyncio.run` closes all unfinished asynchronous generators before it closes the loop.
@@ -292,19 +212,4 @@ async def _close_with_loop(connections: set[StreamConnection]) -> AsyncIterator[
         while True:
             yield
     finally:
-        for connection in connections:
-            connection.close()
-        await asyncio.sleep(0)
-
-
-async def within(seconds: float, work: asyncio.Future[T]) -> T:
-    """Waits at most `seconds` for `work`. Replaces `asyncio.wait_for`, which can swallow a cancellation before
-    Python 3.12.
-    """
-    try:
-        await asyncio.wait({work}, timeout=max(seconds, 0))
-        if not work.done():
-            raise socket.timeout(f"nothing within {seconds:.1f} s")
-        return work.result()
-    finally:
-        work.cancel()
+        await _close_idle(transports)

@@ -5,20 +5,16 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import socket
-import weakref
 from typing import Any, TypedDict, cast
 from urllib.parse import urlencode
 
 from ._background import now
 from ._cluster import Cluster
-from ._connection import CHECK_INTERVAL, MAX_ANSWER, Connection
 from ._errors import Refused, Stopped, Unavailable
-from ._http import Sockets
-from ._sockets import Tasks, run
+from ._exchange import Failed, Reader
+from ._http import MAX_ANSWER, MAX_SILENCE
+from ._sockets import Sockets, run
 
-# Seconds without any data after which the connection counts as lost. Nodes send a heartbeat every 10 s.
-MAX_SILENCE = 15.0
 LONGEST_PAUSE = 5.0
 
 
@@ -43,7 +39,7 @@ class Stream:
         # `_seen` is the position of the last event that the program got. `_position` is the position of the last event
         # or heartbeat that arrived.
         self._seen = self._position = after
-        self._connection: Connection | None = None
+        self._connection: Reader | None = None
         self._unread = b""
         self._fields: dict[str, str] = {}
 
@@ -63,10 +59,10 @@ class Stream:
                         sockets, f"/v1/events?{urlencode(query)}", check_stop=self._check_stop
                     )
                     self._connection = reply["events"]
-                kind, position, data = await self._read_event(self._connection, sockets)
+                kind, position, data = await self._read_event(self._connection)
             except asyncio.CancelledError:
                 raise  # No event is half read, so the stream can continue.
-            except (Unavailable, OSError, EOFError, ValueError):
+            except (Unavailable, Failed, EOFError, ValueError):
                 self.close()
                 failures += 1
                 await sockets.sleep(random.random() * min(0.05 * 2**failures, LONGEST_PAUSE))
@@ -84,7 +80,7 @@ class Stream:
                 self._seen = self._position
                 return self._seen, cast(Event, data)
 
-    async def _read_event(self, connection: Connection, sockets: Sockets) -> tuple[str, str | None, dict[str, Any]]:
+    async def _read_event(self, connection: Reader) -> tuple[str, str | None, dict[str, Any]]:
         until = now() + MAX_SILENCE
         while True:
             while b"\n" in self._unread:
@@ -95,15 +91,7 @@ class Stream:
                 elif not line.strip() and "data" in self._fields:
                     fields, self._fields = self._fields, {}
                     return fields.get("event", ""), fields.get("id"), json.loads(fields["data"])
-            # A task is woken when its connection is closed, but a thread is not.
-            longest = MAX_SILENCE if isinstance(sockets, Tasks) else CHECK_INTERVAL
-            try:
-                piece = await connection.read_piece(min(until, now() + longest))
-            except socket.timeout:
-                if now() >= until:
-                    raise
-                self._check_stop()
-                continue
+            piece = await connection.read(until, self._check_stop)
             if not piece:
                 raise EOFError("the node ended the stream")
             self._unread += piece
@@ -158,15 +146,11 @@ class AsyncEvents:
     def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._stream = cluster, Stream(cluster, query, after)
         self._seen = after
-        self._is_watched = False
 
     def __aiter__(self) -> AsyncEvents:
         return self
 
     async def __anext__(self) -> Event:
-        if not self._is_watched:
-            self._is_watched = True
-            _close_when_gone(weakref.ref(self), self._stream)
         try:
             self._seen, event = await self._stream.next(self._cluster.tasks(), self._seen)
         except Stopped:
@@ -177,11 +161,3 @@ class AsyncEvents:
         """Ends the iteration and its connection, also if another task waits for the next event."""
         self._stream.is_over = True
         self._stream.close()
-
-
-def _close_when_gone(iterator: weakref.ref[AsyncEvents], stream: Stream) -> None:
-    """Closes the stream after its iterator has been deleted. Otherwise, the loop would keep the connection open."""
-    if iterator() is None:
-        stream.close()
-    else:
-        asyncio.get_running_loop().call_later(0.5, _close_when_gone, iterator, stream)

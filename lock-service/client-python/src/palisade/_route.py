@@ -1,0 +1,120 @@
+"""How requests reach the nodes: directly, through a proxy or a gateway, or on the program's own transport.
+
+No error here shows a password or the value of a header.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote, urlsplit
+
+import httpx
+
+from ._exchange import Exchange
+from ._settings import PADDING, load_client_certificate, tls_context
+
+# How long an idle connection is kept.
+LONGEST_IDLE = 60.0
+OWN_HEADERS = ("host", "content-length", "content-type", "transfer-encoding", "connection", "palisade-timeout-ms")
+
+
+@dataclass(repr=False)
+class Route:
+    """The checked options of a client, which `BaseClient` explains."""
+
+    tls: ssl.SSLContext | None
+    ca: str | Path | None
+    proxy: httpx.Proxy | None
+    headers: dict[str, str]
+    path_prefix: str
+    transport: httpx.BaseTransport | httpx.AsyncBaseTransport | None
+    # The exchanges that use the program's own transport now, and the loop in which the program has used it last.
+    running: set[Exchange] = field(default_factory=set)
+    loop: asyncio.AbstractEventLoop | None = None
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the client itself connects to the nodes."""
+        return self.proxy is None and self.transport is None
+
+    def transport_options(self) -> dict[str, Any]:
+        """The arguments for a transport of httpx. Unlike its clients, it follows no redirects and keeps no cookies."""
+        return {
+            # Without a context, httpx would load its CAs even for http.
+            "verify": self.tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+            "proxy": self.proxy,
+            # With a limit, requests that wait for a lock could keep a release from getting a connection.
+            "limits": httpx.Limits(max_connections=None, max_keepalive_connections=None, keepalive_expiry=LONGEST_IDLE),
+        }
+
+
+def client_tls(
+    is_needed: bool, ca: str | Path | None, pem: bytes | None, certificate: str | Path | None, key: str | Path | None
+) -> ssl.SSLContext | None:
+    """Returns the context for https. `pem` is the content of `ca`, if it is known."""
+    if key and not certificate:
+        raise ValueError("key needs a certificate: name its file with certificate=...")
+    if not is_needed and not certificate:
+        return None
+    context = tls_context(ca, pem)
+    if certificate:
+        load_client_certificate(context, certificate, key)
+    return context
+
+
+def parse_proxy(url: str | None) -> httpx.Proxy | None:
+    if url is not None and not isinstance(url, str):
+        raise TypeError(f"proxy must be a string, not {type(url).__name__}")
+    url = (url or "").strip(PADDING)
+    if not url:
+        return None
+    try:
+        parts = urlsplit(url)
+        has_more = parts.path.strip("/") or parts.query or parts.fragment or re.search(r"[\0- \x7f]", url)
+        if parts.scheme == "http" and parts.hostname and parts.port != 0 and not has_more:
+            login = None if parts.username is None else (unquote(parts.username), unquote(parts.password or ""))
+            return httpx.Proxy(httpx.URL(scheme="http", host=parts.hostname, port=parts.port), auth=login)
+    except (ValueError, httpx.InvalidURL):
+        pass  # Hide this error, because its message could quote the password.
+    raise ValueError("proxy: expected http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")
+
+
+def check_headers(headers: Mapping[str, str] | None, has_token: bool) -> dict[str, str]:
+    """Returns the headers with their names in lower case."""
+    if headers is not None and not isinstance(headers, Mapping):
+        raise TypeError(f"headers must be a dict, not {type(headers).__name__}")
+    checked: dict[str, str] = {}
+    for name, value in (headers or {}).items():
+        if not isinstance(name, str) or not re.fullmatch(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+", name):
+            # Leave out the name, because it may be a whole line with a value.
+            raise ValueError("headers: a name is empty, or has characters that the name of a header cannot have")
+        if name.lower() in OWN_HEADERS:
+            raise ValueError(f"headers: the client sets {name} itself")
+        if name.lower() == "authorization" and has_token:
+            raise ValueError(f"headers: the client needs {name} for its access token")
+        if name.lower() in checked:
+            raise ValueError(f"headers: {name} is there twice")
+        if not isinstance(value, str) or not re.fullmatch(r"[\t -~]*", value):
+            raise ValueError(f"headers: the value of {name} must be a string of printable ASCII characters")
+        checked[name.lower()] = value.strip()
+    return checked
+
+
+def parse_path_prefix(prefix: str | None) -> str:
+    """Returns "", or a path that begins with a slash and does not end with one."""
+    if prefix is not None and not isinstance(prefix, str):
+        raise TypeError(f"path_prefix must be a string, not {type(prefix).__name__}")
+    if not prefix or prefix == "/":
+        return ""
+    path = prefix.removeprefix("/").removesuffix("/")
+    if re.search("[?# ]", path) or not path.isprintable():
+        raise ValueError("path_prefix cannot have ?, #, spaces or control characters; expected a path such as /locks")
+    if any(unquote(segment) in ("", ".", "..") for segment in path.split("/")):
+        raise ValueError("path_prefix cannot have an empty segment, . or ..; expected a path such as /locks")
+    return "/" + quote(path, safe="/%:@!$&'()*+,;=")
