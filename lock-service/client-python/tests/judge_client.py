@@ -16,13 +16,12 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import ssl
 import sys
 from collections.abc import Awaitable
 from pathlib import Path
 from typing import Any, TypeVar
 
-import httpx
+import aiohttp
 
 import palisade
 from palisade import _cluster, _lease
@@ -184,22 +183,21 @@ class User:
         return {"cycles": sum(await asyncio.gather(*map(work, range(request["workers"]))))}
 
     async def plain_cycles(self, request: dict[str, Any]) -> dict[str, int]:
-        """Like `cycles`, with nothing but httpx."""
+        """Like `cycles`, with nothing but aiohttp."""
         until = now() + request["ms"] / 1000
 
         async def work(worker: int) -> int:
             count, name = 0, f"plain-cycles/{worker}"
             while now() < until:
-                granted = await http.post("/v1/acquire", json={"locks": [{"name": name}], "ttl_ms": 15000})
-                grant = granted.raise_for_status().json()
+                async with http.post("/v1/acquire", json={"lock": name, "ttl_ms": 15000}) as granted:
+                    grant = await granted.json()
                 hold = {"lease": grant["lease"], "token": grant["locks"][0]["token"]}
-                (await http.post("/v1/release", json=hold)).raise_for_status()
+                async with http.post("/v1/release", json=hold) as released:
+                    await released.read()
                 count += 1
             return count
 
-        limits = httpx.Limits(max_keepalive_connections=None)
-        transport = httpx.AsyncHTTPTransport(verify=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), limits=limits)
-        async with httpx.AsyncClient(base_url=self.client._cluster._nodes[0].url, transport=transport) as http:
+        async with aiohttp.ClientSession(self.client._cluster._nodes[0].url, raise_for_status=True) as http:
             return {"cycles": sum(await asyncio.gather(*map(work, range(request["workers"]))))}
 
 

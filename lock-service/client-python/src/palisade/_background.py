@@ -14,6 +14,7 @@ import contextlib
 import functools
 import logging
 import os
+import queue
 import sys
 import threading
 import time
@@ -29,8 +30,8 @@ LONGEST_FORK_DELAY = 1.0
 # Has one item for each further warning that may be written at the same time. If no item is left, the log handlers are
 # stuck, and new warnings are dropped.
 _warning_slots = deque(range(100))
-# The threads that `start` has started. The value is an object of its own if a fork waits for the thread.
-_threads: dict[int, object] = {}
+# The threads that `start` has started. The value says whether the thread will take long.
+_threads: dict[int, Callable[[], object]] = {}
 # The ids that the operating system had for the threads that have ended last.
 _ended: deque[int] = deque(maxlen=16)
 
@@ -43,14 +44,14 @@ elif sys.platform == "darwin":
     now = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
 
-def start(function: Callable[[], object], is_long: bool = False) -> bool:
+def start(function: Callable[[], object], is_long: Callable[[], object] = lambda: False) -> bool:
     """Calls a function of the client in a new thread. Returns False if Python cannot start one, as during its exit.
 
-    is_long: whether the function takes so long that a fork should not wait for it.
+    is_long: says whether the function will still take so long that a fork should not wait for it.
     """
 
     def run() -> None:
-        _threads[threading.get_ident()] = None if is_long else object()
+        _threads[threading.get_ident()] = is_long
         try:
             function()
         finally:
@@ -81,10 +82,10 @@ def is_background() -> bool:
 
 def wait_for_threads() -> None:
     """Lets the client's threads end before a fork, because Python 3.12 warns of programs that fork with threads."""
-    running = set(_threads.copy().values()) - {None}
+    running = _threads.copy()
     until = now() + LONGEST_FORK_DELAY
     while now() < until and not is_background():
-        if running.isdisjoint(_threads.copy().values()):
+        if all(is_long() or thread not in _threads for thread, is_long in running.items()):
             # After a thread has ended, the operating system still counts it for a moment.
             others = set(_ended.copy()) - {threading.get_native_id()}
             if not any(os.path.exists(f"/proc/self/task/{thread}") for thread in others):
@@ -96,6 +97,20 @@ def call_in_thread(name: str, function: Callable[..., object], *arguments: Any) 
     """Calls a function of the program in a new thread, because the function may block."""
     # `Thread.start` waits for mutexes of `threading`, so call it in yet another thread.
     start(threading.Thread(target=function, args=arguments, name=name, daemon=True).start)
+
+
+def call_in_thread_and_wait(name: str, function: Callable[..., object], *arguments: Any) -> None:
+    """Like `call_in_thread`, but waits until the function has returned."""
+    returned: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+    def call() -> None:
+        try:
+            function(*arguments)
+        finally:
+            returned.put(None)
+
+    call_in_thread(name, call)
+    returned.get()
 
 
 class Workers:

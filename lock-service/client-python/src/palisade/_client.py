@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 import httpx
 
 from ._answers import Json
-from ._background import call_in_thread, log
+from ._background import call_in_thread_and_wait
 from ._cluster import Cluster
 from ._election import Follower
 from ._errors import LockHeld, LockLost, Stopped
@@ -28,7 +28,7 @@ from ._login import find_cluster
 from ._observer import Observer
 from ._route import Route, check_headers, client_tls, parse_path_prefix, parse_proxy
 from ._settings import Credentials, parse_endpoints
-from ._sockets import Sockets, run
+from ._sockets import Sockets, async_transport_type, run
 from ._watch import AsyncEvents, Events
 
 T = TypeVar("T")
@@ -111,6 +111,8 @@ class BaseClient(Generic[L]):
             for name, value in {"proxy": proxy, "ca": ca, "certificate": certificate, "key": key}.items():
                 if value:
                     raise ValueError(f"{name} has no effect together with transport: set it on the transport")
+        elif isinstance(self, AsyncClient):
+            async_transport_type()  # Import it now, so that the first request does not block the loop.
         pem = None
         if urls is None:
             urls, token, ca, pem = find_cluster(token, ca)
@@ -290,18 +292,11 @@ class Client(BaseClient[Lock]):
         stop: an event, such as `threading.Event`. When any thread sets it, this method stops waiting and returns None.
             `work` must check the event too.
         """
-
-        def tell(leader: Holder | None) -> None:
-            try:
-                if on_leader is not None:
-                    on_leader(leader)
-            except Exception:
-                log.exception("on_leader has failed")
-
+        tell = functools.partial(call_in_thread_and_wait, "palisade-leader", on_leader or (lambda _: None))
         follower = Follower(self._cluster, name, tell)
-        if on_leader is not None:
-            call_in_thread("palisade-leader", lambda: run(follower.follow(self._cluster.threads)))
         try:
+            if on_leader is not None:
+                follower.follow_in_background()
             while True:
                 leadership = self.lock(
                     name, value=value, ttl=ttl, through_outages=True, maximum_hold=maximum_hold, stop=stop

@@ -7,10 +7,11 @@ from typing import Any, Callable
 from urllib.parse import urlencode
 
 from ._answers import Json, lease_id
-from ._background import warn
+from ._background import start, warn
 from ._cluster import Cluster
 from ._errors import Refused, Stopped, Unavailable
-from ._sockets import Sockets
+from ._keeper import pausables
+from ._sockets import Sockets, run_job
 from ._watch import Stream
 
 
@@ -22,18 +23,32 @@ class Follower:
         # The ids of the program's own leases. The follower does not report these leases as leaders.
         self.own_leases: set[str] = set()
         self._stream = Stream(cluster, {"lock": name}, None)
+        self._leader: Json | None = None
 
     def add_own_lease(self, secret: str) -> None:
         self.own_leases.add(lease_id(secret))
 
-    def stop(self) -> None:
-        """Ends `follow` soon, from any thread."""
-        self._stream.is_over = True
+    def follow_in_background(self) -> None:
+        """Runs `follow` in a new thread until `stop`."""
+        pausables.add(self)
+        self.resume()
 
-    async def follow(self, sockets: Sockets) -> None:
+    def stop(self) -> None:
+        pausables.discard(self)
+        self.pause()
+
+    def pause(self) -> None:
+        self._stream.stop()
+
+    def resume(self) -> None:
+        self.pause()
+        stream = self._stream = Stream(self._cluster, {"lock": self._name}, None)
+        if self in pausables:
+            start(lambda: run_job(self.follow(self._cluster.local.background, stream)))
+
+    async def follow(self, sockets: Sockets, stream: Stream | None = None) -> None:
         """Calls the program whenever another process has become the leader, or nobody leads any more."""
-        stream = self._stream
-        leader: Json | None = None
+        stream = stream or self._stream
         seen: str | None = None
         try:
             while not stream.is_over:
@@ -42,8 +57,8 @@ class Follower:
                     if stream.is_over:
                         return
                     newest = next(iter(reply["holders"]), None)
-                    if (newest and newest["token"]) != (leader and leader["token"]):
-                        leader = newest
+                    if (newest and newest["token"]) != (self._leader and self._leader["token"]):
+                        self._leader = newest
                         if newest is None or newest["lease_id"] not in self.own_leases:
                             self._on_leader(newest)
                     seen, _ = await stream.next(sockets, seen or reply["position"])

@@ -16,7 +16,7 @@ import sys
 import time
 import weakref
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Callable, Union
 
 import httpcore
@@ -88,8 +88,6 @@ class Exchange:
     def __init__(self, request: httpx.Request, inbox: Inbox | AsyncInbox, running: set[Exchange]) -> None:
         self._request, self._inbox, self._running = request, inbox, running
         self._reader: Callable[[], object] = lambda: None
-        # The connection, as httpcore's extension `network_stream`, if the transport tells it.
-        self._stream: Any = None
 
     def begin(self, is_long: bool) -> Reader:
         """Sends the request. If the reader is deleted, the exchange ends with the next piece of the response."""
@@ -142,6 +140,8 @@ class ThreadExchange(Exchange):
     ) -> None:
         super().__init__(request, inbox, running)
         self._transport = transport
+        # The connection, as httpcore's extension `network_stream`, if the transport tells it.
+        self._stream: Any = None
         # Only set if there is no thread, so that the caller must do the work.
         self._own_messages: Iterator[Message] | None = None
 
@@ -162,7 +162,7 @@ class ThreadExchange(Exchange):
 
     def _start(self, is_long: bool) -> None:
         context = contextvars.copy_context()
-        if not start(lambda: context.run(self._pass_messages), is_long):
+        if not start(lambda: context.run(self._pass_messages), lambda: is_long and self._reader()):
             # A finalizer may release a lock after Python has emptied `sys.modules`. httpx imports this each time.
             if sys.is_finalizing():
                 sys.modules["httpcore"] = httpcore
@@ -216,14 +216,16 @@ class TaskExchange(Exchange):
         super().__init__(request, inbox, running)
         self._loop, self._transport = loop, transport
         self._task: asyncio.Task[None] | None = None
+        self._extensions: Mapping[str, Any] = {}
 
     def close(self) -> None:
         super().close()
         self._call_in_loop(lambda: self._task and self._task.cancel())
 
     def discard_connection(self) -> None:
-        if self._stream is not None:
-            self._call_in_loop(lambda: self._loop.create_task(self._stream.aclose()))
+        stream = self._extensions.get("network_stream")
+        if discard := stream.aclose if stream else self._extensions.get("discard_connections"):
+            self._call_in_loop(lambda: self._loop.create_task(discard()))
 
     def _start(self, is_long: bool) -> None:
         def create_task() -> None:
@@ -248,7 +250,7 @@ class TaskExchange(Exchange):
         try:
             response = await self._transport.handle_async_request(self._request)
             try:
-                self._stream = response.extensions.get("network_stream")
+                self._extensions = response.extensions
                 self._inbox.put(response)
                 await self._pass_body(response)
             finally:

@@ -32,6 +32,15 @@ class Kept(Protocol):
         """Does what is due, without waiting. Returns the time at which it must be called again."""
 
 
+class Pausable(Protocol):
+    """Something with a thread that ends before a fork, and begins again after it."""
+
+    def pause(self) -> None: ...
+
+    def resume(self) -> None: ...
+
+
+pausables: set[Pausable] = set()
 # The leases that the thread watches, by secret. Any thread may add or remove a lease. Each change is a single atomic
 # operation, so it needs no mutex.
 leases: dict[str, Kept] = {}
@@ -91,11 +100,19 @@ def _poll_leases() -> None:
 
 
 def _pause() -> None:
-    """Ends the thread before a fork."""
+    """Ends the threads before a fork."""
     global _is_paused
     _is_paused = True
     wake()
+    for each in pausables.copy():
+        each.pause()
     wait_for_threads()
+
+
+def _resume_after_fork() -> None:
+    _resume()
+    for each in pausables.copy():
+        each.resume()
 
 
 def _resume() -> bool:
@@ -111,6 +128,7 @@ def _begin_child() -> None:
     _is_keeping = _thread.allocate_lock()
     leases.clear()
     unfinished.clear()
+    pausables.clear()
 
 
 def _finish_process() -> None:
@@ -121,4 +139,4 @@ def _finish_process() -> None:
 
 atexit.register(_finish_process)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_pause, after_in_parent=_resume, after_in_child=_begin_child)
+    os.register_at_fork(before=_pause, after_in_parent=_resume_after_fork, after_in_child=_begin_child)

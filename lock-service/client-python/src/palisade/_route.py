@@ -11,7 +11,6 @@ import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote, unquote, urlsplit
 
 import httpx
@@ -43,15 +42,15 @@ class Route:
         """Whether the client itself connects to the nodes."""
         return self.proxy is None and self.transport is None
 
-    def transport_options(self) -> dict[str, Any]:
-        """The arguments for a transport of httpx. Unlike its clients, it follows no redirects and keeps no cookies."""
-        return {
+    def create_transport(self) -> httpx.HTTPTransport:
+        """Returns a transport for threads. Unlike a client of httpx, it follows no redirects and keeps no cookies."""
+        return httpx.HTTPTransport(
             # Without a context, httpx would load its CAs even for http.
-            "verify": self.tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-            "proxy": self.proxy,
+            verify=self.tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+            proxy=self.proxy,
             # With a limit, requests that wait for a lock could keep a release from getting a connection.
-            "limits": httpx.Limits(max_connections=None, max_keepalive_connections=None, keepalive_expiry=LONGEST_IDLE),
-        }
+            limits=httpx.Limits(max_connections=None, max_keepalive_connections=None, keepalive_expiry=LONGEST_IDLE),
+        )
 
 
 def client_tls(

@@ -83,7 +83,7 @@ class Threads:
 
     def __init__(self, route: Route) -> None:
         self._route = route
-        self._transports = Transports(lambda: httpx.HTTPTransport(**route.transport_options()))
+        self._transports = Transports(route.create_transport)
         _all_threads[:] = [*(each for each in _all_threads if each() is not None), weakref.ref(self)]
         self._free: list[Turn] = []
         self._waiting: deque[queue.SimpleQueue[Turn]] = deque()
@@ -140,7 +140,7 @@ class Tasks:
 
     def __init__(self, route: Route) -> None:
         self._route = route
-        self._transports = Transports(lambda: httpx.AsyncHTTPTransport(**route.transport_options()))
+        self._transports = Transports(lambda: async_transport_type()(route))
         self._free = [Turn() for _ in range(PARALLEL_REQUESTS)]
         self._waiting: deque[asyncio.Future[Turn]] = deque()
         # The generator that closes the open connections when `asyncio.run` ends.
@@ -188,6 +188,13 @@ class Tasks:
 Sockets = Union[Threads, Tasks]
 
 
+def async_transport_type() -> Callable[[Route], httpx.AsyncBaseTransport]:
+    """Imports aiohttp, which takes long, and which programs without an `AsyncClient` do not need."""
+    from ._aiohttp import AiohttpTransport
+
+    return AiohttpTransport
+
+
 def close_idle_connections() -> None:
     """Closes the idle connections of the threads of all clients."""
     for reference in list(_all_threads):
@@ -195,12 +202,12 @@ def close_idle_connections() -> None:
             threads.close()
 
 
-async def _close_idle(transports: Transports[httpx.AsyncHTTPTransport]) -> None:
+async def _close_idle(transports: Transports[httpx.AsyncBaseTransport]) -> None:
     for transport in transports.remove_idle():
         await transport.aclose()
 
 
-async def _close_with_loop(transports: Transports[httpx.AsyncHTTPTransport]) -> AsyncIterator[None]:
+async def _close_with_loop(transports: Transports[httpx.AsyncBaseTransport]) -> AsyncIterator[None]:
     """Closes the connections when `asyncio.run` ends.
 
     This works because `asyncio.run` closes all unfinished asynchronous generators before it closes the loop.

@@ -34,7 +34,6 @@ class Stream:
 
     def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._query = cluster, query
-        # Set this to end the stream permanently. It also ends a read that is waiting.
         self.is_over = False
         # `_seen` is the position of the last event that the program got. `_position` is the position of the last event
         # or heartbeat that arrived.
@@ -51,8 +50,8 @@ class Stream:
             self._seen = self._position = seen
         failures = 0
         while True:
-            self._check_stop()
             try:
+                self._check_stop()
                 if self._connection is None:
                     query = self._query if self._position is None else {**self._query, "after": self._position}
                     reply = await self._cluster.call(
@@ -64,6 +63,7 @@ class Stream:
                 raise  # No event is half read, so the stream can continue.
             except (Unavailable, Failed, EOFError, ValueError):
                 self.close()
+                self._check_stop()
                 failures += 1
                 await sockets.sleep(random.random() * min(0.05 * 2**failures, LONGEST_PAUSE))
                 continue
@@ -102,6 +102,12 @@ class Stream:
         if self.is_over:
             raise Stopped("the watch has been closed")
 
+    def stop(self) -> None:
+        """Ends the stream permanently, from any thread. It also ends a read that is waiting."""
+        self.is_over = True
+        if connection := self._connection:
+            connection.close()
+
     def close(self) -> None:
         """Closes the connection. The next read opens another one."""
         if self._connection is not None:
@@ -118,26 +124,20 @@ class Events:
     def __init__(self, cluster: Cluster, query: dict[str, str], after: str | None) -> None:
         self._cluster, self._stream = cluster, Stream(cluster, query, after)
         self._seen = after
-        self._is_reading = False
 
     def __iter__(self) -> Events:
         return self
 
     def __next__(self) -> Event:
         try:
-            self._is_reading = True
             self._seen, event = run(self._stream.next(self._cluster.threads, self._seen))
         except Stopped:
             raise StopIteration from None
-        finally:
-            self._is_reading = False
         return event
 
     def close(self) -> None:
         """Ends the iteration and its connection, also if another thread waits for the next event."""
-        self._stream.is_over = True
-        if not self._is_reading:  # Otherwise, the reading thread closes the connection.
-            self._stream.close()
+        self._stream.stop()
 
 
 class AsyncEvents:
@@ -159,5 +159,4 @@ class AsyncEvents:
 
     async def aclose(self) -> None:
         """Ends the iteration and its connection, also if another task waits for the next event."""
-        self._stream.is_over = True
-        self._stream.close()
+        self._stream.stop()

@@ -1,0 +1,197 @@
+"""A cluster in memory. The real client talks to it through a transport of httpx."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import threading
+import time
+from dataclasses import dataclass, field
+from typing import Any
+
+import httpx
+
+from .._answers import Json, lease_id
+from .._background import now
+from .._client import AsyncClient, Client
+from .._keeper import leases
+from .._lease import Lease
+
+ENDPOINT = "http://fake-cluster"
+# How long a request waits before the fake answers that it is still waiting.
+WAIT_STEP = 0.01
+SOMEBODY_ELSE = "0" * 32
+
+
+@dataclass
+class _Lease:
+    """A lease with its only acquire request."""
+
+    owner: str
+    ttl_ms: int
+    value: str | None = None
+    # The locks for which it waits, and until when.
+    wanted: list[str] = field(default_factory=list)
+    waits_until: float = math.inf
+    tokens: dict[str, int] = field(default_factory=dict)
+
+
+class FakeCluster:
+    """Imitates a cluster with exclusive locks, without a process and without sockets. Leases never expire in it.
+
+    It refuses shared locks, permits, `minimum_hold` and events with the code `not_imitated`. Use `TestNode` for those.
+    """
+
+    def __init__(self) -> None:
+        self._mutex = threading.Lock()
+        # By secret, in the order of the queue.
+        self._leases: dict[str, _Lease] = {}
+        self._ended: set[str] = set()
+        self._newest_tokens: dict[str, int] = {}
+        self._position = 0
+
+    def client(self, **options: Any) -> Client:
+        """Returns a real client of this cluster, with the options of `Client`."""
+        return Client(ENDPOINT, transport=_Transport(self), **options)
+
+    def async_client(self, **options: Any) -> AsyncClient:
+        """Like `client`, for asyncio."""
+        return AsyncClient(ENDPOINT, transport=_Transport(self), **options)
+
+    def hold(self, name: str) -> None:
+        """Somebody else acquires the lock, which must be free."""
+        with self._mutex:
+            if self._holder(name):
+                raise RuntimeError(f"cannot hold {name}: it is already held; use lose() or free() first")
+            self._grant(self._leases.setdefault(SOMEBODY_ELSE, _Lease("somebody else", 15000)), [name])
+
+    def free(self, name: str) -> None:
+        """Somebody else releases the lock that they got with `hold`."""
+        with self._mutex:
+            if self._holder(name) != SOMEBODY_ELSE:
+                raise RuntimeError(f"cannot free {name}: hold() has not taken it")
+            del self._leases[SOMEBODY_ELSE].tokens[name]
+            self._serve_queue()
+
+    def lose(self, name: str) -> None:
+        """The program loses the lock now, with all locks that it has acquired together with it."""
+        with self._mutex:
+            secret = self._holder(name)
+            if secret is None or secret == SOMEBODY_ELSE:
+                raise RuntimeError(f"cannot lose {name}: the program does not hold it")
+            # A real client learns it from its next renewal.
+            if isinstance(lease := leases.get(secret), Lease):
+                lease.end_grant("the cluster ended its lease (FakeCluster.lose)")
+            self._end(secret)
+
+    def is_held(self, name: str) -> bool:
+        """Whether the program or somebody else holds the lock."""
+        with self._mutex:
+            return self._holder(name) is not None
+
+    def _answer(self, request: httpx.Request) -> Json:
+        body = json.loads(request.content) if request.content else dict(request.url.params)
+        route = request.url.path.rpartition("/v1")[2]
+        with self._mutex:
+            self._position += 1
+            if route == "/locks":
+                reply = self._view(body["name"])
+            elif route == "/fence":
+                reply = self._fence(body["lock"], int(body["token"]))
+            elif "lease" in body:
+                reply = {"lease_id": lease_id(body["lease"]), **self._change(route, body["lease"], body)}
+            else:
+                reply = _not_imitated("events")
+            return {"position": f"{self._position}.0", **reply}
+
+    def _change(self, route: str, secret: str, body: Json) -> Json:
+        if route in ("/cancel", "/leases/revoke"):
+            return {"result": "cancelled", "was_live": self._end(secret)}
+        if route != "/renew" and secret not in self._ended:
+            self._leases.setdefault(secret, _Lease(body["owner"], body["ttl_ms"]))
+        lease = self._leases.get(secret)
+        if lease is None:
+            return {"code": "lease_ended", "detail": "the lease has ended"}
+        reply = self._acquire(lease, body) if route == "/acquire" else {}
+        if "code" in reply:
+            self._end(secret)
+            return reply
+        holds = [{"lock": name, "token": token} for name, token in lease.tokens.items()]
+        times = {"ttl_ms": lease.ttl_ms, "remaining_ms": lease.ttl_ms, "renew_after_ms": lease.ttl_ms // 3}
+        return {"lease": secret, "locks": holds, "holds": holds, **times, **reply}
+
+    def _acquire(self, lease: _Lease, body: Json) -> Json:
+        if any(lock.get("mode", "exclusive") != "exclusive" for lock in body["locks"]):
+            return _not_imitated("shared locks and permits")
+        if "minimum_hold_ms" in body:
+            return _not_imitated("minimum_hold")
+        if not lease.tokens and not lease.wanted:
+            lease.wanted, lease.value = [lock["name"] for lock in body["locks"]], body.get("value")
+            lease.waits_until = now() + body["wait_ms"] / 1000
+            self._leases[body["lease"]] = self._leases.pop(body["lease"])  # It goes to the end of the queue.
+            self._serve_queue()
+        if lease.tokens or now() < lease.waits_until:
+            return {"granted": bool(lease.tokens), "request_id": body["request_id"]}
+        owners = [(name, self._leases[holder].owner) for name in lease.wanted if (holder := self._holder(name))]
+        reason = "{} is held by {}".format(*owners[0]) if owners else "others wait for it"
+        if body["wait_ms"]:
+            return {"code": "wait_timeout", "reason": "held", "detail": f"the wait is over: {reason}"}
+        return {"code": "lock_held", "detail": reason}
+
+    def _view(self, name: str) -> Json:
+        secret = self._holder(name)
+        if secret is None:
+            return {"lock": name, "holders": []}
+        lease = self._leases[secret]
+        holder = {"owner": lease.owner, "value": lease.value, "token": lease.tokens[name], "mode": "exclusive"}
+        times = {"age_ms": 0, "remaining_ms": lease.ttl_ms}
+        return {"lock": name, "holders": [{**holder, **times, "lease_id": lease_id(secret)}]}
+
+    def _fence(self, name: str, token: int) -> Json:
+        newest = self._newest_tokens.get(name, 0)
+        verdict = "unknown" if token > newest else "current" if token == newest else "superseded"
+        return {"lock": name, "token": token, "verdict": verdict}
+
+    def _holder(self, name: str) -> str | None:
+        return next((secret for secret, lease in self._leases.items() if name in lease.tokens), None)
+
+    def _serve_queue(self) -> None:
+        taken = {name for lease in self._leases.values() for name in lease.tokens}
+        for lease in self._leases.values():
+            wanted = lease.wanted
+            if wanted and taken.isdisjoint(wanted):
+                self._grant(lease, wanted)
+            taken.update(wanted)
+
+    def _grant(self, lease: _Lease, names: list[str]) -> None:
+        lease.wanted = []
+        for name in names:
+            lease.tokens[name] = self._newest_tokens[name] = max(self._newest_tokens.values(), default=0) + 1
+
+    def _end(self, secret: str) -> bool:
+        self._ended.add(secret)
+        was_live = self._leases.pop(secret, None) is not None
+        self._serve_queue()
+        return was_live
+
+
+def _not_imitated(what: str) -> Json:
+    return {"code": "not_imitated", "detail": f"FakeCluster does not imitate {what}; use palisade.testing.TestNode"}
+
+
+class _Transport(httpx.BaseTransport, httpx.AsyncBaseTransport):
+    def __init__(self, cluster: FakeCluster) -> None:
+        self._cluster = cluster
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        reply = self._cluster._answer(request)
+        if reply.get("granted") is False:
+            time.sleep(WAIT_STEP)
+        return httpx.Response(409 if "code" in reply else 200, json=reply)
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        reply = self._cluster._answer(request)
+        if reply.get("granted") is False:
+            await asyncio.sleep(WAIT_STEP)
+        return httpx.Response(409 if "code" in reply else 200, json=reply)

@@ -1,0 +1,361 @@
+"""What proxies and gateways do, and the options for them. Each test runs for threads and for asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import gzip
+import json
+import os
+import socket
+import socketserver
+import ssl
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import unittest
+from pathlib import Path
+from unittest import mock
+
+import httpx
+
+import palisade
+from cluster import PATIENCE, eventually
+from test_retries import GRANT, LEASE, Nodes, complete
+
+VIEW = json.dumps({"lock": "a", "holders": [], "position": "1.0"}).encode()
+LONG = {"ttl_ms": 600_000, "renew_after_ms": 200_000}
+OK = b"HTTP/1.1 200 OK\r\n"
+
+
+def response(body, head=OK):
+    return head + b"content-length: %d\r\n\r\n" % len(body) + body
+
+
+class RawServer:
+    """`answer` gets the head and the body of each request, and the connection. It returns the bytes to send."""
+
+    def __init__(self, test, answer):
+        self.heads, self.opened, self.closed = [], [], []
+        server = self
+
+        class Handler(socketserver.StreamRequestHandler):
+            def handle(self):
+                server.opened.append(self)
+                with contextlib.suppress(OSError):
+                    while head := b"".join(iter(lambda: self.rfile.readline().lstrip(b"\r\n"), b"")).decode():
+                        server.heads.append(head)
+                        length = head.lower().partition("content-length:")[2].split()
+                        body = json.loads(self.rfile.read(int(length[0]) if length else 0) or "{}")
+                        self.wfile.write(answer(head, body, self.connection))
+                server.closed.append(self)
+
+        listener = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
+        listener.daemon_threads = True
+        threading.Thread(target=listener.serve_forever, args=(0.05,), daemon=True).start()
+        test.addCleanup(listener.server_close)
+        test.addCleanup(listener.shutdown)
+        self.url = f"http://127.0.0.1:{listener.server_address[1]}"
+
+
+def tunnel(head, _, connection):
+    """Answers a CONNECT as a proxy does, but only for this machine."""
+
+    def copy(source, target):
+        with contextlib.suppress(OSError):
+            while data := source.recv(65536):
+                target.sendall(data)
+
+    with socket.create_connection(("127.0.0.1", int(head.split()[1].rpartition(":")[2]))) as node:
+        connection.sendall(OK + b"\r\n")
+        threading.Thread(target=copy, args=(node, connection), daemon=True).start()
+        copy(connection, node)
+    return b""
+
+
+def setUpModule():
+    global folder
+    temporary = tempfile.TemporaryDirectory()
+    unittest.addModuleCleanup(temporary.cleanup)
+    folder = Path(temporary.name)
+    for name in ("node", "client"):
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", f"{name}.key"]
+        names = ["-subj", f"/CN={name}", "-addext", "subjectAltName=DNS:localhost", "-out", f"{name}.crt"]
+        subprocess.run(["openssl", "req", "-x509", *key, *names], cwd=folder, check=True, capture_output=True)
+
+
+class Both:
+    def client(self, urls, **options):
+        return self.client_type(urls, **{"timeout": PATIENCE, **options})
+
+    def holders(self, urls, times=1, **options):
+        client = self.client(urls, **options)
+        return self.call(*[lambda: client.holders("a")] * times)
+
+    def serve_https(self, needs_certificate=False):
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(folder / "node.crt", folder / "node.key")
+        if needs_certificate:
+            tls.verify_mode = ssl.CERT_REQUIRED
+            tls.load_verify_locations(folder / "client.crt")
+        return Nodes(self, 1, lambda *_: (200, VIEW), tls).urls[0].replace("http://127.0.0.1", "https://localhost")
+
+    def test_client_reads_all_legal_responses_on_one_connection(self):
+        chunks = (
+            b"".join(b"%x;x=y\r\n%s\r\n" % (len(part), part) for part in (VIEW[:9], VIEW[9:])) + b"0\r\na: b\r\n\r\n"
+        )
+        for name, answer in {
+            "interim": b"HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 100 Continue\r\n\r\n" + response(VIEW),
+            "spacing": OK + b"Content-LENGTH: \t %d  \r\n\r\n" % len(VIEW) + VIEW,
+            "gzip": response(gzip.compress(VIEW), OK + b"content-encoding: gzip\r\n"),
+            "chunks": OK + b"Transfer-Encoding:   chunked\r\n\r\n" + chunks,
+        }.items():
+            with self.subTest(name):
+                server = RawServer(self, lambda *_, answer=answer: answer)
+                self.assertEqual(self.holders(server.url, times=3), [])
+                # A request is only repeated if this machine stands still for a second.
+                self.assertEqual(len(server.opened), len(server.heads) - 2)
+
+    def test_client_neither_waits_for_a_body_nor_follows_redirects(self):
+        other = RawServer(self, lambda *_: response(VIEW))
+        redirect = response(b"", f"HTTP/1.1 307 Moved\r\nlocation: {other.url}/v1/locks?name=a\r\n".encode())
+        for status, answer in ((204, b"HTTP/1.1 204 No Content\r\n\r\n"), (307, redirect)):
+            with self.assertRaisesRegex(palisade.Unavailable, f"HTTP {status}, not from Palisade"):
+                self.holders(RawServer(self, lambda *_, answer=answer: answer).url, timeout=2)
+        self.assertEqual(other.heads, [])
+
+    def test_client_refuses_a_response_that_is_too_long(self):
+        answer = response(gzip.compress(b" " * (17 << 20) + VIEW), OK + b"content-encoding: gzip\r\n")
+        answers = iter([answer])
+        server = RawServer(self, lambda *_: next(answers, response(VIEW)))
+        self.holders(server.url)
+        self.assertGreater(len(server.heads), 1)
+
+    def test_foreign_response_discards_its_connection(self):
+        def answer(_head, _body, connection):
+            used.append(connection)
+            return response(VIEW.replace(b'"a"', b'"b"') if len(used) == 1 else VIEW)
+
+        used = []
+        self.holders(RawServer(self, answer).url)
+        self.assertNotIn(used[0], used[1:])
+
+    def test_ended_wait_closes_its_connection(self):
+        def answer(head, body, connection):
+            if body.get("wait_ms"):
+                stop.set()
+                ends.append(connection.recv(1))
+                return b""
+            if body.get("wait_ms") == 0:
+                return response(b'{"code": "lock_held", "detail": "taken"}')
+            return response(json.dumps(complete(head.split()[1], body, LONG)).encode())
+
+        stop, ends = threading.Event(), []
+        client = self.client(RawServer(self, answer).url)
+
+        def wait_for_the_end():
+            return asyncio.to_thread(eventually, "it is closed", lambda: ends == [b""])
+
+        with mock.patch("palisade._lease.LONGEST_POLL", 600):
+            lock = client.lock("a", ttl=600, stop=stop)
+            self.call(lambda: self.expect(palisade.Stopped, lock.acquire), wait_for_the_end)
+
+    async def expect(self, error, call):
+        with self.assertRaises(error):
+            await call()
+
+    def test_headers_and_path_prefix_go_with_every_request(self):
+        def answer(head, body, _):
+            path = head.split()[1].removeprefix("/locks")
+            if path.startswith("/v1/events"):
+                return OK + b'content-type: text/event-stream\r\n\r\nid: 1.0\ndata: {"type": "granted"}\n\n'
+            if body.get("wait_ms") == 0:
+                return response(b'{"code": "lock_held", "detail": "taken"}')
+            if body.get("wait_ms"):
+                eventually("it is probed and renewed", lambda: {"/locks/healthz", "/locks/v1/renew"} <= paths())
+            return response(json.dumps(complete(path, body, {**GRANT, "renew_after_ms": 200})).encode())
+
+        def paths():
+            return {head.split()[1].partition("?")[0] for head in server.heads}
+
+        server = RawServer(self, answer)
+        client = self.client(server.url, headers={"X-Tenant": "shop"}, path_prefix="locks/")
+        lock, events = client.lock("a"), client.watch("a")
+        self.call(lock.acquire, lock.release, getattr(events, "__anext__", None) or events.__next__)
+        self.assertIn("/locks/v1/events", paths())
+        for head in server.heads:
+            self.assertRegex(head, r"(?si)^\w+ /locks/.*\nx-tenant: shop\r")
+
+    def test_proxy_gets_http_with_the_password(self):
+        proxy = RawServer(self, lambda *_: response(VIEW))
+        self.holders("http://node.invalid", proxy=proxy.url.replace("//", "//me:p%40ss@"))
+        self.assertRegex(proxy.heads[0], "^GET http://node.invalid:7101/v1/locks")
+        self.assertIn(base64.b64encode(b"me:p@ss").decode(), proxy.heads[0])
+
+    def test_proxy_tunnels_https(self):
+        proxy = RawServer(self, tunnel)
+        self.holders(self.serve_https(), ca=folder / "node.crt", proxy=proxy.url.replace("//", "//me:pass@"))
+        self.assertRegex(proxy.heads[0], f"(?s)^CONNECT localhost:.*{base64.b64encode(b'me:pass').decode()}")
+
+    def test_proxy_that_refuses_is_named_without_the_password(self):
+        for url, status, reason in (("http://a", 407, "407"), ("https://a", 407, "407"), ("https://a", 403, "CONNECT")):
+            proxy = RawServer(self, lambda *_, status=status: response(b"", b"HTTP/1.1 %d No\r\n" % status))
+            with self.assertRaisesRegex(palisade.Unavailable, f"the proxy.*{reason}") as refused:
+                self.holders(url, proxy=proxy.url.replace("//", "//me:sesame@"), timeout=2)
+            self.assertNotIn("sesame", str(refused.exception))
+
+    def test_client_ignores_the_proxy_of_the_environment(self):
+        proxy, node = (RawServer(self, lambda *_: response(VIEW)) for _ in range(2))
+        with mock.patch.dict(os.environ, HTTP_PROXY=proxy.url, http_proxy=proxy.url, NO_PROXY="", no_proxy=""):
+            self.holders(node.url)
+        self.assertEqual(proxy.heads, [])
+
+    def test_gateway_error_has_an_unknown_outcome(self):
+        nodes = Nodes(self, 1, lambda _, path, __: (502, b"<html>") if path == "/v1/acquire" else (200, LEASE))
+        with self.assertRaises(palisade.Unavailable) as failed:
+            self.call(self.client(nodes.urls, timeout=2).lock("a").acquire)
+        self.assertTrue(failed.exception.maybe_applied)
+
+    def test_refused_connection_has_a_known_outcome(self):
+        with socket.socket() as unused, self.assertRaisesRegex(palisade.Unavailable, "connection refused") as failed:
+            unused.bind(("127.0.0.1", 0))
+            self.call(self.client(f"127.0.0.1:{unused.getsockname()[1]}", timeout=1).lock("a").acquire)
+        self.assertFalse(failed.exception.maybe_applied)
+
+    def test_certificate_of_the_node_is_checked(self):
+        url = self.serve_https()
+        for host, ca, advice in (("localhost", "client", "right CA"), ("127.0.0.1", "node", "use an address")):
+            with self.assertRaisesRegex(palisade.Unavailable, advice):
+                self.holders(url.replace("localhost", host), ca=folder / f"{ca}.crt")
+
+    def test_certificate_is_shown_to_a_gateway(self):
+        url, ca = self.serve_https(needs_certificate=True), folder / "node.crt"
+        self.holders(url, ca=ca, certificate=folder / "client.crt", key=str(folder / "client.key"))
+        both = (folder / "client.key").read_text() + (folder / "client.crt").read_text()
+        for content in (both.encode(), both.encode("utf-16"), both.replace("\n", "\\n").encode()):
+            (folder / "both.pem").write_bytes(content)
+            self.holders(url, ca=ca, certificate=folder / "both.pem")
+        self.assertRaises(palisade.Unavailable, self.holders, url, ca=ca, timeout=0.5)
+
+    def test_own_transport_sends_renewals_and_stays_open(self):
+        nodes, sent = Nodes(self, 1, lambda *_: (200, {**GRANT, "renew_after_ms": 200})), []
+        transport = self.recording_transport(sent)
+        client = self.client(nodes.urls, transport=transport)
+        lock = client.lock("a")
+
+        def wait_for_a_renewal():
+            return asyncio.to_thread(eventually, "it is renewed", lambda: nodes.bodies("/v1/renew"))
+
+        self.call(lock.acquire, wait_for_a_renewal, lock.release, client.close)
+        self.assertEqual(set(sent), {"/v1/acquire", "/v1/renew", "/v1/leases/revoke"})
+
+    def call(self, *steps):
+        """Calls the functions one after the other, in one loop. Returns the last result."""
+
+        async def main():
+            for step in steps:
+                result = step()
+                result = await result if asyncio.iscoroutine(result) else result
+            return result
+
+        return asyncio.run(main())
+
+
+class Threads(Both, unittest.TestCase):
+    client_type = palisade.Client
+
+    def recording_transport(self, sent):
+        class Recording(httpx.HTTPTransport):
+            def handle_request(self, request):
+                sent.append(request.url.path)
+                return super().handle_request(request)
+
+            def close(self):
+                sent.append("closed")
+
+        return Recording()
+
+    def test_wait_is_repeated_at_once_if_a_load_balancer_cuts_it(self):
+        def answer(_, path, body):
+            if body.get("wait_ms") == 0:
+                return 409, {"code": "lock_held", "detail": "taken"}
+            if body.get("wait_ms") and not cut:
+                time.sleep(1.1)
+                cut.append(True)
+                return 502, b"<html>"
+            return 200, GRANT
+
+        cut = []
+        client = self.client(Nodes(self, 1, answer).urls)
+        with mock.patch.object(client._cluster, "_take_retry", wraps=client._cluster._take_retry) as take_retry:
+            with client.lock("a"):
+                waits = [call for call in take_retry.call_args_list if call.args[1] == float("inf")]
+        self.assertEqual((cut, waits), ([True], []))
+
+
+class Tasks(Both, unittest.TestCase):
+    client_type = palisade.AsyncClient
+
+    def recording_transport(self, sent):
+        class Recording(httpx.AsyncHTTPTransport):
+            async def handle_async_request(self, request):
+                sent.append(request.url.path)
+                return await super().handle_async_request(request)
+
+            async def aclose(self):
+                sent.append("closed")
+
+        return Recording()
+
+    def test_client_works_in_many_loops_and_ends_silently(self):
+        lines = [
+            "import asyncio, gc, palisade, threading",
+            f"url = {RawServer(self, lambda *_: response(VIEW)).url!r}",
+            "client = palisade.AsyncClient(url, timeout=60)",
+            "threads = [threading.Thread(target=asyncio.run, args=[client.holders('a')]) for _ in range(3)]",
+            "[thread.start() for thread in threads], [thread.join() for thread in threads]",
+            "closed, left_open = asyncio.new_event_loop(), asyncio.new_event_loop()",
+            "closed.run_until_complete(client.holders('a')), closed.close()",
+            "left_open.run_until_complete(palisade.AsyncClient(url, timeout=60).holders('a')), gc.collect()",
+            "print(left_open.run_until_complete(client.holders('a')))",
+        ]
+        printed = subprocess.check_output([sys.executable, "-c", "\n".join(lines)], stderr=subprocess.STDOUT, text=True)
+        self.assertEqual(printed, "[]\n")
+
+
+class Options(unittest.TestCase):
+    def test_client_names_the_wrong_option_and_no_secret(self):
+        own = httpx.MockTransport(lambda _: httpx.Response(200))
+        proxies = ("a:1", "socks5://me:sesame@a:1", "http://me:sesame@a:x", "http://me:sesame/@a", "http://a:1/b")
+        headers = ("Host", "content-length", "Content-Type", "Transfer-Encoding", "Connection", "Palisade-Timeout-Ms")
+        for options in (
+            *({"proxy": proxy} for proxy in proxies),
+            *({"headers": {name: "sesame"}} for name in (*headers, "", "X: sesame")),
+            *({"headers": {"X": value}} for value in ("sesame\r\nY: z", "sesame\0", 5)),
+            {"headers": {"Authorization": "sesame"}, "token": "sesame"},
+            *(
+                {"path_prefix": prefix}
+                for prefix in ("a?b", "a#b", "a b", "a\n", "a//b", "//", "./a", "a/..", "%2e%2e")
+            ),
+            {"key": folder / "client.key"},
+            {"key": folder / "node.key", "certificate": folder / "client.crt"},
+            {"key": None, "certificate": folder / "client.crt"},
+            {"certificate": folder / "client.key"},
+            *({name: "sesame", "transport": own} for name in ("proxy", "ca", "certificate", "key")),
+            {"transport": httpx.AsyncHTTPTransport()},
+            {"observer": asyncio.sleep},
+        ):
+            with self.subTest(options):
+                with self.assertRaisesRegex((ValueError, TypeError), f"^{next(iter(options))}") as refused:
+                    palisade.Client("https://a", **options)
+                self.assertNotIn("sesame", str(refused.exception))
+
+    def test_client_refuses_a_certificate_without_an_end(self):
+        self.assertRaisesRegex(ValueError, "longer than 16 MiB", palisade.Client, "https://a", certificate="/dev/zero")
+
+
+if __name__ == "__main__":
+    unittest.main()

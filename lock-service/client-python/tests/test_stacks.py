@@ -1,0 +1,158 @@
+"""The client in real servers, task queues and tools, each in processes of its own. The programs are in stacks/."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import unittest
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from celery import Celery
+
+from cluster import PATIENCE, eventually, get
+from palisade.testing import TestNode
+
+STACKS = Path(__file__).with_name("stacks")
+# With a shorter TTL, a loaded machine could lose a lock.
+TTL = 4
+node: TestNode
+
+
+def setUpModule():
+    global node
+    node = TestNode()
+    unittest.addModuleCleanup(node.close)
+
+
+def variables(**more):
+    return {**os.environ, "PALISADE_ENDPOINTS": node.endpoint, "TTL": str(TTL), "C_FORCE_ROOT": "1", **more}
+
+
+@contextlib.contextmanager
+def running(command, files=(), **more):
+    """Runs a server. If the test fails, its error includes what the server has printed."""
+    with tempfile.TemporaryFile("w+") as log:
+        server = subprocess.Popen(
+            command, cwd=STACKS, env=variables(**more), stdout=log, stderr=log, pass_fds=files, start_new_session=True
+        )
+        try:
+            yield
+        except Exception as error:
+            log.seek(0)
+            raise AssertionError(f"{error!r}; {command} has printed:\n{log.read()[-4000:]}") from error
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
+            server.wait()
+
+
+def ask_web_server(name, command):
+    """Sends two requests at once that want the same lock."""
+
+    def ask(_):
+        with urllib.request.urlopen(f"{url}/{name}", timeout=2 * PATIENCE) as answer:
+            return json.load(answer)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url, files = f"http://127.0.0.1:{listener.getsockname()[1]}", [listener.fileno()]
+        with running([sys.executable, "-m", *command.format(*files).split()], files), ThreadPoolExecutor() as pool:
+            eventually("it is ready", lambda: get(f"{url}/ready") == {})
+            return list(pool.map(ask, range(2)))
+
+
+def ask_celery(name, pool):
+    """Starts two tasks at once that want the same lock."""
+    with tempfile.TemporaryDirectory() as folder:
+        redis = ["redis-server", "--port", "0", "--unixsocket", f"{folder}/redis", "--dir", folder]
+        worker = [sys.executable, "-m", "celery", "-A", "shop:celery", "worker", "-P", pool, "-c", "2"]
+        broker = f"redis+socket://{folder}/redis"
+        with running(redis):
+            eventually("Redis listens", Path(folder, "redis").exists)
+            with running([*worker, "--without-mingle", "--without-gossip"], BROKER=broker):
+                with Celery(broker=broker, backend=broker, set_as_current=False) as celery:
+                    tasks = [celery.send_task("hold", [name], ignore_result=True) for _ in range(2)]
+                    for task in tasks:
+                        eventually("the task has ended", lambda task=task: celery.AsyncResult(task.id).ready())
+                    return [celery.AsyncResult(task.id).get() for task in tasks]
+
+
+def run(*command):
+    done = subprocess.run(
+        [sys.executable, *command], cwd=STACKS, env=variables(), capture_output=True, text=True, timeout=2 * PATIENCE
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+class Stacks(unittest.TestCase):
+    def check_holds(self, ask, cases, queries=(1, 1)):
+        """Each stack must have held the lock twice, one after the other, and each time for longer than its TTL."""
+        with ThreadPoolExecutor(3) as pool:
+            results = {name: pool.submit(ask, name, case) for name, case in cases.items()}
+        for name, result in results.items():
+            with self.subTest(name):
+                first, second = sorted(result.result(), key=lambda hold: hold["token"])
+                self.assertLess(first["ended"], second["began"])
+                for hold in (first, second):
+                    self.assertGreater(hold["ended"] - hold["began"], TTL)
+                    self.assertEqual(tuple(hold.get("queries", ())), queries)
+
+    def test_lock_works_in_fastapi_with_uvloop(self):
+        self.check_holds(ask_web_server, {"fastapi": "uvicorn api:app --loop uvloop --fd {}"}, queries=())
+
+    def test_lock_works_in_django_with_gunicorn(self):
+        workers = {
+            "sync": "--workers 2",
+            "preload": "--workers 2 --preload",
+            "gthread": "--threads 2",
+            "gevent": "--worker-class gevent",
+            "gevent-preload": "--worker-class gevent --preload",
+        }
+        gunicorn = "gunicorn shop --bind fd://{} --timeout 120 --no-control-socket"
+        self.check_holds(ask_web_server, {name: f"{gunicorn} {options}" for name, options in workers.items()})
+
+    def test_lock_works_in_django_with_celery(self):
+        self.check_holds(ask_celery, {f"celery-{pool}": pool for pool in ("prefork", "threads", "gevent")})
+
+    def test_lock_is_lost_while_a_call_blocks_gevent(self):
+        self.assertEqual(run("blocked_gevent.py"), "False\n")
+
+    def test_lock_ignores_frozen_time(self):
+        with ThreadPoolExecutor() as pool:
+            printed = list(pool.map(run, ["frozen_time.py"] * 2, ["freezegun", "time-machine"]))
+        self.assertEqual(printed, ["renewed\n"] * 2)
+
+    def test_lock_has_spans_for_wait_and_hold(self):
+        spans = json.loads(run("traced.py"))
+        [caller] = (span["context"]["span_id"] for span in spans if span["name"] == "caller")
+        ours = {
+            (span["name"], *span["attributes"]["palisade.locks"], span["attributes"]["palisade.outcome"]): span
+            for span in spans
+            if span["name"].startswith("palisade.")
+        }
+        waits = [("palisade.wait", name, "acquired") for name in ("threads", "asyncio", "lost")]
+        holds = [("palisade.hold", name, "released") for name in ("threads", "asyncio")]
+        self.assertEqual(
+            {*ours}, {*waits, *holds, ("palisade.wait", "threads", "failed"), ("palisade.hold", "lost", "lost")}
+        )
+        for (*_, outcome), span in ours.items():
+            self.assertEqual(span["parent_id"], caller)
+            self.assertEqual(span["status"]["status_code"], "ERROR" if outcome == "lost" else "UNSET")
+            self.assertEqual("palisade.fencing_token" in span["attributes"], outcome != "failed")
+
+        def parents(path):
+            return {span["parent_id"] for span in spans if path in str(span["attributes"])}
+
+        self.assertEqual(parents("/v1/acquire"), {*(ours[wait]["context"]["span_id"] for wait in waits), f"0x{2:016x}"})
+        self.assertEqual(parents("/v1/renew"), {None})
+
+
+if __name__ == "__main__":
+    unittest.main()

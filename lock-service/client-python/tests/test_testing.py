@@ -1,0 +1,223 @@
+"""`palisade.testing`. The same tests run against the fake and against a real node, so the two agree."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import unittest
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from unittest import mock
+
+import palisade
+from cluster import PATIENCE, eventually, get
+from palisade.testing import FakeCluster, TestNode, _node
+
+EXAMPLES = Path(__file__).parents[1] / "examples"
+node: TestNode
+
+
+def setUpModule():
+    global node
+    node = TestNode()
+    unittest.addModuleCleanup(node.close)
+
+
+class RealCluster:
+    """The methods of `FakeCluster`, on the real node."""
+
+    def __init__(self):
+        self.client, self.async_client = node.client, node.async_client
+        self.other, self.held = node.client(owner="somebody else", timeout=PATIENCE), {}
+
+    def hold(self, name):
+        self.held[name] = self.other.lock(name, timeout=0, ttl=600).acquire()
+
+    def free(self, name):
+        self.held.pop(name).release()
+
+    def lose(self, name):
+        """Sends what `palisade force-release --now` sends."""
+        body = json.dumps({"lease_id": self.other.holders(name)[0]["lease_id"], "now": True}).encode()
+        request = urllib.request.Request(
+            f"{node.endpoint}/v1/leases/revoke", body, {"content-type": "application/json"}
+        )
+        urllib.request.urlopen(request, timeout=PATIENCE).close()
+
+    def is_held(self, name):
+        return bool(self.other.holders(name))
+
+
+class Agreement:
+    def setUp(self):
+        self.cluster = self.create_cluster()
+        self.seen = []
+        self.client = self.cluster.client(owner="program", timeout=PATIENCE, observer=self.seen.append)
+        self.name = self.id().rpartition(".")[2]
+
+    def kinds(self, count):
+        eventually("the observer has heard it", lambda: len(self.seen) >= count)
+        return [observation.kind for observation in self.seen]
+
+    def test_lock_gives_growing_fencing_tokens(self):
+        self.assertIs(type(self.client), palisade.Client)
+        with self.client.lock(self.name, value="here") as lock:
+            first = lock.token
+            [holder] = self.client.holders(self.name)
+            self.assertEqual((holder["owner"], holder["value"], holder["token"]), ("program", "here", first))
+            self.assertTrue(self.cluster.is_held(self.name))
+        self.assertFalse(self.cluster.is_held(self.name))
+        self.assertEqual(self.client.fence(self.name, first), "current")
+        with self.client.lock(self.name) as lock:
+            verdicts = [self.client.fence(self.name, token) for token in (first, lock.token, lock.token + 1000)]
+        self.assertEqual(verdicts, ["superseded", "current", "unknown"])
+        self.assertEqual(self.kinds(6), ["waiting", "acquired", "released"] * 2)
+
+    def test_lock_fails_while_somebody_else_holds_it(self):
+        self.cluster.hold(self.name)
+        for timeout in (0, 0.3):
+            with self.assertRaisesRegex(palisade.LockHeld, f"{self.name} is held by somebody else"):
+                self.client.lock(f"{self.name}/free", self.name, timeout=timeout).acquire()
+        self.assertFalse(self.cluster.is_held(f"{self.name}/free"))
+        self.assertEqual(self.kinds(4), ["waiting", "failed"] * 2)
+        self.assertIsInstance(self.seen[1].error, palisade.LockHeld)
+        self.assertGreater(self.seen[3].duration, 0.2)
+        self.cluster.free(self.name)
+
+    def test_lock_waits_until_it_is_free(self):
+        self.cluster.hold(self.name)
+        lock = self.client.lock(self.name, timeout=PATIENCE)
+        with ThreadPoolExecutor() as pool:
+            waiter = pool.submit(lock.acquire)
+            eventually("it waits", lambda: lock._lease._waits_until)
+            self.assertFalse(lock.held)
+            self.cluster.free(self.name)
+            waiter.result().release()
+
+    def test_stop_ends_a_wait(self):
+        self.cluster.hold(self.name)
+        stop = threading.Event()
+        lock = self.client.lock(self.name, stop=stop)
+        with ThreadPoolExecutor() as pool:
+            waiter = pool.submit(lock.acquire)
+            eventually("it waits", lambda: lock._lease._waits_until)
+            stop.set()
+            self.assertIsInstance(waiter.exception(), palisade.Stopped)
+        self.cluster.free(self.name)
+        eventually("nobody has it", lambda: not self.cluster.is_held(self.name))
+
+    def test_loss_reaches_the_program_and_then_the_observer(self):
+        with self.assertRaisesRegex(palisade.LockLost, "the cluster ended its lease"):
+            with self.client.lock(self.name, ttl=9, lost=lambda _: self.seen.append(mock.Mock(kind="told"))) as lock:
+                token = lock.token
+                self.kinds(2)
+                self.cluster.lose(self.name)
+                self.assertEqual(self.kinds(4), ["waiting", "acquired", "told", "lost"])
+        self.client.close()
+        self.assertEqual((len(self.seen), self.seen[3].token, type(self.seen[3].error)), (4, token, palisade.LockLost))
+        self.assertFalse(self.cluster.is_held(self.name))
+
+    def test_lead_begins_again_after_a_loss(self):
+        tokens = []
+
+        def work(leadership):
+            tokens.append(leadership.token)
+            if len(tokens) == 1:
+                self.cluster.lose(self.name)
+                eventually("it is lost", lambda: not leadership.held)
+
+        self.client.lead(self.name, work, ttl=9)
+        self.assertLess(*tokens)
+        self.assertEqual(self.kinds(6), ["waiting", "acquired", "lost", "waiting", "acquired", "released"])
+
+    def test_loss_cancels_asynchronous_work(self):
+        async def work():
+            self.cluster.lose(self.name)
+            await asyncio.sleep(PATIENCE)
+            self.fail("it was not cancelled")
+
+        async def main():
+            client = self.cluster.async_client(timeout=PATIENCE, observer=self.seen.append)
+            async with client.lock(self.name, ttl=9) as lock:
+                await lock.run(work())
+
+        self.assertRaises(palisade.LockLost, asyncio.run, main())
+        self.assertEqual(self.kinds(3), ["waiting", "acquired", "lost"])
+
+
+class Real(Agreement, unittest.TestCase):
+    create_cluster = RealCluster
+
+
+class Fake(Agreement, unittest.TestCase):
+    create_cluster = FakeCluster
+
+    def test_lose_is_visible_at_once(self):
+        lock = self.client.lock("a").acquire()
+        self.cluster.lose("a")
+        self.assertFalse(lock.held)
+
+    def test_wrong_steps_are_errors(self):
+        self.cluster.hold("theirs")
+        with self.client.lock("ours"):
+            for step, name in (("lose", "theirs"), ("lose", "free"), ("free", "ours"), ("hold", "ours")):
+                self.assertRaisesRegex(RuntimeError, f"cannot {step} {name}", getattr(self.cluster, step), name)
+
+    def test_fake_refuses_what_it_does_not_imitate(self):
+        for options in ({"shared": True}, {"limit": 2}, {"minimum_hold": 1}):
+            self.assertRaisesRegex(palisade.Refused, "TestNode", self.client.lock("a", **options).acquire)
+        self.assertRaisesRegex(palisade.Refused, "TestNode", next, self.client.watch("a"))
+
+    def test_errors_can_be_constructed(self):
+        for kind in (palisade.LockHeld, palisade.LockLost, palisade.Refused, palisade.Unavailable, palisade.Stopped):
+            self.assertIn("busy", str(kind("busy")))
+            self.assertRaises(kind, mock.Mock(side_effect=kind))
+        self.assertEqual(palisade.LockHeld("busy").code, "lock_held")
+
+
+class Node(unittest.TestCase):
+    def test_close_stops_the_node_and_deletes_its_data(self):
+        with tempfile.TemporaryDirectory() as folder, mock.patch("tempfile.tempdir", folder):
+            with mock.patch.dict(os.environ, PALISADE_AUTH_FILE="/missing"), TestNode() as own:
+                self.assertEqual(own.client(timeout=PATIENCE).holders("a"), [])
+                self.assertTrue(os.listdir(folder))
+            self.assertEqual(os.listdir(folder), [])
+        self.assertRaises(OSError, get, f"{own.endpoint}/healthz")
+
+    def test_start_says_why_it_fails(self):
+        with tempfile.TemporaryDirectory() as folder:
+            for name, script in {"ends": "echo no luck >&2; exit 3", "hangs": "exec cat"}.items():
+                Path(folder, name).write_text(f"#!/bin/sh\n{script}\n")
+                Path(folder, name).chmod(0o700)
+            for name, reason in (
+                ("missing", "set PALISADED"),
+                ("ends", "(?s)status 3.*no luck"),
+                ("hangs", "not ready"),
+            ):
+                with mock.patch.dict(os.environ, PALISADED=f"{folder}/{name}"):
+                    with mock.patch.object(_node, "LONGEST_START", 0.2 if name == "hangs" else PATIENCE):
+                        self.assertRaisesRegex(RuntimeError, reason, TestNode)
+
+
+class Examples(unittest.TestCase):
+    def run_python(self, *arguments):
+        variables = {**os.environ, "PALISADE_ENDPOINTS": node.endpoint}
+        done = subprocess.run([sys.executable, *arguments], cwd=EXAMPLES, env=variables, capture_output=True, text=True)
+        self.assertEqual((done.returncode, done.stderr), (0, ""), done.stdout)
+        return done.stdout
+
+    def test_pytest_example_passes(self):
+        self.assertIn("3 passed", self.run_python("-m", "pytest", "-p", "no:cacheprovider", "test_billing.py"))
+
+    def test_observer_example_prints_each_step(self):
+        self.assertRegex(self.run_python("observe.py"), "(?s)^waiting invoices.*acquired invoices.*released invoices")
+
+
+if __name__ == "__main__":
+    unittest.main()
