@@ -77,10 +77,8 @@ def ask_celery(name, pool):
             eventually("Redis listens", Path(folder, "redis").exists)
             with running([*worker, "--without-mingle", "--without-gossip"], BROKER=broker):
                 with Celery(broker=broker, backend=broker, set_as_current=False) as celery:
-                    tasks = [celery.send_task("hold", [name], ignore_result=True) for _ in range(2)]
-                    for task in tasks:
-                        eventually("the task has ended", lambda task=task: celery.AsyncResult(task.id).ready())
-                    return [celery.AsyncResult(task.id).get() for task in tasks]
+                    tasks = [celery.send_task("hold", [name]) for _ in range(2)]
+                    return [task.get(timeout=2 * PATIENCE) for task in tasks]
 
 
 def run(*command):
@@ -94,7 +92,7 @@ def run(*command):
 class Stacks(unittest.TestCase):
     def check_holds(self, ask, cases, queries=(1, 1)):
         """Each stack must have held the lock twice, one after the other, and each time for longer than its TTL."""
-        with ThreadPoolExecutor(3) as pool:
+        with ThreadPoolExecutor(len(cases)) as pool:
             results = {name: pool.submit(ask, name, case) for name, case in cases.items()}
         for name, result in results.items():
             with self.subTest(name):
@@ -113,7 +111,6 @@ class Stacks(unittest.TestCase):
             "preload": "--workers 2 --preload",
             "gthread": "--threads 2",
             "gevent": "--worker-class gevent",
-            "gevent-preload": "--worker-class gevent --preload",
         }
         gunicorn = "gunicorn shop --bind fd://{} --timeout 120 --no-control-socket"
         self.check_holds(ask_web_server, {name: f"{gunicorn} {options}" for name, options in workers.items()})

@@ -73,7 +73,7 @@ class Agreement:
             self.assertEqual((holder["owner"], holder["value"], holder["token"]), ("program", "here", first))
             self.assertTrue(self.cluster.is_held(self.name))
         self.assertFalse(self.cluster.is_held(self.name))
-        self.assertEqual(self.client.fence(self.name, first), "current")
+        self.assertEqual(self.client.fence(self.name, first), "superseded")
         with self.client.lock(self.name) as lock:
             verdicts = [self.client.fence(self.name, token) for token in (first, lock.token, lock.token + 1000)]
         self.assertEqual(verdicts, ["superseded", "current", "unknown"])

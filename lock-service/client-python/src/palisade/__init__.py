@@ -9,7 +9,8 @@
 
 `AsyncClient` offers the same methods for asyncio.
 
-To understand the source, read `_client.py` first, then `_lock.py`, `_lease.py` and `_cluster.py`.
+To understand the source, read `_client.py` first, then `_lock.py`, `_lease.py` and `_cluster.py`. Below them,
+`_http.py` builds the requests, and `_exchange.py` hands them to httpx.
 """
 
 from ._client import AsyncClient, Client, Holder

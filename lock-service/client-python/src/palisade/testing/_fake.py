@@ -48,7 +48,7 @@ class FakeCluster:
         # By secret, in the order of the queue.
         self._leases: dict[str, _Lease] = {}
         self._ended: set[str] = set()
-        self._newest_tokens: dict[str, int] = {}
+        self._newest_token = 0
         self._position = 0
 
     def client(self, **options: Any) -> Client:
@@ -149,8 +149,8 @@ class FakeCluster:
         return {"lock": name, "holders": [{**holder, **times, "lease_id": lease_id(secret)}]}
 
     def _fence(self, name: str, token: int) -> Json:
-        newest = self._newest_tokens.get(name, 0)
-        verdict = "unknown" if token > newest else "current" if token == newest else "superseded"
+        is_current = any(lease.tokens.get(name) == token for lease in self._leases.values())
+        verdict = "current" if is_current else "unknown" if token > self._newest_token else "superseded"
         return {"lock": name, "token": token, "verdict": verdict}
 
     def _holder(self, name: str) -> str | None:
@@ -167,7 +167,7 @@ class FakeCluster:
     def _grant(self, lease: _Lease, names: list[str]) -> None:
         lease.wanted = []
         for name in names:
-            lease.tokens[name] = self._newest_tokens[name] = max(self._newest_tokens.values(), default=0) + 1
+            lease.tokens[name] = self._newest_token = self._newest_token + 1
 
     def _end(self, secret: str) -> bool:
         self._ended.add(secret)
