@@ -321,6 +321,7 @@ class Tasks(Both, unittest.TestCase):
             "closed.run_until_complete(client.holders('a')), closed.close()",
             "left_open.run_until_complete(palisade.AsyncClient(url, timeout=60).holders('a')), gc.collect()",
             "print(left_open.run_until_complete(client.holders('a')))",
+            "import warnings; warnings.filterwarnings('ignore', '.*aclose.*never awaited')  # for any open generator",
         ]
         printed = subprocess.check_output([sys.executable, "-c", "\n".join(lines)], stderr=subprocess.STDOUT, text=True)
         self.assertEqual(printed, "[]\n")

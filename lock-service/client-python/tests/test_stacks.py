@@ -89,7 +89,7 @@ def run(*command):
     return done.stdout
 
 
-class Stacks(unittest.TestCase):
+class Servers(unittest.TestCase):
     def check_holds(self, ask, cases, queries=(1, 1)):
         """Each stack must have held the lock twice, one after the other, and each time for longer than its TTL."""
         with ThreadPoolExecutor(len(cases)) as pool:
@@ -118,6 +118,8 @@ class Stacks(unittest.TestCase):
     def test_lock_works_in_django_with_celery(self):
         self.check_holds(ask_celery, {f"celery-{pool}": pool for pool in ("prefork", "threads", "gevent")})
 
+
+class Tools(unittest.TestCase):
     def test_lock_is_lost_while_a_call_blocks_gevent(self):
         self.assertEqual(run("blocked_gevent.py"), "False\n")
 

@@ -12,14 +12,12 @@ import contextlib
 import contextvars
 import queue
 import socket
-import sys
 import time
 import weakref
 from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any, Callable, Union
 
-import httpcore
 import httpx
 
 from ._background import CHECK_INTERVAL, now, start
@@ -163,9 +161,6 @@ class ThreadExchange(Exchange):
     def _start(self, is_long: bool) -> None:
         context = contextvars.copy_context()
         if not start(lambda: context.run(self._pass_messages), lambda: is_long and self._reader()):
-            # A finalizer may release a lock after Python has emptied `sys.modules`. httpx imports this each time.
-            if sys.is_finalizing():
-                sys.modules["httpcore"] = httpcore
             self._own_messages = self._messages()
 
     def _pass_messages(self) -> None:

@@ -245,12 +245,11 @@ class Lease:
             await self._renew(sockets)
         if self._grant_end is not None or now() >= self.deadline:
             raise Unavailable(f"the lock was granted, but could not be renewed{self._failure}", maybe_applied=True)
-        self.reporter.begin_hold(tokens[self._options.locks[0]["name"]])
+        tokens = {lock["name"]: tokens[lock["name"]] for lock in self._options.locks}
+        self.reporter.begin_hold(next(iter(tokens.values())))
         self._hold_until = now() + self._options.maximum_hold
-        self._loss = None
-        # Only now does the background thread treat the lock as held.
-        self.tokens = {lock["name"]: tokens[lock["name"]] for lock in self._options.locks}
-        self._undecided = None
+        # The background thread treats the lock as held once it has fencing tokens, so set these after `_loss`.
+        self._loss, self.tokens, self._undecided = None, tokens, None
 
     def _check_stop(self) -> None:
         """Raises an exception if the program has set `stop`, or no longer wants the lock."""

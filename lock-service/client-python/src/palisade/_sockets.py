@@ -10,12 +10,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import queue
+import ssl
+import sys
 import time
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Coroutine
 from typing import Any, Callable, Generic, TypeVar, Union
 
+import httpcore
 import httpx
 
 from ._background import is_background
@@ -120,6 +123,9 @@ class Threads:
         self._free.append(turn)
 
     async def send(self, node: object, request: httpx.Request, is_long: bool) -> Reader:
+        if sys.is_finalizing():
+            # A finalizer may release a lock after Python has emptied `sys.modules`. httpx imports these on each use.
+            sys.modules.update(httpcore=httpcore, ssl=ssl)
         own = self._route.transport
         if own is None:
             transport, running = self._transports.find(node, is_long)
