@@ -53,6 +53,7 @@ class Observers(unittest.TestCase):
                 client.lock(name).acquire().release()
             eventually("it is logged", lambda: "too slow" in str(logs.output))
         self.go_on.set()
+        eventually("it has heard of the first", lambda: len(self.seen) >= 3)
         client.lock("c").acquire().release()
         eventually("it catches up", lambda: ("released", "c") in self.seen)
         self.assertEqual("".join(name for _, name in self.seen), "aaaccc")

@@ -51,7 +51,7 @@ class Local:
         self.process = os.getpid()
         # Background jobs have their own connections and turns, so that the program's calls cannot delay them.
         self.threads, self.background = Threads(route), Threads(route)
-        self.renewals, self.releases = Workers(PARALLEL_REQUESTS), Workers(PARALLEL_REQUESTS // 4)
+        self.renewals, self.releases = Workers(PARALLEL_REQUESTS // 2), Workers(PARALLEL_REQUESTS // 2)
         self.observations = Workers(1, functools.partial(call_in_thread, "palisade-observer"))
 
 

@@ -20,6 +20,9 @@ from ._sockets import Threads, close_idle_connections, run
 
 # How long `close`, or a process that ends, waits for the leases that are being freed.
 LONGEST_END = 3.0
+# The shortest pause between two checks. With thousands of leases, some renewal is always due, and checks without a
+# pause would leave little time for the requests.
+SHORTEST_PAUSE = 0.04
 
 
 class Kept(Protocol):
@@ -96,7 +99,7 @@ def _poll_leases() -> None:
         del kept
         # Timers do not run while the machine is suspended, so read the clock often.
         with contextlib.suppress(queue.Empty):
-            _wake_ups.get(timeout=max(next_poll - now(), 0.001))
+            _wake_ups.get(timeout=max(next_poll - now(), SHORTEST_PAUSE))
 
 
 def _pause() -> None:
@@ -134,7 +137,8 @@ def _begin_child() -> None:
 def _finish_process() -> None:
     with contextlib.suppress(Exception):
         run(finish(Threads.sleep))
-        close_idle_connections()
+        if not leases:  # Otherwise, a finalizer may still need a connection to release its lock.
+            close_idle_connections()
 
 
 atexit.register(_finish_process)

@@ -13,6 +13,7 @@ import queue
 import ssl
 import sys
 import time
+import warnings
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Coroutine
@@ -125,7 +126,7 @@ class Threads:
     async def send(self, node: object, request: httpx.Request, is_long: bool) -> Reader:
         if sys.is_finalizing():
             # A finalizer may release a lock after Python has emptied `sys.modules`. httpx imports these on each use.
-            sys.modules.update(httpcore=httpcore, ssl=ssl)
+            sys.modules.update(httpcore=httpcore, ssl=ssl, warnings=warnings)
         own = self._route.transport
         if own is None:
             transport, running = self._transports.find(node, is_long)

@@ -37,4 +37,7 @@ with tracer.start_as_current_span("caller"):
     with contextlib.suppress(palisade.LockLost), client.lock("lost", maximum_hold=0.01):
         time.sleep(0.02)
 
+# Another thread may end the span of the lost lock. The test has a deadline.
+while sum(span.name == "palisade.hold" for span in exporter.get_finished_spans()) < 3:
+    time.sleep(0.01)
 print(json.dumps([json.loads(span.to_json()) for span in exporter.get_finished_spans()]))
