@@ -225,6 +225,15 @@ class Both:
             self.call(self.client(f"127.0.0.1:{unused.getsockname()[1]}", timeout=1).lock("a").acquire)
         self.assertFalse(failed.exception.maybe_applied)
 
+    def test_refused_connection_has_a_known_outcome_with_little_time_left(self):
+        with socket.socket() as unused:
+            unused.bind(("127.0.0.1", 0))
+            client = self.client(f"127.0.0.1:{unused.getsockname()[1]}", timeout=0.001)
+            for _ in range(20):
+                with self.assertRaises(palisade.Unavailable) as failed:
+                    self.call(client.lock("a").acquire)
+                self.assertFalse(failed.exception.maybe_applied)
+
     def test_certificate_of_the_node_is_checked(self):
         url = self.serve_https()
         for host, ca, advice in (("localhost", "client", "right CA"), ("127.0.0.1", "node", "use an address")):

@@ -129,8 +129,10 @@ class Node:
                 request = self._build_request(address, path, body, headers, timeout)
                 check_wait = check_stop and functools.partial(self._check_wait, now(), check_stop)
                 reader = await sockets.send(self, request, is_long)
-                # Connecting has its own time limit.
-                status, reply = await _read_reply(reader, now() + connect + limit, check_wait)
+                # Connecting has its own time limit. Let the transport's timeouts of a quick request come first: only
+                # they tell whether it was sent.
+                until = now() + (connect if is_long else 2 * LONGEST_CONNECT) + limit
+                status, reply = await _read_reply(reader, until, check_wait)
             except Failed as failed:
                 if not isinstance(failed.cause, NOT_CONNECTED):
                     raise NoAnswer(f"no answer ({_describe_error(failed.cause)})", True) from None
