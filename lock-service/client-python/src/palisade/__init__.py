@@ -9,12 +9,14 @@
 
 `AsyncClient` offers the same methods for asyncio.
 
-To understand the source, read `_client.py` first, then `_lock.py`, `_lease.py` and `_cluster.py`.
+To understand the source, read `_client.py` first, then `_lock.py`, `_lease.py` and `_cluster.py`. Below them,
+`_http.py` builds the requests, and `_exchange.py` hands them to httpx.
 """
 
 from ._client import AsyncClient, Client, Holder
 from ._errors import LockHeld, LockLost, PalisadeError, Refused, Stopped, Unavailable
 from ._lock import AsyncLock, Lock
+from ._observer import Observation
 from ._watch import Event
 
 __all__ = [
@@ -26,6 +28,7 @@ __all__ = [
     "Lock",
     "LockHeld",
     "LockLost",
+    "Observation",
     "PalisadeError",
     "Refused",
     "Stopped",
