@@ -123,6 +123,28 @@ fn rust_in_the_book_is_quoted_from_a_file_that_is_compiled() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// The tests of each client run these files.
+#[test]
+fn quotes_in_other_languages_are_in_their_files() {
+    let quote = r"(?ms)^<!-- quotes: (\S+) -->\n```(?:python|go|ts|java)\n(.*?)\n```$";
+    let quote = regex_lite::Regex::new(quote).unwrap();
+    let mut count = 0;
+    for path in book() {
+        let text = std::fs::read_to_string(root().join(&path)).unwrap();
+        for found in quote.captures_iter(&text) {
+            let (file, lines) = (&found[1], &found[2]);
+            let source = std::fs::read_to_string(root().join(file)).unwrap_or_default();
+            let page = path.display();
+            assert!(
+                page::is_quoted_from(lines, &source),
+                "{page}: not in {file}:\n{lines}"
+            );
+            count += 1;
+        }
+    }
+    assert!(count > 0);
+}
+
 #[test]
 fn pages_are_in_the_book_once() {
     let twice: Vec<_> = book().into_iter().duplicates().collect();

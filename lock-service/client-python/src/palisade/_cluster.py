@@ -289,7 +289,8 @@ def _failure_of_reply(status: int, reply: Json) -> NoAnswer:
     if status == 421:
         return NoAnswer(PEER_PORT, False)
     if status == 407:
-        return NoAnswer(PROXY_LOGIN, False, is_permanent=True)
+        # A faulty proxy may have passed the request on, and delivered the response to another one.
+        return NoAnswer(PROXY_LOGIN, True)
     if "code" not in reply:
         return NoAnswer(f"HTTP {status}, not from Palisade", True)
     # If this node knows no leader or was too slow, ask the next node at once. After other errors, pause: if one node is
