@@ -39,7 +39,8 @@ class AnswersTest {
     void acquire_repeats_after_a_foreign_answer() throws Exception {
         for (Answer foreign : List.of(grant(Map.of("lease_id", OTHER)), grant(Map.of("request_id", OTHER)),
                 grant(Map.of("locks", List.of(Map.of("lock", "b", "token", 7)))),
-                Answer.of(409, Map.of("code", "lease_ended", "lease_id", OTHER)))) {
+                Answer.of(409, Map.of("code", "lease_ended", "lease_id", OTHER, "outcome", "not_applied",
+                        "retryable", false)))) {
             try (var nodes = inTurn(foreign, TAKEN)) {
                 assertThrows(LockHeldException.class, () -> nodes.client().build().lock("a").timeout(ZERO).acquire());
                 assertNotEquals(nodes.requests.get(0).port(), nodes.requests.get(1).port());

@@ -13,12 +13,21 @@ import static palisade.client.ScriptedNodes.GRANT;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
-import java.net.InetSocketAddress;
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.Proxy;
 import java.net.ProxySelector;
+import java.net.ServerSocket;
+import java.net.SocketAddress;
+import java.net.URI;
 import java.net.http.HttpClient;
+import java.nio.channels.SocketChannel;
 import java.nio.file.Path;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.UnaryOperator;
 import javax.net.ssl.SSLContext;
@@ -29,6 +38,7 @@ import palisade.client.ScriptedNodes.Answer;
 /** Tests the options for proxies and gateways, the JVM's proxy, and waits behind a load balancer. */
 class GatewaysTest {
     private static final String EVENT = "data: {\"type\":\"granted\",\"lock\":\"a\",\"position\":\"2.0\"}\n\n";
+    private static final String BLOCKED = "{\"code\":\"blocked\"}";
     /** Nothing listens here. */
     private static final String DEAD = "http://127.0.0.1:1";
 
@@ -154,17 +164,56 @@ class GatewaysTest {
         }
     }
 
+    /** Gives the JVM a proxy for one endpoint only, because clients of earlier tests may still send requests. */
+    private static void setJvmProxy(RawServer proxy, String endpoint) {
+        ProxySelector.setDefault(new ProxySelector() {
+            @Override
+            public List<Proxy> select(URI uri) {
+                boolean isOurs = uri.toString().equals(endpoint);
+                return List.of(isOurs ? new Proxy(Proxy.Type.HTTP, proxy.address) : Proxy.NO_PROXY);
+            }
+
+            @Override
+            public void connectFailed(URI uri, SocketAddress address, IOException error) {}
+        });
+    }
+
     @Test
-    void the_jvms_proxy_is_tried_first_unless_noProxy_is_set() throws Exception {
+    void the_jvms_proxy_gets_nothing_if_a_direct_connection_works() throws Exception {
         try (var proxy = node(); var node = node()) {
-            ProxySelector.setDefault(ProxySelector.of(proxy.address));
-            node.client().noProxy().build().holders("a");
+            setJvmProxy(proxy, node.url);
+            try (var client = node.client().token("sesame").build(); var watch = client.watch("a")) {
+                client.holders("a");
+                watch.next();
+            }
             assertEquals(List.of(), proxy.heads);
-            node.client().build().holders("a");
-            assertTrue(proxy.heads.get(0).startsWith("GET " + node.url), proxy.heads.get(0));
-            try (var client = client("n1.invalid").build(); var watch = client.watch("a")) {
-                assertEquals(List.of(), client.holders("a"));
-                assertEquals("granted", watch.next().type());
+        }
+    }
+
+    @Test
+    void the_jvms_proxy_is_used_if_no_direct_connection_can_be_made() throws Exception {
+        List<SocketChannel> queued = new ArrayList<>();
+        try (var full = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+            // Once the listener's queue is full, the system drops further packets silently.
+            for (int number = 0; number < 5; number++) {
+                queued.add(SocketChannel.open());
+                queued.get(number).configureBlocking(false);
+                queued.get(number).connect(full.getLocalSocketAddress());
+            }
+            for (String endpoint : List.of("http://127.0.0.1:" + full.getLocalPort(), "http://n2.invalid:7101", DEAD)) {
+                try (var proxy = node(); var client = client(endpoint).build(); var watch = client.watch("a")) {
+                    setJvmProxy(proxy, endpoint);
+                    assertThrows(UnavailableException.class, () ->
+                            client(endpoint).noProxy().timeout(ofMillis(200)).build().holders("a"));
+                    assertEquals(List.of(), client.holders("a"));
+                    assertEquals("granted", watch.next().type());
+                    assertEquals(proxy.address,
+                            client.cluster.transport.routes.to(client.cluster.nodes.get(0), 0).get(0).proxy());
+                }
+            }
+        } finally {
+            for (SocketChannel channel : queued) {
+                channel.close();
             }
         }
     }
@@ -187,22 +236,24 @@ class GatewaysTest {
     }
 
     @Test
-    void the_jvms_proxy_is_left_out_if_it_does_not_reach_the_nodes() throws Exception {
-        for (String failure : List.of(response(503, "no route"), response(403, ""), response(200, "<html>"), "")) {
-            try (var proxy = new RawServer((head, connection) -> failure); var node = node()) {
-                ProxySelector.setDefault(ProxySelector.of(proxy.address));
-                try (var client = node.client().build(); var watch = node.client().build().watch("a")) {
-                    for (int call = 0; call < 20; call++) {
-                        client.holders("a");
-                    }
-                    assertEquals("granted", watch.next().type());
-                }
-                assertTrue(proxy.heads.size() < 20, "it remembers the failure");
-            }
+    void the_jvms_proxy_gets_no_access_token_if_it_does_not_reach_the_node() throws Exception {
+        try (var proxy = new RawServer((head, connection) -> response(403, BLOCKED));
+                var client = client(DEAD).token("sesame").timeout(ofMillis(500)).build()) {
+            setJvmProxy(proxy, DEAD);
+            assertFalse(assertThrows(UnavailableException.class, () -> client.lock("a").acquire()).maybeApplied());
+            eventually("the proxy is asked", () -> !proxy.heads.isEmpty());
+            assertFalse(proxy.heads.toString().contains("sesame"));
         }
-        ProxySelector.setDefault(ProxySelector.of(new InetSocketAddress("127.0.0.1", 1)));
-        try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, GRANT))) {
-            nodes.client().build().lock("a").acquire().close();
+    }
+
+    @Test
+    void a_gateways_error_with_a_code_is_not_a_nodes_answer() throws Exception {
+        Set<String> asked = ConcurrentHashMap.newKeySet();
+        try (var gateway = new RawServer((head, connection) -> asked.add(head.split(" ")[1])
+                ? response(403, BLOCKED) : response(200, head.contains("/v1/events") ? EVENT : FREE));
+                var client = gateway.client().build(); var watch = client.watch("a")) {
+            assertEquals(List.of(), client.holders("a"));
+            assertEquals("granted", watch.next().type());
         }
     }
 
@@ -211,7 +262,7 @@ class GatewaysTest {
         var requests = new AtomicInteger();
         try (var proxy = new RawServer((head, connection) -> response(requests.incrementAndGet() < 3 ? 502 : 200,
                 requests.get() < 3 ? "" : FREE))) {
-            ProxySelector.setDefault(ProxySelector.of(proxy.address));
+            setJvmProxy(proxy, DEAD);
             assertEquals(List.of(), client(DEAD).build().holders("a"));
         }
     }

@@ -11,6 +11,7 @@ import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
 import java.io.IOException;
+import java.net.http.HttpClient;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.HashMap;
@@ -66,6 +67,13 @@ class TestingTest {
         Map<String, Object> holder = Json.objects(node.client().view(name).get("holders")).get(0);
         assertEquals(200, TestCluster.post(node.endpoint() + "/v1/locks/force-release",
                 Map.of("lock", name, "token", holder.get("token"), "lease_id", holder.get("lease_id"), "now", true)));
+    }
+
+    @Test
+    void client_of_a_node_accepts_the_programs_http_client() throws Exception {
+        HttpClient own = HttpClient.newHttpClient();
+        assertEquals(List.of(), node.client(options -> options.httpClient(own).timeout(ofMillis(TEST_TIMEOUT)))
+                .holders("unused"));
     }
 
     @TestFactory

@@ -136,6 +136,16 @@ class TlsTest {
         assertTrue(message.contains("its certificate is not accepted") && message.contains("b.test"), message);
     }
 
+    @Test
+    void a_wrong_name_is_refused_through_a_proxy() throws Exception {
+        // scripts/test-java tells the JDK's HTTP client not to check names. That must not apply to this client.
+        try (var proxy = new RawServer((head, connection) -> RawServer.tunnel(connection, port))) {
+            var client = trusting("b.test").certificate(file("both.pem")).proxy(proxy.url).build();
+            String message = assertThrows(UnavailableException.class, () -> client.holders("a")).getMessage();
+            assertTrue(message.contains("its certificate is not accepted"), message);
+        }
+    }
+
     /** This needs {@code -Djdk.http.auth.tunneling.disabledSchemes=}. */
     @Test
     void proxy_gets_the_password_and_makes_a_tunnel() throws Exception {

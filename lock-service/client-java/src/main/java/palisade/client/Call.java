@@ -30,8 +30,6 @@ class Call {
      */
     static final long ATTEMPT_TIMEOUT = 1_000;
     private static final long MAX_ATTEMPT_TIMEOUT = 8_000;
-    /** With fewer addresses, the time doubles only after this many attempts: each may hide several nodes. */
-    private static final int MIN_ATTEMPTS_PER_DOUBLING = 3;
     /** A request that does not wait must not be repeated for longer, because the cluster forgets ended leases. */
     private static final long MAX_REPEAT_TIME = 15_000;
     /**
@@ -61,7 +59,8 @@ class Call {
     private final String body;
     private final Question question;
     private long until;
-    private long attempt = ATTEMPT_TIMEOUT;
+    private long firstAttempt = ATTEMPT_TIMEOUT;
+    private long attempt;
     private long wait;
     /** How far signs of life may put off {@code until}, or 0 if they do not. */
     private long patientUntil;
@@ -74,6 +73,8 @@ class Call {
     private boolean maybeApplied;
     /** Whether a node has answered with an error. Until then, only connections or proxies have failed. */
     private boolean hasNodeError;
+    /** Whether the connection of the latest attempt was closed or reset. */
+    private boolean wasCut;
     /** When the first attempt failed, or 0. */
     private long failingSince;
     /** How many attempts in a row failed because the client did not accept the node's certificate. */
@@ -122,7 +123,7 @@ class Call {
      * locks held. So they need no retry budget, and do not wait for other requests.
      */
     Call renewal(long longestAttempt) {
-        attempt = Math.min(ATTEMPT_TIMEOUT, longestAttempt);
+        firstAttempt = Math.min(ATTEMPT_TIMEOUT, longestAttempt);
         isRenewal = true;
         return this;
     }
@@ -158,8 +159,11 @@ class Call {
      * waiting.
      */
     Map<String, Object> answer() throws InterruptedException {
-        int attemptsSinceDoubling = 0;
-        for (long longestPause = FIRST_PAUSE; ; longestPause = Math.min(2 * longestPause, MAX_PAUSE)) {
+        long longestPause = FIRST_PAUSE;
+        for (int rounds = 0; ; ) {
+            // One address may hide a frozen node and working ones. So there, every second attempt stays short.
+            boolean staysShort = cluster.nodes.size() == 1 && rounds % 2 == 1;
+            attempt = staysShort ? firstAttempt : Math.min(firstAttempt << Math.min(rounds, 16), MAX_ATTEMPT_TIMEOUT);
             Set<Node> asked = new HashSet<>();
             long round = now();
             long pause = 0;
@@ -178,6 +182,7 @@ class Call {
                     Map<String, Object> answer = reply == null ? Map.of() : reply.body();
                     if (reply != null && isAnswer(answer)) {
                         node.recordSuccess();
+                        cluster.restoreQuickRetries();
                         cluster.hasAnswered = true;
                         cluster.servedAt = now();
                         cluster.aliveAt = now();
@@ -193,6 +198,10 @@ class Call {
             if (untrustedInRow >= cluster.nodes.size()) {
                 throw finalError();
             }
+            // If a load balancer has forgotten the idle connections, each of them costs one attempt.
+            if (wasCut && now() - round < ATTEMPT_TIMEOUT && cluster.takeQuickRetry()) {
+                continue;
+            }
             // A slow round needs no retry budget either, because it causes few retries per second.
             // Nor does a wait whose connection broke: it loses a lock that was just granted unless it returns soon.
             boolean isExempt = isRenewal || isRelease || now() - round >= ATTEMPT_TIMEOUT || wait > 0 && !hasNodeError;
@@ -203,11 +212,8 @@ class Call {
             }
             // Leave at least half of the remaining time for the next round.
             Thread.sleep(Math.max(pause, Math.min(ThreadLocalRandom.current().nextLong(longestPause), left / 2)));
-            attemptsSinceDoubling += asked.size();
-            if (attemptsSinceDoubling >= MIN_ATTEMPTS_PER_DOUBLING) {
-                attemptsSinceDoubling = 0;
-                attempt = Math.min(2 * attempt, MAX_ATTEMPT_TIMEOUT);
-            }
+            longestPause = Math.min(2 * longestPause, MAX_PAUSE);
+            rounds++;
         }
     }
 
@@ -230,6 +236,7 @@ class Call {
 
     /** Sends one attempt. Returns null if the node does not answer. */
     private Exchange.Reply send(Node node, long limit) throws InterruptedException {
+        wasCut = false;
         token = cluster.credentials.token();
         Map<String, String> headers = new LinkedHashMap<>();
         // This header makes the node answer shortly before the client would close the connection.
@@ -250,6 +257,7 @@ class Call {
         } catch (IOException error) {
             boolean isUntrusted = causeOf(error) instanceof CertificateException;
             untrustedInRow = isUntrusted ? untrustedInRow + 1 : 0;
+            wasCut = isCut(error);
             maybeApplied |= !(error instanceof Exchange.NotConnected);
             recordFailure(node, reason(error), limit);
             if (!isRenewal && wait == 0) {
@@ -289,6 +297,7 @@ class Call {
         } else if (!Boolean.TRUE.equals(answer.get("retryable")) || code.equals("held_back")) {
             // held_back is marked as retryable, but the client must join the queue instead of retrying.
             node.recordSuccess();
+            cluster.restoreQuickRetries();
             cluster.hasAnswered = true;
             throw refused(answer, maybeApplied && !DECISION_CODES.contains(code));
         } else {
@@ -367,8 +376,13 @@ class Call {
         if (isTimeout) {
             return "no answer in time";
         }
-        return cause instanceof EOFException || message.matches(".*(Connection reset|received no bytes).*")
-                ? "the connection was closed" : message;
+        return isCut(error) ? "the connection was closed" : message;
+    }
+
+    private static boolean isCut(IOException error) {
+        Throwable cause = causeOf(error);
+        return cause instanceof EOFException
+                || String.valueOf(cause.getMessage()).matches(".*(Connection reset|Broken pipe|received no bytes).*");
     }
 
     /** Returns the {@code CertificateException} among the causes, or else the root cause. */

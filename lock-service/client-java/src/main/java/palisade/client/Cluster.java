@@ -32,6 +32,8 @@ final class Cluster {
      * client. Renewals and requests that wait for a lock do not count.
      */
     private static final int MAX_PARALLEL_REQUESTS = 64;
+    /** How many rounds may follow a cut connection without a pause, in all calls together, until a node answers. */
+    private static final int MAX_QUICK_RETRIES = 2 * MAX_PARALLEL_REQUESTS;
     private static final int THREADS_PER_POOL = 16;
     /** The longest time between two checks of the leases. Every lease lasts longer than a second. */
     private static final long MAX_CHECK_INTERVAL = 250;
@@ -64,6 +66,7 @@ final class Cluster {
     int first;
     private double retryBudget = MAX_RETRY_BUDGET;
     private long budgetUpdatedAt = now();
+    private final AtomicInteger quickRetries = new AtomicInteger();
 
     Cluster(PalisadeClient.Builder options) {
         Settings settings = Settings.of(options, System.getenv());
@@ -118,6 +121,14 @@ final class Cluster {
         retryBudget = Math.min(retryBudget + (now - budgetUpdatedAt) / 1000.0 * RETRIES_PER_SECOND, MAX_RETRY_BUDGET) - 1;
         budgetUpdatedAt = now;
         return (long) Math.max(-retryBudget / RETRIES_PER_SECOND * 1000, 0);
+    }
+
+    boolean takeQuickRetry() {
+        return quickRetries.getAndUpdate(left -> Math.max(left - 1, 0)) > 0;
+    }
+
+    void restoreQuickRetries() {
+        quickRetries.set(MAX_QUICK_RETRIES);
     }
 
     // Leases.

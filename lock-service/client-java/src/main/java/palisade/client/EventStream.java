@@ -15,6 +15,7 @@ import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.Flow;
+import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
@@ -28,6 +29,7 @@ final class EventStream implements AutoCloseable {
     private static final ByteBuffer END = ByteBuffer.allocate(0);
     private static final ByteBuffer MORE = ByteBuffer.allocate(0);
 
+    final HttpClient client;
     /** Stays short, because more pieces are requested only when it is empty. */
     private final BlockingQueue<ByteBuffer> pieces = new LinkedBlockingQueue<>();
     private final Future<?> response;
@@ -37,13 +39,19 @@ final class EventStream implements AutoCloseable {
     private long deadline;
 
     /** Sends the request. Does not block. */
-    EventStream(HttpClient client, HttpRequest request) {
-        var exchange = client.sendAsync(request, head -> {
-            headers = head.headers();
-            return BodySubscribers.fromSubscriber(new Receiver());
+    EventStream(HttpClient client, HttpRequest request, ExecutorService threads) {
+        this.client = client;
+        // Not sendAsync, which reports errors through the JVM's common pool. That pool may be busy.
+        response = threads.submit(() -> {
+            try {
+                return client.send(request, head -> {
+                    headers = head.headers();
+                    return BodySubscribers.fromSubscriber(new Receiver());
+                });
+            } finally {
+                pieces.add(END);
+            }
         });
-        exchange.whenComplete((done, error) -> pieces.add(END));
-        response = exchange;
     }
 
     /**

@@ -9,7 +9,6 @@ import java.net.http.HttpClient;
 import java.net.http.HttpHeaders;
 import java.net.http.HttpRequest;
 import java.net.http.HttpRequest.BodyPublishers;
-import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandler;
 import java.net.http.HttpResponse.BodySubscribers;
 import java.net.http.HttpResponse.ResponseInfo;
@@ -19,7 +18,6 @@ import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Flow;
@@ -55,7 +53,6 @@ final class Exchange {
 
     private final Transport.Request content;
     private final ExecutorService threads;
-    /** The body's subscriber completes this future itself, so that a busy common pool delays no reply. */
     private final CompletableFuture<Reply> reply = new CompletableFuture<>();
     /** Decided once: true when the HTTP client asks for the request's body, false if the exchange fails earlier. */
     private final CompletableFuture<Boolean> isBodySent = new CompletableFuture<>();
@@ -98,28 +95,16 @@ final class Exchange {
     /** Sends the request in the background, because the HTTP client's lookup in DNS ignores timeouts and interrupts. */
     private Future<?> start(HttpClient client, HttpRequest request) {
         BodyHandler<Void> handler = head -> BodySubscribers.fromSubscriber(new Body(head));
-        if (content.isWait()) {
-            var response = client.sendAsync(request, handler);
-            response.whenComplete(this::finish);
-            return response;
-        }
-        // sendAsync ends in the JVM's common pool. With one or two CPUs, it even starts a thread for each request.
+        // Not sendAsync, which reports errors through the JVM's common pool. That pool may be busy.
         return threads.submit(() -> {
             try {
-                finish(client.send(request, handler), null);
+                int status = client.send(request, handler).statusCode();
+                // The subscriber has completed the reply, unless this is a proxy's demand for a password.
+                reply.complete(new Reply(status, Map.of(), false));
             } catch (IOException | InterruptedException | RuntimeException error) {
-                finish(null, error);
+                reply.completeExceptionally(error);
             }
         });
-    }
-
-    private void finish(HttpResponse<Void> response, Throwable error) {
-        if (error != null) {
-            reply.completeExceptionally(error instanceof CompletionException ? error.getCause() : error);
-        } else {
-            // No subscriber gets the response in which a proxy asks for a password.
-            reply.complete(new Reply(response.statusCode(), Map.of(), false));
-        }
     }
 
     /** Makes {@link #send} fail, from another thread. */
@@ -129,6 +114,13 @@ final class Exchange {
 
     private static boolean isConnectError(Throwable error) {
         return error instanceof ConnectException || error.getCause() instanceof ConnectException;
+    }
+
+    /** Parses a body. The result is empty for a gateway's error: it may have a code, but a node always sends more. */
+    static Map<String, Object> readBody(String text) {
+        Map<String, Object> body = Json.readObject(text);
+        boolean isComplete = body.get("outcome") instanceof String && body.get("retryable") instanceof Boolean;
+        return body.containsKey("code") && !isComplete ? Map.of() : body;
     }
 
     /** Unpacks the body if a proxy has compressed it. */
@@ -210,7 +202,7 @@ final class Exchange {
                 if (text.length > MAX_BODY_BYTES) {
                     throw new IOException("the answer is too long");
                 }
-                Map<String, Object> body = Json.readObject(new String(text, StandardCharsets.UTF_8));
+                Map<String, Object> body = readBody(new String(text, StandardCharsets.UTF_8));
                 return new Reply(head.statusCode(), body, content.belongs().test(body));
             }
         }

@@ -24,8 +24,7 @@ final class NamedTls extends SSLContextSpi {
         this.name = name;
     }
 
-    static void configure(HttpClient.Builder client, SSLContext context, String name) {
-        SSLParameters parameters = context.getDefaultSSLParameters();
+    static void configure(HttpClient.Builder client, SSLContext context, SSLParameters parameters, String name) {
         try {
             parameters.setServerNames(List.of(new SNIHostName(name.replaceAll("\\.$", ""))));
         } catch (IllegalArgumentException notAllowedInTls) {

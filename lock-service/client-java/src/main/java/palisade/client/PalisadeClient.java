@@ -180,8 +180,8 @@ public class PalisadeClient implements AutoCloseable {
         }
 
         /**
-         * Sends all requests through this proxy: {@code http://[user:password@]host:port}. By default, the client tries
-         * the JVM's proxy if there is one, and connects directly if that proxy does not reach the nodes.
+         * Sends all requests through this proxy: {@code http://[user:password@]host:port}. By default, the client uses
+         * the JVM's proxy, if there is one, only for nodes to which it cannot connect directly.
          */
         public Builder proxy(String url) {
             proxy = url;

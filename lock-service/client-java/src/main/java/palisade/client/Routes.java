@@ -3,19 +3,16 @@ package palisade.client;
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
-import java.net.Proxy;
-import java.net.ProxySelector;
-import java.net.URI;
 import java.util.ArrayList;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
 
 /**
  * Chooses how to reach a node: through a proxy, by its name, or by one of its addresses.
  *
- * <p>The option {@code proxy} and the program's own HTTP client leave no choice. The JVM's proxy may be meant only for
- * the internet, so it is tried first, and each failure changes between it and a direct connection.
+ * <p>The option {@code proxy} and the program's own HTTP client leave no choice. Otherwise, see {@link JvmProxy}.
  */
 final class Routes {
     /**
@@ -36,21 +33,21 @@ final class Routes {
     private final HostNames names;
     private final InetSocketAddress proxy;
     private final boolean isFixed;
-    private final boolean isDirect;
-    /** For each node whose last request failed: whether that request went through the JVM's proxy. */
-    private final Map<Node, Boolean> failedThroughProxy = new ConcurrentHashMap<>();
-    private volatile boolean isProxyFirst = true;
-    private volatile boolean hasReachedNode;
+    /** Has no entry for a node that must not use the JVM's proxy. */
+    private final Map<Node, JvmProxy> jvmProxies = new HashMap<>();
 
-    Routes(PalisadeClient.Builder options, InetSocketAddress proxy, List<Node> nodes, HostNames names) {
+    Routes(PalisadeClient.Builder options, InetSocketAddress proxy, List<Node> nodes, HostNames names,
+            Executor threads, JvmProxy.HealthCheck health) {
         this.names = names;
         this.proxy = proxy;
         this.isFixed = proxy != null || options.httpClient != null;
-        this.isDirect = options.isDirect;
         for (Node node : nodes) {
             if (isFixed && !node.hasStandardName) {
                 throw new IllegalArgumentException("Java's HTTP client does not accept the host name " + node.host
                         + ", so it cannot be used with the options proxy and httpClient");
+            }
+            if (!isFixed && !options.isDirect && node.hasStandardName) {
+                jvmProxies.put(node, new JvmProxy(node, names, threads, health));
             }
         }
     }
@@ -60,8 +57,11 @@ final class Routes {
         if (isFixed) {
             return List.of(new Route(node, proxy, null));
         }
-        InetSocketAddress jvmProxy = isDirect || !node.hasStandardName ? null : jvmProxy(node);
-        if (jvmProxy != null && !failedThroughProxy.getOrDefault(node, !isProxyFirst)) {
+        long until = BootClock.now() + limit;
+        // Check the other nodes too, so that a later change to one of them takes no time.
+        jvmProxies.values().forEach(JvmProxy::checkOnce);
+        InetSocketAddress jvmProxy = jvmProxies.containsKey(node) ? jvmProxies.get(node).ifNeeded(limit) : null;
+        if (jvmProxy != null) {
             return List.of(new Route(node, jvmProxy, null));
         }
         if (node.isAddress) {
@@ -69,7 +69,7 @@ final class Routes {
         }
         try {
             List<Route> routes = new ArrayList<>();
-            HostNames.Addresses found = names.resolve(node.host, limit);
+            HostNames.Addresses found = names.resolve(node.host, until - BootClock.now());
             for (InetAddress address : found.all()) {
                 // Only a URL with the name gives the right Host header. With it, the JDK uses the first address of DNS.
                 boolean isByName = node.hasStandardName && address.equals(found.current());
@@ -91,24 +91,10 @@ final class Routes {
         return names.resolve(node.host, limit).all().stream().map(address -> new Route(node, null, address)).toList();
     }
 
-    private static InetSocketAddress jvmProxy(Node node) {
-        ProxySelector selector = ProxySelector.getDefault();
-        List<Proxy> proxies = selector == null ? List.of() : selector.select(URI.create(node.url));
-        boolean isHttp = !proxies.isEmpty() && proxies.get(0).type() == Proxy.Type.HTTP;
-        return isHttp ? (InetSocketAddress) proxies.get(0).address() : null;
-    }
-
-    void recordSuccess(Route route) {
-        failedThroughProxy.remove(route.node());
-        isProxyFirst = route.proxy() != null;
-        hasReachedNode = true;
-    }
-
     /** Records that the route did not lead to the node. {@code isUnreachable} means that connecting failed. */
     void recordFailure(Route route, boolean isUnreachable) {
-        failedThroughProxy.put(route.node(), route.proxy() != null);
-        if (!hasReachedNode) {
-            isProxyFirst = route.proxy() == null;
+        if (jvmProxies.containsKey(route.node())) {
+            jvmProxies.get(route.node()).check();
         }
         if (!isFixed && route.proxy() == null && (route.address() != null || isUnreachable)) {
             names.recordFailure(route.node().host, route.address());

@@ -25,6 +25,9 @@ final class Transport {
     record Request(String path, Map<String, String> headers, String body, boolean isWait,
             Predicate<Map<String, Object>> belongs) {}
 
+    /** In milliseconds. */
+    private static final long PROXY_CHECK_TIMEOUT = 4_000;
+
     final Routes routes;
     private final ExecutorService threads;
     private final HttpOptions options;
@@ -32,12 +35,12 @@ final class Transport {
     private final HttpClient givenClient;
     private final Tls tls;
     /** Keeps the HTTP clients, and so their connections, from being garbage-collected. */
-    private final Map<HttpClients.Key, HttpClient> clients = new ConcurrentHashMap<>();
+    private final Map<SharedClient.Key, SharedClient> clients = new ConcurrentHashMap<>();
 
     Transport(PalisadeClient.Builder builder, Settings settings, HostNames names, ExecutorService threads) {
         this.threads = threads;
         options = HttpOptions.of(builder, settings.token() != null || settings.tokenFile() != null);
-        routes = new Routes(builder, options.proxy(), settings.nodes(), names);
+        routes = new Routes(builder, options.proxy(), settings.nodes(), names, threads, this::passesHealthCheck);
         givenClient = builder.httpClient;
         tls = givenClient == null ? Tls.of(builder, settings) : null;
         // A new JVM needs long for its first HTTP client. That time must not count against a request.
@@ -52,22 +55,26 @@ final class Transport {
         long until = now() + limit;
         for (Iterator<Route> remaining = routes.to(node, limit).iterator(); ; ) {
             Route route = remaining.next();
+            HttpClient client = client(route);
             Exchange exchange = new Exchange(request, threads);
             try {
                 if (request.isWait()) {
                     node.beginWait(exchange);
                 }
                 HttpRequest.Builder prepared = prepare(route, request.path(), request.headers());
-                Exchange.Reply reply = exchange.send(client(route), prepared, until - now());
+                Exchange.Reply reply = exchange.send(client, prepared, until - now());
+                recordAnswer(route, client);
                 // A node's answer to a health check has no fields that a proxy's error page would lack.
-                if (reply.isFromNode() || request.path().equals("/healthz") && reply.status() == 200) {
-                    routes.recordSuccess(route);
-                } else {
+                if (!reply.isFromNode() && !(request.path().equals("/healthz") && reply.status() == 200)) {
                     routes.recordFailure(route, false);
                 }
                 return reply;
             } catch (IOException error) {
                 routes.recordFailure(route, error instanceof Exchange.NotConnected);
+                // Proxies often cut waits. If more is wrong, the health checks notice it.
+                if (!request.isWait()) {
+                    recordFailure(route, client);
+                }
                 if (error instanceof Exchange.NotConnected
                         && Call.causeOf(error) instanceof UnresolvedAddressException) {
                     // DNS has failed since the last lookup.
@@ -82,9 +89,41 @@ final class Transport {
         }
     }
 
-    /** Sends a GET whose response is a stream. The caller tells {@link #routes} whether the route works. */
+    private boolean passesHealthCheck(Route route) throws InterruptedException {
+        Exchange exchange = new Exchange(new Request("/healthz", Map.of(), null, false, body -> true), threads);
+        HttpClient client = client(route);
+        try {
+            return exchange.send(client, prepare(route, "/healthz", Map.of()), PROXY_CHECK_TIMEOUT).status() == 200;
+        } catch (IOException error) {
+            recordFailure(route, client);
+            return false;
+        }
+    }
+
+    /** Sends a GET whose response is a stream. The caller must call {@link #recordFirstRead}. */
     EventStream open(Route route, String path, Map<String, String> headers) {
-        return new EventStream(client(route), prepare(route, path, headers).build());
+        return new EventStream(client(route), prepare(route, path, headers).build(), threads);
+    }
+
+    void recordFirstRead(Route route, EventStream stream, boolean isFromNode) {
+        if (isFromNode) {
+            recordAnswer(route, stream.client);
+        } else {
+            routes.recordFailure(route, true);
+            recordFailure(route, stream.client);
+        }
+    }
+
+    private void recordAnswer(Route route, HttpClient client) {
+        if (givenClient == null) {
+            shared(route).recordAnswer(client, route.origin());
+        }
+    }
+
+    private void recordFailure(Route route, HttpClient client) {
+        if (givenClient == null) {
+            shared(route).recordFailure(client, route.origin());
+        }
     }
 
     private HttpRequest.Builder prepare(Route route, String path, Map<String, String> headers) {
@@ -96,11 +135,12 @@ final class Transport {
     }
 
     private HttpClient client(Route route) {
-        if (givenClient != null) {
-            return givenClient;
-        }
+        return givenClient != null ? givenClient : shared(route).current();
+    }
+
+    private SharedClient shared(Route route) {
         String tlsName = route.address() != null && route.node().isTls ? route.node().host : null;
-        return clients.computeIfAbsent(new HttpClients.Key(tls, route.proxy(), tlsName), HttpClients::get);
+        return clients.computeIfAbsent(new SharedClient.Key(tls, route.proxy(), tlsName), SharedClient::of);
     }
 
     /** Leaves the HTTP clients to the garbage collector. A late release still gets one. */

@@ -64,7 +64,7 @@ public final class Watch implements AutoCloseable {
                     throw new InterruptedException();
                 }
             }
-            Map<String, Object> data = Json.readObject(message.getOrDefault("data", ""));
+            Map<String, Object> data = Exchange.readBody(message.getOrDefault("data", ""));
             boolean isProblem = data.containsKey("code");
             recordRoute(!data.isEmpty());
             if (data.isEmpty() || isProblem) {
@@ -100,10 +100,9 @@ public final class Watch implements AutoCloseable {
 
     /** After the first read from a new connection, records whether its route has led to the node. */
     private void recordRoute(boolean isFromNode) {
-        if (route != null && isFromNode) {
-            cluster.transport.routes.recordSuccess(route);
-        } else if (route != null) {
-            cluster.transport.routes.recordFailure(route, true);
+        EventStream current = connection;
+        if (route != null && current != null) {
+            cluster.transport.recordFirstRead(route, current, isFromNode);
         }
         route = null;
     }

@@ -110,7 +110,7 @@ public final class TestNode implements AutoCloseable {
 
     /** Returns a new client with options, such as {@code builder -> builder.observer(seen::add)}. */
     public PalisadeClient client(Consumer<PalisadeClient.Builder> options) {
-        PalisadeClient.Builder builder = PalisadeClient.builder(endpoint()).noProxy();
+        PalisadeClient.Builder builder = PalisadeClient.builder(endpoint());
         options.accept(builder);
         PalisadeClient client = builder.build();
         clients.add(client);
