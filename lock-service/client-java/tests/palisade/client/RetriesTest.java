@@ -194,8 +194,10 @@ class RetriesTest {
         Answer heartbeat = new Answer(200, "event: heartbeat\ndata: {\"position\":\"1.0\"}\n\n", 0);
         Answer rejection = Answer.problem(401, "unauthenticated", false);
         Answer event = new Answer(200, "data: {\"type\":\"granted\",\"lock\":\"a\",\"position\":\"2.0\"}\n\n", 0);
-        var answers = List.of(rejection, heartbeat, rejection, event).iterator();
-        try (var nodes = new ScriptedNodes(2, request -> answers.next());
+        var answers = List.of(rejection, heartbeat, rejection).iterator();
+        // On a busy machine, health checks come in between.
+        try (var nodes = new ScriptedNodes(2, request -> request.path().equals("/healthz") ? new Answer(200, "ok", 0)
+                : answers.hasNext() ? answers.next() : event);
                 var watch = nodes.client().token("secret").build().watch("a")) {
             assertEquals("granted", watch.next().type());
         }
