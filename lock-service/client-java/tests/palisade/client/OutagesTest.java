@@ -66,10 +66,13 @@ class OutagesTest {
             ports.add(request.port());
             return granted(request);
         })) {
+            long began = BootClock.now();
             assertEquals(List.of(), List.copyOf(cycle(nodes.client().build(), 300)));
             // On a busy machine, a request that took too long is repeated on another connection. The server closes some, too.
             int repeats = nodes.requests.size() - 2 * 300;
-            assertTrue(ports.size() <= 100 + repeats, ports.size() + " connections, " + repeats + " repeats");
+            // After a timeout, all connections may be replaced, once a second.
+            long replaced = 64 * Math.min(repeats, (BootClock.now() - began) / 1_000);
+            assertTrue(ports.size() <= 100 + repeats + replaced, ports.size() + " connections, " + repeats + " repeats");
         }
     }
 

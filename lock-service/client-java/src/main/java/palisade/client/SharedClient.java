@@ -8,10 +8,9 @@ import java.net.ProxySelector;
 import java.net.http.HttpClient;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.HashSet;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.WeakHashMap;
 import javax.net.ssl.SSLParameters;
 
@@ -38,8 +37,8 @@ final class SharedClient {
     private final Key key;
     private volatile HttpClient current;
     private long builtAt = now();
-    /** The servers that have answered the current HTTP client. It may have idle connections to them. */
-    private final Set<String> origins = new HashSet<>();
+    /** When each server last answered the current HTTP client. It may have idle connections to them. */
+    private final Map<String, Long> answeredAt = new HashMap<>();
     /** The times of the recent replacements. */
     private final List<Long> replacements = new ArrayList<>();
 
@@ -65,7 +64,7 @@ final class SharedClient {
 
     synchronized void recordAnswer(HttpClient used, String origin) {
         if (used == current) {
-            origins.add(origin);
+            answeredAt.put(origin, now());
         }
     }
 
@@ -74,15 +73,19 @@ final class SharedClient {
      * have died, and nothing else mends that. Requests that are under way continue on the old one.
      */
     synchronized void recordFailure(HttpClient used, String origin) {
+        Long lastAnswer = answeredAt.get(origin);
+        if (lastAnswer != null && now() - lastAnswer < MIN_AGE) {
+            return; // Other requests get through. On a busy machine, new connections would only add to the load.
+        }
         replacements.removeIf(time -> time < now() - RECENT);
         int recent = replacements.size();
         // If the server has never answered this HTTP client, it is probably just down.
-        long minAge = !origins.contains(origin) ? MIN_AGE << Math.min(recent, 8)
+        long minAge = lastAnswer == null ? MIN_AGE << Math.min(recent, 8)
                 : recent < MANY ? MIN_AGE : MIN_AGE_AFTER_MANY;
         if (used == current && now() - builtAt >= minAge) {
             try {
                 current = build();
-                origins.clear();
+                answeredAt.clear();
                 replacements.add(now());
             } catch (UncheckedIOException | InternalError | OutOfMemoryError error) {
                 // There are too many files or threads. The caller must still learn what became of its request.
