@@ -67,7 +67,8 @@ class OutagesTest {
             return granted(request);
         })) {
             long began = BootClock.now();
-            assertEquals(List.of(), List.copyOf(cycle(nodes.client().build(), 300)));
+            PalisadeClient client = nodes.client().sslContext(RecoveryTest.ownTls()).build();
+            assertEquals(List.of(), List.copyOf(cycle(client, 300)));
             // On a busy machine, a request that took too long is repeated on another connection. The server closes some, too.
             int repeats = nodes.requests.size() - 2 * 300;
             // After a timeout, all connections may be replaced, once a second.

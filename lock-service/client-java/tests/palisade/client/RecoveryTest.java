@@ -32,7 +32,7 @@ class RecoveryTest {
     private static final int IDLE_CONNECTIONS = 100;
 
     /** Settings that no other test has, so that the HTTP client is not shared. */
-    private static SSLContext ownTls() throws Exception {
+    static SSLContext ownTls() throws Exception {
         SSLContext tls = SSLContext.getInstance("TLS");
         tls.init(null, null, null);
         return tls;
