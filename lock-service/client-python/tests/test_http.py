@@ -7,6 +7,7 @@ import base64
 import contextlib
 import gzip
 import json
+import logging
 import os
 import socket
 import socketserver
@@ -24,6 +25,8 @@ import httpx
 
 import palisade
 from cluster import PATIENCE, eventually
+from palisade import _http
+from palisade._cluster import Cluster
 from test_retries import GRANT, LEASE, Nodes, complete
 
 VIEW = json.dumps({"lock": "a", "holders": [], "position": "1.0"}).encode()
@@ -76,6 +79,11 @@ def tunnel(head, _, connection):
     return b""
 
 
+def run_program(name, *arguments):
+    command = [sys.executable, "-W", "ignore", Path(__file__).with_name("programs") / name, *arguments]
+    return subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=3 * PATIENCE)
+
+
 def setUpModule():
     global folder
     temporary = tempfile.TemporaryDirectory()
@@ -115,9 +123,39 @@ class Both:
         }.items():
             with self.subTest(name):
                 server = RawServer(self, lambda *_, answer=answer: answer)
-                self.assertEqual(self.holders(server.url, times=3), [])
-                # A request is only repeated if this machine stands still for a second.
-                self.assertEqual(len(server.opened), len(server.heads) - 2)
+                # Without this patience, a busy machine could make the client give up a connection.
+                with mock.patch.dict(Cluster.call.__kwdefaults__, attempt=PATIENCE):
+                    with mock.patch.multiple(_http, LONGEST_CONNECT=PATIENCE, LONGEST_BODY=PATIENCE):
+                        self.assertEqual(self.holders(server.url, times=3), [])
+                self.assertEqual((len(server.opened), len(server.heads)), (1, 3))
+
+    def test_attempt_ends_in_time_while_the_head_drips(self):
+        def answer(head, _body, connection):
+            while len(server.heads) == 2 and head is server.heads[1]:
+                connection.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
+                time.sleep(0.05)
+            return response(VIEW)
+
+        server = RawServer(self, answer)
+        # If the time for connecting counted, the second call would use up its whole timeout.
+        with mock.patch.object(_http, "LONGEST_CONNECT", PATIENCE):
+            began = time.monotonic()
+            self.holders(server.url, times=2)
+        self.assertLess(time.monotonic() - began, PATIENCE)
+
+    def test_attempt_ends_in_time_while_the_body_drips(self):
+        def answer(head, _body, connection):
+            if head is server.heads[0]:
+                connection.sendall(OK + b"content-length: 1000000\r\n\r\n")
+            while head is server.heads[0]:
+                connection.sendall(b" ")
+                time.sleep(0.05)
+            return response(VIEW)
+
+        server, began = RawServer(self, answer), time.monotonic()
+        with mock.patch.object(_http, "LONGEST_BODY", PATIENCE):
+            self.holders(server.url)
+        self.assertLess(time.monotonic() - began, PATIENCE)
 
     def test_client_neither_waits_for_a_body_nor_follows_redirects(self):
         other = RawServer(self, lambda *_: response(VIEW))
@@ -219,6 +257,17 @@ class Both:
             self.call(self.client(nodes.urls, timeout=2).lock("a").acquire)
         self.assertTrue(failed.exception.maybe_applied)
 
+    def test_acquire_is_repeated_after_a_407(self):
+        def answer(_, path, __):
+            return next(answers, (409, {"code": "lock_held", "detail": "taken"})) if "acquire" in path else (200, LEASE)
+
+        answers = iter([(407, b"")])
+        nodes = Nodes(self, 1, answer)
+        with self.assertRaises(palisade.LockHeld):
+            self.call(self.client(nodes.urls).lock("a", timeout=0).acquire)
+        first, second, *_ = nodes.bodies("/v1/acquire")
+        self.assertEqual(first, second)
+
     def test_refused_connection_has_a_known_outcome(self):
         with socket.socket() as unused, self.assertRaisesRegex(palisade.Unavailable, "connection refused") as failed:
             unused.bind(("127.0.0.1", 0))
@@ -287,6 +336,17 @@ class Threads(Both, unittest.TestCase):
 
         return Recording()
 
+    def test_httpcore_logs_only_the_requests_of_the_program(self):
+        url = RawServer(self, lambda *_: response(VIEW)).url
+        with self.assertLogs("httpcore", logging.DEBUG) as logs, httpx.Client(trust_env=False, timeout=None) as own:
+            self.holders(url)
+            self.holders(self.serve_https(), ca=folder / "node.crt", proxy=RawServer(self, tunnel).url)
+            own.get(url)
+        self.assertEqual({record.thread for record in logs.records}, {threading.get_ident()})
+
+    def test_hanging_renewal_delays_only_one_fork_and_no_other_renewal(self):
+        self.assertEqual(run_program("fork_while_hanging.py"), "renewed during the first fork\nno wait in the second\n")
+
     def test_wait_is_repeated_at_once_if_a_load_balancer_cuts_it(self):
         def answer(_, path, body):
             if body.get("wait_ms") == 0:
@@ -318,6 +378,35 @@ class Tasks(Both, unittest.TestCase):
                 sent.append("closed")
 
         return Recording()
+
+    def test_own_transport_renews_after_another_loop_has_ended(self):
+        def answer(_, path, __):
+            return 200, VIEW if path.startswith("/v1/locks") else {**GRANT, **LONG, "renew_after_ms": 200}
+
+        async def use_other_loop():
+            await client.holders("a")
+            has_begun.set()
+            await asyncio.to_thread(is_held.wait, PATIENCE)
+            await client.holders("a")
+
+        async def main():
+            other = asyncio.create_task(asyncio.to_thread(asyncio.run, use_other_loop()))
+            await asyncio.to_thread(has_begun.wait, PATIENCE)
+            async with client.lock("a", ttl=600):
+                is_held.set()
+                await other
+                before = len(nodes.bodies("/v1/renew"))
+                await asyncio.to_thread(eventually, "it is renewed", lambda: nodes.bodies("/v1/renew")[before + 1 :])
+
+        nodes, has_begun, is_held = Nodes(self, 1, answer), threading.Event(), threading.Event()
+        transport = httpx.AsyncHTTPTransport(limits=httpx.Limits(max_keepalive_connections=0))
+        client = self.client(nodes.urls, transport=transport)
+        asyncio.run(main())
+
+    def test_exit_of_a_child_leaves_the_connections_of_its_parent_alone(self):
+        server = RawServer(self, lambda *_: response(VIEW))
+        self.assertEqual(run_program("fork_with_aiohttp.py", server.url), "")
+        self.assertEqual((len(server.opened), len(server.heads)), (1, 2))
 
     def test_client_works_in_many_loops_and_ends_silently(self):
         lines = [

@@ -10,13 +10,16 @@ import asyncio
 import atexit
 import base64
 import contextlib
+import os
 from collections.abc import AsyncIterator, Awaitable, Iterator
+from types import SimpleNamespace
 from typing import Callable
 
 import aiohttp
 import httpx
 import yarl
 
+from ._exchange import SENDING
 from ._route import LONGEST_IDLE, Route
 
 # The sessions that are not closed yet. aiohttp would log an error if the garbage collector found one.
@@ -36,7 +39,9 @@ class AiohttpTransport(httpx.AsyncBaseTransport):
         proxy, timeout = self._route.proxy, request.extensions["timeout"]
         headers, login = dict(request.headers), _proxy_login(proxy)
         is_tunnel = request.url.scheme == "https"
-        session = self._session = self._session or _open_session()
+        if self._session is None or self._session.closed:
+            self._session = _open_session()
+        session = self._session
         self._users[session] = self._users.get(session, 0) + 1
         try:
             with _errors_of_httpx():
@@ -51,6 +56,7 @@ class AiohttpTransport(httpx.AsyncBaseTransport):
                     ssl=self._route.tls or True,
                     server_hostname=request.extensions.get("sni_hostname") if is_tunnel else None,
                     timeout=aiohttp.ClientTimeout(connect=timeout["connect"], sock_read=timeout["read"]),
+                    trace_request_ctx=request.extensions,
                 )
         except BaseException:
             await self._leave(session)
@@ -117,15 +123,28 @@ def _proxy_login(proxy: httpx.Proxy | None) -> dict[str, str]:
     return {"proxy-authorization": f"Basic {base64.b64encode(':'.join(proxy.auth).encode()).decode()}"}
 
 
+async def _report_sending(_session: aiohttp.ClientSession, context: SimpleNamespace, _details: object) -> None:
+    """Calls the request's extension `trace`, as httpcore would."""
+    await context.trace_request_ctx["trace"](SENDING, {})
+
+
+class _Connector(aiohttp.TCPConnector):
+    def __del__(self, *_: object) -> None:
+        """Closes nothing. A forked child shares its parent's selector, and would remove the connections from it."""
+
+
 def _open_session() -> aiohttp.ClientSession:
     _close_abandoned(lambda loop: loop.is_closed())
+    tracing = aiohttp.TraceConfig()
+    tracing.on_request_headers_sent.append(_report_sending)
     session = aiohttp.ClientSession(
         # With a limit, requests that wait for a lock could keep a release from getting a connection.
-        connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=LONGEST_IDLE),
+        connector=_Connector(limit=0, keepalive_timeout=LONGEST_IDLE),
         cookie_jar=aiohttp.DummyCookieJar(),
         # httpx decompresses the body.
         auto_decompress=False,
         skip_auto_headers=["accept-encoding"],
+        trace_configs=[tracing],
     )
     _open[session] = asyncio.get_running_loop()
     return session
@@ -149,4 +168,13 @@ def _close_abandoned(is_over: Callable[[asyncio.AbstractEventLoop], bool]) -> No
             loop.run_until_complete(_close_session(session))
 
 
+def _begin_child() -> None:
+    """Forgets the parent's sessions in a forked child, without closing their connections."""
+    for session in _open:
+        session.detach()
+    _open.clear()
+
+
 atexit.register(_close_abandoned, lambda loop: not loop.is_running())
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_begin_child)

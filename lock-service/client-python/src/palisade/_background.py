@@ -32,6 +32,8 @@ LONGEST_FORK_DELAY = 1.0
 _warning_slots = deque(range(100))
 # The threads that `start` has started. The value says whether the thread will take long.
 _threads: dict[int, Callable[[], object]] = {}
+# The threads for which a fork has waited in vain.
+_overdue: set[int] = set()
 # The ids that the operating system had for the threads that have ended last.
 _ended: deque[int] = deque(maxlen=16)
 
@@ -51,6 +53,7 @@ def start(function: Callable[[], object], is_long: Callable[[], object] = lambda
     """
 
     def run() -> None:
+        _overdue.discard(threading.get_ident())  # An earlier thread may have had this id.
         _threads[threading.get_ident()] = is_long
         try:
             function()
@@ -80,23 +83,48 @@ def is_background() -> bool:
     return threading.get_ident() in _threads
 
 
-def wait_for_threads() -> None:
-    """Lets the client's threads end before a fork, because Python 3.12 warns of programs that fork with threads."""
+def wait_for_threads() -> bool:
+    """Lets the client's threads end before a fork, because Python 3.12 warns of programs that fork with threads.
+
+    Returns False if one of them hangs. Later forks do not wait while this thread is still there.
+    """
+
+    def busy() -> set[int]:
+        return {thread for thread, is_long in running.items() if thread in _threads and not is_long()}
+
     running = _threads.copy()
+    if is_background() or busy() & _overdue:
+        return False
+    _overdue.clear()
     until = now() + LONGEST_FORK_DELAY
-    while now() < until and not is_background():
-        if all(is_long() or thread not in _threads for thread, is_long in running.items()):
+    while now() < until:
+        if not busy():
             # After a thread has ended, the operating system still counts it for a moment.
             others = set(_ended.copy()) - {threading.get_native_id()}
             if not any(os.path.exists(f"/proc/self/task/{thread}") for thread in others):
-                return
+                return True
         time.sleep(0.0001)
+    _overdue.update(busy())
+    return not _overdue
 
 
 def call_in_thread(name: str, function: Callable[..., object], *arguments: Any) -> None:
     """Calls a function of the program in a new thread, because the function may block."""
     # `Thread.start` waits for mutexes of `threading`, so call it in yet another thread.
     start(threading.Thread(target=function, args=arguments, name=name, daemon=True).start)
+
+
+def call_in_thread_or_here(name: str, function: Callable[[], object]) -> None:
+    """Like `call_in_thread`, but calls the function in this thread if there can be no other."""
+
+    def start_thread() -> None:
+        try:
+            threading.Thread(target=function, name=name, daemon=True).start()
+        except RuntimeError:  # Python has begun to exit in the meantime.
+            function()
+
+    if not start(start_thread):
+        function()
 
 
 def call_in_thread_and_wait(name: str, function: Callable[..., object], *arguments: Any) -> None:

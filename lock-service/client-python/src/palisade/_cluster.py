@@ -14,7 +14,7 @@ import random
 from collections.abc import Callable
 
 from ._answers import Json, is_answer_to
-from ._background import Workers, call_in_thread, now, start_or_call, warn
+from ._background import Workers, call_in_thread_or_here, now, start_or_call, warn
 from ._errors import Refused, Unavailable
 from ._http import PROXY_LOGIN, NoAnswer, Node
 from ._names import HostNames
@@ -52,7 +52,7 @@ class Local:
         # Background jobs have their own connections and turns, so that the program's calls cannot delay them.
         self.threads, self.background = Threads(route), Threads(route)
         self.renewals, self.releases = Workers(PARALLEL_REQUESTS // 2), Workers(PARALLEL_REQUESTS // 2)
-        self.observations = Workers(1, functools.partial(call_in_thread, "palisade-observer"))
+        self.observations = Workers(1, functools.partial(call_in_thread_or_here, "palisade-observer"))
 
 
 class Cluster:

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import logging
+import math
 import queue
 import socket
 import time
@@ -20,7 +22,7 @@ from typing import Any, Callable, Union
 
 import httpx
 
-from ._background import CHECK_INTERVAL, now, start
+from ._background import CHECK_INTERVAL, is_background, now, start
 from ._trace import continue_trace
 
 # The head of the response, a piece of its body, empty bytes at its end, or why it has failed.
@@ -29,6 +31,12 @@ Message = Union[httpx.Response, bytes, Exception]
 # An exchange stops receiving while the caller has not taken this many pieces.
 MAX_UNREAD = 4
 READER_PAUSE = 0.02
+# The end of the name of httpcore's trace event for a request that begins to be sent.
+SENDING = ".send_request_headers.started"
+
+# httpcore logs each step of a request. In the client's threads, a log handler that is stuck would stop the renewals.
+for _part in ("connection", "http11", "http2", "proxy", "socks"):
+    logging.getLogger(f"httpcore.{_part}").addFilter(lambda _: not is_background())
 
 
 class Inbox:
@@ -86,6 +94,8 @@ class Exchange:
     def __init__(self, request: httpx.Request, inbox: Inbox | AsyncInbox, running: set[Exchange]) -> None:
         self._request, self._inbox, self._running = request, inbox, running
         self._reader: Callable[[], object] = lambda: None
+        # When the transport began to send the request, if it tells that.
+        self.sent_at = math.inf
 
     def begin(self, is_long: bool) -> Reader:
         """Sends the request. If the reader is deleted, the exchange ends with the next piece of the response."""
@@ -116,17 +126,21 @@ class Reader:
         self._exchange = exchange
         self.close, self.discard_connection = exchange.close, exchange.discard_connection
 
-    async def read(self, until: float, check_stop: Callable[[], object] | None = None) -> Any:
-        """Returns the head, then each piece of the body, then empty bytes. Regularly calls `check_stop`."""
+    async def read(self, until: float, check_stop: Callable[[], object] | None = None, limit: float = math.inf) -> Any:
+        """Returns the head, then each piece of the body, then empty bytes. Regularly calls `check_stop`.
+
+        Gives up at `until`, or `limit` seconds after the transport began to send the request.
+        """
         while True:
             if check_stop is not None:
                 check_stop()
-            message = await self._exchange.receive(min(max(until - now(), 0.001), CHECK_INTERVAL))
+            ends_at = min(until, self._exchange.sent_at + limit)
+            message = await self._exchange.receive(max(min(ends_at - now(), limit, CHECK_INTERVAL), 0.001))
             if isinstance(message, Exception):
                 raise Failed(message)
             if message is not None:
                 return message
-            if now() >= until:
+            if now() >= ends_at:
                 raise Failed(httpx.ReadTimeout("timed out"))
 
 
@@ -171,7 +185,7 @@ class ThreadExchange(Exchange):
                 time.sleep(READER_PAUSE)
 
     def _messages(self) -> Iterator[Message]:
-        self._request.extensions = {**self._request.extensions, "trace": self._note_connection}
+        self._request.extensions = {**self._request.extensions, "trace": self._note_step}
         self._running.add(self)
         last: Message = b""
         try:
@@ -189,9 +203,11 @@ class ThreadExchange(Exchange):
             self._running.discard(self)
         yield last
 
-    def _note_connection(self, event: str, details: dict[str, Any]) -> None:
-        """Remembers a new connection, so that `close` can end a request whose response has not begun."""
-        if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
+    def _note_step(self, event: str, details: dict[str, Any]) -> None:
+        if event.endswith(SENDING):
+            self.sent_at = now()
+        elif event.endswith((".connect_tcp.complete", ".start_tls.complete")):
+            # Remember a new connection, so that `close` can end a request whose response has not begun.
             self._stream = details["return_value"]
             if not self._reader():
                 self.discard_connection()
@@ -241,6 +257,7 @@ class TaskExchange(Exchange):
 
     async def _pass_messages(self) -> None:
         continue_trace(self._request.headers.get("traceparent"))
+        self._request.extensions = {**self._request.extensions, "trace": self._note_step}
         last: Message = httpx.ReadError("the request was cancelled")
         try:
             response = await self._transport.handle_async_request(self._request)
@@ -255,6 +272,10 @@ class TaskExchange(Exchange):
             last = error
         finally:
             self._inbox.put(last)
+
+    async def _note_step(self, event: str, _: dict[str, Any]) -> None:
+        if event.endswith(SENDING):
+            self.sent_at = now()
 
     async def _pass_body(self, response: httpx.Response) -> None:
         async for piece in response.aiter_bytes():

@@ -129,10 +129,10 @@ class Node:
                 request = self._build_request(address, path, body, headers, timeout)
                 check_wait = check_stop and functools.partial(self._check_wait, now(), check_stop)
                 reader = await sockets.send(self, request, is_long)
-                # Connecting has its own time limit. Let the transport's timeouts of a quick request come first: only
-                # they tell whether it was sent.
+                # Connecting has its own time limit. Until a quick request is being sent, let the transport's timeouts
+                # come first: only they tell that it was not sent.
                 until = now() + (connect if is_long else 2 * LONGEST_CONNECT) + limit
-                status, reply = await _read_reply(reader, until, check_wait)
+                status, reply = await _read_reply(reader, until, limit, check_wait)
             except Failed as failed:
                 if not isinstance(failed.cause, NOT_CONNECTED):
                     raise NoAnswer(f"no answer ({_describe_error(failed.cause)})", True) from None
@@ -201,13 +201,15 @@ class Node:
         return NoAnswer(f"cannot connect{through} ({_describe_error(error)})", maybe_arrived)
 
 
-async def _read_reply(reader: Reader, until: float, check_stop: Callable[[], object] | None) -> tuple[int, Json]:
+async def _read_reply(
+    reader: Reader, until: float, limit: float, check_stop: Callable[[], object] | None
+) -> tuple[int, Json]:
     """Returns the status, and the body as a JSON object. Any other body, such as a proxy's error page, is `{}`."""
     try:
-        head: httpx.Response = await reader.read(until, check_stop)
+        head: httpx.Response = await reader.read(until, check_stop, limit)
         if head.headers.get("content-type", "").lower().startswith("text/event-stream"):
             return head.status_code, {"position": None, "events": reader}
-        body, until = bytearray(), now() + LONGEST_BODY
+        body, until = bytearray(), now() + min(limit, LONGEST_BODY)
         while piece := await reader.read(until):
             body += piece
             if len(body) > MAX_ANSWER:

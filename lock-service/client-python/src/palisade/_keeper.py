@@ -78,18 +78,22 @@ async def finish(sleep: Callable[[float], Awaitable[None]]) -> None:
 
 def _keep_all() -> None:
     # Check again after the release, because `_resume` starts no thread while the mutex is locked.
-    while not _is_paused and _is_keeping.acquire(blocking=False):
+    mutex = _is_keeping  # Under gevent, this thread may live on in a forked child, which has a new mutex.
+    while not _is_paused and mutex.acquire(blocking=False):
         try:
             _poll_leases()
         finally:
-            _is_keeping.release()
+            mutex.release()
 
 
 def _poll_leases() -> None:
     global _wake_ups
-    _wake_ups = queue.SimpleQueue()  # gevent may have replaced the class since the import.
+    _wake_ups = queue.SimpleQueue()
     probed_at = 0.0
     while not _is_paused:
+        if type(_wake_ups) is not queue.SimpleQueue:
+            # gevent has replaced the class. The jobs are now greenlets, which run only while we wait in its queue.
+            _wake_ups = queue.SimpleQueue()
         kept = list(leases.values())
         next_poll = min([now() + CHECK_INTERVAL, *(lease.poll() for lease in kept)])
         if now() - probed_at >= PROBE_INTERVAL:
@@ -105,11 +109,13 @@ def _poll_leases() -> None:
 def _pause() -> None:
     """Ends the threads before a fork."""
     global _is_paused
-    _is_paused = True
-    wake()
     for each in pausables.copy():
         each.pause()
-    wait_for_threads()
+    # This module's thread ends last, and only if the others have ended. So a job that hangs does not stop it.
+    if wait_for_threads():
+        _is_paused = True
+        wake()
+        wait_for_threads()
 
 
 def _resume_after_fork() -> None:
@@ -122,7 +128,7 @@ def _resume() -> bool:
     """Starts the thread if it is needed. Returns False if that is impossible."""
     global _is_paused
     _is_paused = False
-    return not leases or _is_keeping.locked() or start(_keep_all)
+    return not leases or _is_keeping.locked() or start(_keep_all, is_long=lambda: not _is_paused)
 
 
 def _begin_child() -> None:

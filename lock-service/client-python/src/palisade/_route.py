@@ -33,9 +33,9 @@ class Route:
     headers: dict[str, str]
     path_prefix: str
     transport: httpx.BaseTransport | httpx.AsyncBaseTransport | None
-    # The exchanges that use the program's own transport now, and the loop in which the program has used it last.
+    # The exchanges that use the program's own transport now, and the loops in which the program has used it.
     running: set[Exchange] = field(default_factory=set)
-    loop: asyncio.AbstractEventLoop | None = None
+    loops: list[asyncio.AbstractEventLoop] = field(default_factory=list)
 
     @property
     def is_direct(self) -> bool:

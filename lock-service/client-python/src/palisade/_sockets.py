@@ -133,9 +133,9 @@ class Threads:
             return ThreadExchange(transport, request, Inbox(), running).begin(is_long)
         if isinstance(own, httpx.BaseTransport):
             return ThreadExchange(own, request, Inbox(), self._route.running).begin(is_long)
-        # This is a background job of an `AsyncClient`, whose transport works only in the program's loop.
-        assert self._route.loop is not None
-        return TaskExchange(self._route.loop, own, request, Inbox(), self._route.running).begin(is_long)
+        # This is a background job of an `AsyncClient`, whose transport works only in a loop of the program.
+        loop = max(self._route.loops, key=lambda each: (each.is_running(), not each.is_closed()))
+        return TaskExchange(loop, own, request, Inbox(), self._route.running).begin(is_long)
 
     def close(self) -> None:
         for transport in self._transports.remove_idle():
@@ -180,7 +180,8 @@ class Tasks:
     async def send(self, node: object, request: httpx.Request, is_long: bool) -> Reader:
         loop, own = asyncio.get_running_loop(), self._route.transport
         if isinstance(own, httpx.AsyncBaseTransport):
-            self._route.loop = loop
+            if loop not in self._route.loops:
+                self._route.loops = [*(each for each in self._route.loops if not each.is_closed()), loop]
             return TaskExchange(loop, own, request, AsyncInbox(), self._route.running).begin(is_long)
         if self._connection_closer is None:
             self._connection_closer = _close_with_loop(self._transports)
