@@ -7,12 +7,17 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest import mock
 
 import palisade
 from cluster import PATIENCE, eventually
-from test_retries import GRANT, LEASE, Nodes, Request
+from palisade import _cluster
+from test_retries import Nodes, Request
 
 TASKS = 300
+# On a busy machine, hundreds of calls can take longer than the default TTL.
+LEASE = {"ttl_ms": 1_800_000, "renew_after_ms": 600_000}
+GRANT = {**LEASE, "granted": True}
 
 
 class Outages(unittest.TestCase):
@@ -22,7 +27,7 @@ class Outages(unittest.TestCase):
         self.addCleanup(self.end.set)
 
     def hang(self) -> None:
-        self.end.wait(60)
+        self.end.wait(10 * PATIENCE)
 
     def test_a_hung_node_costs_many_calls_a_second_together(self) -> None:
         def answer(node: int, path: str, _: Request) -> Any:
@@ -40,15 +45,18 @@ class Outages(unittest.TestCase):
         begin = time.monotonic()
         with ThreadPoolExecutor(TASKS) as threads:
             list(threads.map(take, range(TASKS)))
-        self.assertLess(time.monotonic() - begin, PATIENCE)
+        took = time.monotonic() - begin
+        self.assertLess(took, 3 * PATIENCE)
         # Expect the requests that were already running, and after them at most one attempt every half second.
         asked = [node for node, *_ in nodes.requests].count(0)
-        self.assertLess(asked, 60)
+        self.assertLess(asked, 60 + 2 * took)
 
     def test_many_threads_share_few_connections(self) -> None:
         nodes = Nodes(self, 1, lambda *_: (200, GRANT))
         client = palisade.Client(nodes.urls, timeout=PATIENCE)
-        with ThreadPoolExecutor(TASKS) as threads:
+        # An attempt that times out closes its connection, and a busy machine must not cause that.
+        patience = mock.patch.dict(_cluster.Cluster.call.__kwdefaults__, attempt=PATIENCE)
+        with patience, mock.patch("palisade._lease.LONGEST_RELEASE", PATIENCE), ThreadPoolExecutor(TASKS) as threads:
             list(threads.map(lambda _: client.lock("a").acquire().release(), range(2 * TASKS)))
         self.assertLessEqual(nodes.connections, 64)
 

@@ -11,6 +11,7 @@ from typing import Callable
 
 import palisade
 from cluster import PATIENCE, Cluster, eventually, get
+from palisade import _background
 
 HITS = 150
 
@@ -83,9 +84,10 @@ class Interrupted(unittest.TestCase):
 
     def test_other_threads_keep_their_locks(self) -> None:
         with futures.ThreadPoolExecutor() as pool, self.subTest(seed=self.seed):
-            lock = pool.submit(self.client.lock(self.name, ttl=6).acquire).result()
-            first = lock._lease.deadline
-            while lock._lease.deadline == first:  # until it has been renewed
+            lock = pool.submit(self.client.lock(self.name, ttl=2 * PATIENCE).acquire).result()
+            # A short TTL would make a renewal due just as soon, but a busy machine could then lose the lock.
+            first, lock._lease._renew_at = lock._lease.deadline, _background.now() + 2
+            while lock.held and lock._lease.deadline == first:  # until it has been renewed
                 self.hit(self.client.holders)
                 self.hit(lambda name: next(self.client.watch(self.name, after="1.0")))
             self.assertTrue(lock.held)
