@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 import signal
+import sys
+import threading
 import time
 import unittest
 from concurrent import futures
@@ -12,6 +14,7 @@ from typing import Callable
 import palisade
 from cluster import PATIENCE, Cluster, eventually, get
 from palisade import _background
+from palisade.testing import FakeCluster
 
 HITS = 150
 
@@ -92,6 +95,28 @@ class Interrupted(unittest.TestCase):
                 self.hit(lambda name: next(self.client.watch(self.name, after="1.0")))
             self.assertTrue(lock.held)
             lock.release()
+
+
+class Keeper(unittest.TestCase):
+    def test_signal_to_the_thread_of_the_renewals_does_not_stop_them(self) -> None:
+        def check_twice() -> None:
+            before = len(threads)
+            eventually("the leases are checked", lambda: len(threads) > before + 1)
+
+        threads: list[int] = []
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, lambda *_: None))
+        self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
+        with FakeCluster().client().lock("a", ttl=3600) as lock:
+            lock._lease.lock_ref = lambda: threads.append(threading.get_ident()) or True
+            for _ in range(3):
+                check_twice()
+                # Keep the interpreter until the interrupted wait is overdue.
+                sys.setswitchinterval(1)
+                signal.pthread_kill(threads[-1], signal.SIGUSR1)
+                until = time.monotonic() + 0.3
+                while time.monotonic() < until:
+                    pass
+            check_twice()
 
 
 if __name__ == "__main__":

@@ -19,7 +19,9 @@ import sys
 import threading
 import time
 from collections import deque
-from typing import Any, Callable
+from typing import Any, Callable, Generic, TypeVar
+
+T = TypeVar("T")
 
 log = logging.getLogger("palisade")
 
@@ -139,6 +141,31 @@ def call_in_thread_and_wait(name: str, function: Callable[..., object], *argumen
 
     call_in_thread(name, call)
     returned.get()
+
+
+class Mailbox(Generic[T]):
+    """A queue for one reader.
+
+    Not a `SimpleQueue`: in some Pythons, its `get` waits forever if a signal or a busy machine makes it overdue.
+    """
+
+    def __init__(self) -> None:
+        self.items: deque[T] = deque()
+        # Released when an item arrives.
+        self._bell = _thread.allocate_lock()
+        self._bell.acquire()
+
+    def put(self, item: T) -> None:
+        self.items.append(item)
+        with contextlib.suppress(RuntimeError):  # It is already released.
+            self._bell.release()
+
+    def get(self, seconds: float) -> T | None:
+        """Returns the first item, or None if there is none in time."""
+        while not self.items:
+            if not self._bell.acquire(timeout=seconds):
+                break
+        return self.items.popleft() if self.items else None
 
 
 class Workers:

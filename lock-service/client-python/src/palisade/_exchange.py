@@ -12,7 +12,6 @@ import contextlib
 import contextvars
 import logging
 import math
-import queue
 import socket
 import time
 import weakref
@@ -22,7 +21,7 @@ from typing import Any, Callable, Union
 
 import httpx
 
-from ._background import CHECK_INTERVAL, is_background, now, start
+from ._background import CHECK_INTERVAL, Mailbox, is_background, now, start
 from ._trace import continue_trace
 
 # The head of the response, a piece of its body, empty bytes at its end, or why it has failed.
@@ -43,19 +42,16 @@ class Inbox:
     """The messages for a thread."""
 
     def __init__(self) -> None:
-        self._messages: queue.SimpleQueue[Message] = queue.SimpleQueue()
+        self._messages: Mailbox[Message] = Mailbox()
 
     def put(self, message: Message) -> None:
         self._messages.put(message)
 
     def is_full(self) -> bool:
-        return self._messages.qsize() >= MAX_UNREAD
+        return len(self._messages.items) >= MAX_UNREAD
 
     async def get(self, seconds: float) -> Message | None:
-        try:
-            return self._messages.get(timeout=seconds)
-        except queue.Empty:
-            return None
+        return self._messages.get(seconds)
 
 
 class AsyncInbox:

@@ -10,7 +10,6 @@ import _thread
 import atexit
 import contextlib
 import os
-import queue
 from collections.abc import Awaitable
 from typing import Callable, Protocol
 
@@ -52,8 +51,8 @@ unfinished: set[object] = set()
 # Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
 _is_keeping = _thread.allocate_lock()
 _is_paused = False
-# An item in this queue wakes the thread.
-_wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
+# Releasing this wakes the thread. `Mailbox` says why it is no `SimpleQueue`.
+_wake_up = _thread.allocate_lock()
 
 
 def start_renewals(secret: str, lease: Kept) -> None:
@@ -66,7 +65,8 @@ def start_renewals(secret: str, lease: Kept) -> None:
 
 def wake() -> None:
     """Lets the thread check all leases now."""
-    _wake_ups.put(None)
+    with contextlib.suppress(RuntimeError):  # It is already released.
+        _wake_up.release()
 
 
 async def finish(sleep: Callable[[float], Awaitable[None]]) -> None:
@@ -87,13 +87,13 @@ def _keep_all() -> None:
 
 
 def _poll_leases() -> None:
-    global _wake_ups
-    _wake_ups = queue.SimpleQueue()
-    probed_at = 0.0
+    global _wake_up
+    allocate, probed_at = None, 0.0
     while not _is_paused:
-        if type(_wake_ups) is not queue.SimpleQueue:
-            # gevent has replaced the class. The jobs are now greenlets, which run only while we wait in its queue.
-            _wake_ups = queue.SimpleQueue()
+        if allocate is not _thread.allocate_lock:
+            # gevent can replace this function at any time. Its greenlets run only while we wait for a mutex of its own.
+            allocate = _thread.allocate_lock
+            _wake_up = allocate()
         kept = list(leases.values())
         next_poll = min([now() + CHECK_INTERVAL, *(lease.poll() for lease in kept)])
         if now() - probed_at >= PROBE_INTERVAL:
@@ -102,8 +102,7 @@ def _poll_leases() -> None:
                 cluster.probe_nodes_with_waits()
         del kept
         # Timers do not run while the machine is suspended, so read the clock often.
-        with contextlib.suppress(queue.Empty):
-            _wake_ups.get(timeout=max(next_poll - now(), SHORTEST_PAUSE))
+        _wake_up.acquire(timeout=max(next_poll - now(), SHORTEST_PAUSE))
 
 
 def _pause() -> None:

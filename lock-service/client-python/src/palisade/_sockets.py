@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import queue
 import ssl
 import sys
 import time
@@ -22,7 +21,7 @@ from typing import Any, Callable, Generic, TypeVar, Union
 import httpcore
 import httpx
 
-from ._background import is_background
+from ._background import Mailbox, is_background
 from ._exchange import AsyncInbox, Exchange, Inbox, Reader, TaskExchange, ThreadExchange
 from ._route import Route
 
@@ -90,7 +89,7 @@ class Threads:
         self._transports = Transports(route.create_transport)
         _all_threads[:] = [*(each for each in _all_threads if each() is not None), weakref.ref(self)]
         self._free: list[Turn] = []
-        self._waiting: deque[queue.SimpleQueue[Turn]] = deque()
+        self._waiting: deque[Mailbox[Turn]] = deque()
         # An interrupted thread may never give its turn back. Python then deletes the turn, and `take_turn` creates a
         # new turn.
         self._turns: list[weakref.ref[Turn]] = []
@@ -110,10 +109,10 @@ class Threads:
                 turn = Turn()
                 self._turns.append(weakref.ref(turn))
                 return turn
-            given: queue.SimpleQueue[Turn] = queue.SimpleQueue()
+            given: Mailbox[Turn] = Mailbox()
             self._waiting.append(given)
-            with contextlib.suppress(queue.Empty):
-                return given.get(timeout=0.2)
+            if received := given.get(0.2):
+                return received
             with contextlib.suppress(ValueError):
                 self._waiting.remove(given)
 
