@@ -269,7 +269,8 @@ class Retries(unittest.TestCase):
         for call in calls:
             call.join()
         # Expect one request for each call and node, plus the retry budget: 30 retries at once, then 10 per second.
-        self.assertLessEqual(len(nodes.requests), 40 * 3 + 30 + 10 * (time.monotonic() - begin) + 1)
+        # On a busy machine, some requests time out and are then cancelled. Those are other calls.
+        self.assertLessEqual(len(nodes.bodies("/v1/acquire")), 40 * 3 + 30 + 10 * (time.monotonic() - begin) + 1)
 
 
 if __name__ == "__main__":
