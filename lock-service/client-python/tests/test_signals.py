@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 import signal
+import sys
+import threading
 import time
 import unittest
 from concurrent import futures
@@ -11,6 +13,8 @@ from typing import Callable
 
 import palisade
 from cluster import PATIENCE, Cluster, eventually, get
+from palisade import _background
+from palisade.testing import FakeCluster
 
 HITS = 150
 
@@ -83,13 +87,36 @@ class Interrupted(unittest.TestCase):
 
     def test_other_threads_keep_their_locks(self) -> None:
         with futures.ThreadPoolExecutor() as pool, self.subTest(seed=self.seed):
-            lock = pool.submit(self.client.lock(self.name, ttl=6).acquire).result()
-            first = lock._lease.deadline
-            while lock._lease.deadline == first:  # until it has been renewed
+            lock = pool.submit(self.client.lock(self.name, ttl=2 * PATIENCE).acquire).result()
+            # A short TTL would make a renewal due just as soon, but a busy machine could then lose the lock.
+            first, lock._lease._renew_at = lock._lease.deadline, _background.now() + 2
+            while lock.held and lock._lease.deadline == first:  # until it has been renewed
                 self.hit(self.client.holders)
                 self.hit(lambda name: next(self.client.watch(self.name, after="1.0")))
             self.assertTrue(lock.held)
             lock.release()
+
+
+class Keeper(unittest.TestCase):
+    def test_signal_to_the_thread_of_the_renewals_does_not_stop_them(self) -> None:
+        def check_twice() -> None:
+            before = len(threads)
+            eventually("the leases are checked", lambda: len(threads) > before + 1)
+
+        threads: list[int] = []
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, lambda *_: None))
+        self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
+        with FakeCluster().client().lock("a", ttl=3600) as lock:
+            lock._lease.lock_ref = lambda: threads.append(threading.get_ident()) or True
+            for _ in range(3):
+                check_twice()
+                # Keep the interpreter until the interrupted wait is overdue.
+                sys.setswitchinterval(1)
+                signal.pthread_kill(threads[-1], signal.SIGUSR1)
+                until = time.monotonic() + 0.3
+                while time.monotonic() < until:
+                    pass
+            check_twice()
 
 
 if __name__ == "__main__":

@@ -10,7 +10,6 @@ import _thread
 import atexit
 import contextlib
 import os
-import queue
 from collections.abc import Awaitable
 from typing import Callable, Protocol
 
@@ -52,8 +51,8 @@ unfinished: set[object] = set()
 # Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
 _is_keeping = _thread.allocate_lock()
 _is_paused = False
-# An item in this queue wakes the thread.
-_wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
+# Releasing this wakes the thread. `Mailbox` says why it is no `SimpleQueue`.
+_wake_up = _thread.allocate_lock()
 
 
 def start_renewals(secret: str, lease: Kept) -> None:
@@ -66,7 +65,8 @@ def start_renewals(secret: str, lease: Kept) -> None:
 
 def wake() -> None:
     """Lets the thread check all leases now."""
-    _wake_ups.put(None)
+    with contextlib.suppress(RuntimeError):  # It is already released.
+        _wake_up.release()
 
 
 async def finish(sleep: Callable[[float], Awaitable[None]]) -> None:
@@ -78,18 +78,22 @@ async def finish(sleep: Callable[[float], Awaitable[None]]) -> None:
 
 def _keep_all() -> None:
     # Check again after the release, because `_resume` starts no thread while the mutex is locked.
-    while not _is_paused and _is_keeping.acquire(blocking=False):
+    mutex = _is_keeping  # Under gevent, this thread may live on in a forked child, which has a new mutex.
+    while not _is_paused and mutex.acquire(blocking=False):
         try:
             _poll_leases()
         finally:
-            _is_keeping.release()
+            mutex.release()
 
 
 def _poll_leases() -> None:
-    global _wake_ups
-    _wake_ups = queue.SimpleQueue()  # gevent may have replaced the class since the import.
-    probed_at = 0.0
+    global _wake_up
+    allocate, probed_at = None, 0.0
     while not _is_paused:
+        if allocate is not _thread.allocate_lock:
+            # gevent can replace this function at any time. Its greenlets run only while we wait for a mutex of its own.
+            allocate = _thread.allocate_lock
+            _wake_up = allocate()
         kept = list(leases.values())
         next_poll = min([now() + CHECK_INTERVAL, *(lease.poll() for lease in kept)])
         if now() - probed_at >= PROBE_INTERVAL:
@@ -98,18 +102,19 @@ def _poll_leases() -> None:
                 cluster.probe_nodes_with_waits()
         del kept
         # Timers do not run while the machine is suspended, so read the clock often.
-        with contextlib.suppress(queue.Empty):
-            _wake_ups.get(timeout=max(next_poll - now(), SHORTEST_PAUSE))
+        _wake_up.acquire(timeout=max(next_poll - now(), SHORTEST_PAUSE))
 
 
 def _pause() -> None:
     """Ends the threads before a fork."""
     global _is_paused
-    _is_paused = True
-    wake()
     for each in pausables.copy():
         each.pause()
-    wait_for_threads()
+    # This module's thread ends last, and only if the others have ended. So a job that hangs does not stop it.
+    if wait_for_threads():
+        _is_paused = True
+        wake()
+        wait_for_threads()
 
 
 def _resume_after_fork() -> None:
@@ -122,7 +127,7 @@ def _resume() -> bool:
     """Starts the thread if it is needed. Returns False if that is impossible."""
     global _is_paused
     _is_paused = False
-    return not leases or _is_keeping.locked() or start(_keep_all)
+    return not leases or _is_keeping.locked() or start(_keep_all, is_long=lambda: not _is_paused)
 
 
 def _begin_child() -> None:

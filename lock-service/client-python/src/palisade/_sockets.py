@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import queue
 import ssl
 import sys
 import time
@@ -22,7 +21,7 @@ from typing import Any, Callable, Generic, TypeVar, Union
 import httpcore
 import httpx
 
-from ._background import is_background
+from ._background import Mailbox, is_background
 from ._exchange import AsyncInbox, Exchange, Inbox, Reader, TaskExchange, ThreadExchange
 from ._route import Route
 
@@ -90,7 +89,7 @@ class Threads:
         self._transports = Transports(route.create_transport)
         _all_threads[:] = [*(each for each in _all_threads if each() is not None), weakref.ref(self)]
         self._free: list[Turn] = []
-        self._waiting: deque[queue.SimpleQueue[Turn]] = deque()
+        self._waiting: deque[Mailbox[Turn]] = deque()
         # An interrupted thread may never give its turn back. Python then deletes the turn, and `take_turn` creates a
         # new turn.
         self._turns: list[weakref.ref[Turn]] = []
@@ -110,10 +109,10 @@ class Threads:
                 turn = Turn()
                 self._turns.append(weakref.ref(turn))
                 return turn
-            given: queue.SimpleQueue[Turn] = queue.SimpleQueue()
+            given: Mailbox[Turn] = Mailbox()
             self._waiting.append(given)
-            with contextlib.suppress(queue.Empty):
-                return given.get(timeout=0.2)
+            if received := given.get(0.2):
+                return received
             with contextlib.suppress(ValueError):
                 self._waiting.remove(given)
 
@@ -133,9 +132,9 @@ class Threads:
             return ThreadExchange(transport, request, Inbox(), running).begin(is_long)
         if isinstance(own, httpx.BaseTransport):
             return ThreadExchange(own, request, Inbox(), self._route.running).begin(is_long)
-        # This is a background job of an `AsyncClient`, whose transport works only in the program's loop.
-        assert self._route.loop is not None
-        return TaskExchange(self._route.loop, own, request, Inbox(), self._route.running).begin(is_long)
+        # This is a background job of an `AsyncClient`, whose transport works only in a loop of the program.
+        loop = max(self._route.loops, key=lambda each: (each.is_running(), not each.is_closed()))
+        return TaskExchange(loop, own, request, Inbox(), self._route.running).begin(is_long)
 
     def close(self) -> None:
         for transport in self._transports.remove_idle():
@@ -180,7 +179,8 @@ class Tasks:
     async def send(self, node: object, request: httpx.Request, is_long: bool) -> Reader:
         loop, own = asyncio.get_running_loop(), self._route.transport
         if isinstance(own, httpx.AsyncBaseTransport):
-            self._route.loop = loop
+            if loop not in self._route.loops:
+                self._route.loops = [*(each for each in self._route.loops if not each.is_closed()), loop]
             return TaskExchange(loop, own, request, AsyncInbox(), self._route.running).begin(is_long)
         if self._connection_closer is None:
             self._connection_closer = _close_with_loop(self._transports)
