@@ -82,6 +82,7 @@ impl Acquire {
 
     /// Repeats the request until it is granted.
     pub async fn granted(&self, http: &Http) -> Granted {
+        let deadline = Instant::now() + PATIENCE;
         loop {
             let sent = Instant::now();
             let reply = self.send(http).await;
@@ -89,6 +90,7 @@ impl Acquire {
             if !matches!(reply.code(), "still_waiting" | "no_leader") {
                 return Granted::new(self, sent, &reply.expect(200));
             }
+            assert!(Instant::now() < deadline, "not granted: {}", reply.body);
         }
     }
 

@@ -44,7 +44,7 @@ impl Dev {
     /// Starts three nodes and waits until they are ready.
     async fn start(data: &Path, http_port: u16, peer_port: u16) -> Self {
         let mut dev = Self::launch(data, http_port, peer_port).await;
-        dev.says("ready").await;
+        dev.says("ready; stop").await;
         dev
     }
 
@@ -128,7 +128,7 @@ async fn dev_chooses_free_ports_and_stops_with_stdin() {
     let options = "--http-port 0 --stop-with-stdin";
     let start = async |data: &Path| {
         let mut dev = Dev::launch_with(data, options).await;
-        dev.says("ready").await;
+        dev.says("ready; stop").await;
         dev
     };
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
