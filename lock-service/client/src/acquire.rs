@@ -13,7 +13,7 @@ use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
 use crate::keep_alive::{KeepAlive, NewLease, check_ttl};
-use crate::observer::Wait;
+use crate::periods::Wait;
 use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::session_grants::Grant;

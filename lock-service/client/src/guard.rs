@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::keep_alive::{KeepAlive, View};
 use crate::local_deadline::FIXED_MARGIN_MS;
-use crate::observer::{Hold, Wait};
+use crate::periods::{Hold, Wait};
 use crate::{BootTime, Client, Error, HoldState, Loss, Timer};
 
 /// The locks that one request acquired. A task in the background renews them after a third of their TTL.

@@ -61,6 +61,7 @@ mod keep_alive;
 mod local_deadline;
 mod nodes;
 mod observer;
+mod periods;
 mod resolver;
 mod retry;
 mod session;
