@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from client_program import ROOT
-from cluster import eventually, free_ports
+from cluster import free_ports, serving
 
 # The address from which the egress proxy connects. Some ports of HAProxy accept no other.
 EGRESS_SOURCE = "127.0.0.2"
@@ -84,22 +83,6 @@ frontend inner
 global
     maxconn 1000
 """
-
-
-@contextlib.contextmanager
-def serving(command: list[str], log: Path, port: int) -> Iterator[None]:
-    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
-
-        def is_open() -> bool:
-            assert process.poll() is None, log.read_text()
-            with socket.create_connection(("127.0.0.1", port)):
-                return True
-
-        try:
-            eventually(f"{command[0]} listens", is_open)
-            yield
-        finally:
-            process.kill()
 
 
 @contextlib.contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import random
@@ -11,6 +12,7 @@ import subprocess
 import tempfile
 import time
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Callable, TypeVar
 
@@ -47,6 +49,23 @@ def free_ports(count: int) -> list[int]:
         if port not in found:
             found.append(port)
     return found
+
+
+@contextlib.contextmanager
+def serving(command: list[str], log: Path, port: int) -> Iterator[None]:
+    """Runs a server, and waits until it listens on this port of loopback."""
+    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
+
+        def is_open() -> bool:
+            assert process.poll() is None, f"{command[0]} has ended: {log.read_text()}"
+            with socket.create_connection(("127.0.0.1", port)):
+                return True
+
+        try:
+            eventually(f"{command[0]} listens", is_open)
+            yield
+        finally:
+            process.kill()
 
 
 class Cluster:
