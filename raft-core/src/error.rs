@@ -13,6 +13,17 @@ pub(crate) fn with_context(what: impl Display, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{what}: {error}"))
 }
 
+/// Continues a sentence about a node that was asked for its version of commands.
+pub(crate) fn version_answer(understood: Option<u32>) -> String {
+    match understood {
+        Some(version) => format!("understands only version {version}"),
+        None => {
+            "has not said which version it understands: it is unreachable, or uses raft-core 0.1.0"
+                .to_owned()
+        }
+    }
+}
+
 /// A node could not start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -64,6 +75,23 @@ pub enum ProposeError {
     /// Not applied: it cannot be encoded.
     #[error("the command cannot be encoded ({0}); it was not applied")]
     Encoding(String),
+    /// Not applied: its encoding cannot be decoded again, so it would stop every node. The text names the cause.
+    #[error("the command cannot be read back: {0}. It was not applied")]
+    Unreadable(String),
+    /// Not applied: the cluster has not used this [version](crate::StateMachine::version_of) of commands yet, and a
+    /// member has not confirmed that it understands it. Upgrade, start or remove that member.
+    #[error(
+        "the command has version {version}, and member {member} {}; it was not applied",
+        version_answer(*understood)
+    )]
+    NotUnderstood {
+        /// The version of the command.
+        version: u32,
+        /// The name of one such member.
+        member: String,
+        /// The member's version. `None` if it has not answered.
+        understood: Option<u32>,
+    },
     /// The outcome is unknown. A leader may have accepted the proposal, so it may be applied now, later or never.
     #[error("the outcome is unknown: the proposal may have been applied, or may yet be")]
     Unknown,

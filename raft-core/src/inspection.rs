@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use openraft::EntryPayload;
 
 use crate::error::{StartError, with_context};
-use crate::machine::{StateMachine, decode_command, for_each_command};
+use crate::machine::{MachineFailure, StateMachine, decode_command, for_each_command};
 use crate::membership::Membership;
 use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS, divergence_message};
 use crate::storage::log::{Examined, check_snapshot, examine};
-use crate::storage::snapshots::SnapshotStore;
+use crate::storage::snapshots::{SnapshotFile, SnapshotStore};
 use crate::types::{ClusterId, Entry, LogId, NodeId, StoredMembership};
 
 /// Term and index of a log entry.
@@ -102,14 +102,22 @@ pub struct Inspection {
 pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspection, StartError> {
     let mut command = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(proposal) => {
+            if let Some(version) = proposal.raised_version() {
+                MachineFailure::check_version(version, M::COMMAND_VERSION)?;
+            }
             for_each_command(entry.log_id, proposal, |entry, _, command| {
-                decode_command::<M>(entry, command).map(drop)
+                Ok(decode_command(machine, entry, command).map(drop)?)
             })
         }
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
     };
     let mut state = |_, body: &mut dyn Read| machine.restore(body).map(drop);
     let mut seen = inspect(directory, &mut state, &mut command)?;
+    if let Some(snapshot) = &seen.snapshot {
+        let version = SnapshotFile::open(&snapshot.path)?.command_version()?;
+        let too_old = MachineFailure::check_version(version, M::COMMAND_VERSION).err();
+        seen.problems.extend(too_old.map(|it| it.to_string()));
+    }
     // `inspect` does not list this, because a backup can still be made from such a directory.
     let (_, identity) = Identity::peek(directory)?;
     let diverged = identity.diverged.as_deref().map(divergence_message);

@@ -41,6 +41,7 @@ pub mod metrics;
 mod network;
 mod node;
 mod runtime;
+mod sessions;
 #[doc(hidden)]
 pub mod simulated_host;
 #[cfg(any(test, feature = "simulation"))]
@@ -59,7 +60,9 @@ pub use config::{Config, MutualTls, PeerSecurity, Pem, Start, SyncPolicy};
 pub use consensus::pending::Applied;
 pub use error::{BackupError, CompareError, ProposeError, ReadError, StartError};
 pub use inspection::{Inspection, LogPosition, SnapshotRecord, SyncedMark, VoteRecord, verify};
-pub use machine::{EntryContext, MachineError, Priority, SnapshotWriter, Stamper, StateMachine};
+pub use machine::{
+    EntryContext, MachineError, MachineFailure, Priority, SnapshotWriter, Stamper, StateMachine,
+};
 pub use membership::{
     MAX_MEMBER_TEXT_BYTES, MemberField, Membership, MembershipChange, MembershipError,
     MembershipVersion, ParseVersionError,
@@ -68,7 +71,9 @@ pub use network::{
     certificate_validity, certificates_with_key, check_peer_certificates, read_certificate_file,
     server_name,
 };
+pub use node::leadership::Leadership;
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
+pub use sessions::{CommandId, SessionCommand, SessionError, SessionId, SessionResponse, Sessions};
 pub use status::{Health, MemberHealth, MemberStatus, NodeProgress, Role, Sickness, Status};
 pub use trace::{TraceContext, TracedStep, Tracer};
 pub use types::{ClusterId, Member, NodeId, ParseIdError, StateHash};

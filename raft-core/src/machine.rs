@@ -2,16 +2,20 @@
 //!
 //! Nothing here touches a log, a file or a socket.
 
-use std::any::Any;
+mod encoding;
+mod erased;
+mod failure;
+mod skipped_fields;
+
 use std::io::{self, Read, Write};
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::error::corrupt_data;
-use crate::types::{LogId, Proposal, ProposalId};
+pub(crate) use self::encoding::encode_readable;
+pub(crate) use self::erased::{ErasedMachine, ErasedResponse, decode_command, for_each_command};
+pub use self::failure::MachineFailure;
+use crate::types::FIRST_COMMAND_VERSION;
 
 /// A command's position in the log, and the stamp that the leader gave to its entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -56,21 +60,54 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Sen
 /// `apply` gets the same commands in the same order on every node and must have the same result
 /// everywhere. It must not depend on a clock, randomness, the environment, or the iteration order
 /// of a hash map.
+///
+/// **The state lives in memory.** At each start, the node gets an empty machine, restores the newest snapshot, and
+/// applies the log after it again. So a machine must not keep its state in files of its own, and `apply` must have no
+/// effect outside of the machine. A gigabyte of state needs a gigabyte on disk, and twice that while the next snapshot is
+/// written. It needs twice its memory while a node installs the leader's snapshot, or if `freeze` copies it. Each start
+/// and each snapshot takes some seconds for it.
 pub trait StateMachine: Send + Sync + Sized + 'static {
     /// The replicated command. Its encoding ([postcard](https://docs.rs/postcard)) is a disk
-    /// format: append variants, never reorder or change them.
+    /// format: append variants, never reorder or change them. Give each new variant a higher
+    /// [version](Self::version_of).
+    ///
+    /// postcard cannot read `serde_json::Value`, nor types with `flatten`, `untagged`, `tag` or `skip_serializing_if`.
+    /// [`propose`](crate::Node::propose) refuses such a command.
     type Command: Serialize + DeserializeOwned + Send + 'static;
-    /// What `apply` returns. Each node computes it for itself; it is never encoded.
+    /// What `apply` returns. Each node computes it for itself; only [`Sessions`](crate::Sessions) encodes it.
     type Response: Send + 'static;
+
+    /// The highest [version](Self::version_of) of commands that this build understands. 1 by default.
+    const COMMAND_VERSION: u32 = FIRST_COMMAND_VERSION;
 
     /// Applies one committed command.
     ///
-    /// An error stops this node; see [`MachineError`].
+    /// An error or a panic stops this node, and so all nodes: see [`MachineFailure`].
     fn apply(
         &mut self,
         entry: EntryContext,
         command: Self::Command,
     ) -> Result<Self::Response, MachineError>;
+
+    /// Returns the [`COMMAND_VERSION`](Self::COMMAND_VERSION) of the first build that understands this command. 1 by
+    /// default.
+    ///
+    /// The first proposal of a higher version succeeds only if every member confirms that it understands this version.
+    /// Otherwise it fails with [`NotUnderstood`](crate::ProposeError::NotUnderstood). After it, older builds can neither
+    /// start nor join. Until then, write snapshots that they can read. `before_handover` and `after_election` do not
+    /// raise the version: a command of theirs that is too new is left out.
+    fn version_of(_command: &Self::Command) -> u32 {
+        FIRST_COMMAND_VERSION
+    }
+
+    /// Whether to leave out the command at `entry`, without decoding it. This is the way past a committed command that
+    /// stops the nodes: [`MachineFailure`] names its `index` and `ordinal`. `false` by default.
+    ///
+    /// All nodes must skip the same commands. If any node has applied the command, the nodes diverge. So skip only a
+    /// command that fails everywhere. Stop skipping before you restore a backup, because later indexes are used again.
+    fn is_skipped(&self, _entry: EntryContext) -> bool {
+        false
+    }
 
     /// Returns the priority of a command. Called on the node that proposes the command. [`Priority::Normal`] by
     /// default.
@@ -133,88 +170,5 @@ impl Stamper for () {
 
     fn stamp(&mut self) -> u64 {
         0
-    }
-}
-
-/// Calls `each` for every command of an entry, in order.
-pub(crate) fn for_each_command(
-    log_id: LogId,
-    proposal: &Proposal,
-    mut each: impl FnMut(EntryContext, ProposalId, &[u8]) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut context = EntryContext {
-        index: log_id.index,
-        ordinal: 0,
-        term: log_id.leader_id.term,
-        stamp: proposal.stamp,
-    };
-    proposal.for_each_command(|id, command| {
-        each(context, id, command)?;
-        context.ordinal += 1;
-        Ok(())
-    })
-}
-
-pub(crate) fn decode_command<M: StateMachine>(
-    entry: EntryContext,
-    command: &[u8],
-) -> io::Result<M::Command> {
-    postcard::from_bytes(command).map_err(|error| {
-        corrupt_data(format!(
-            "entry {} of term {} holds a command that this build cannot read ({error}); \
-             run the build that wrote it, or a newer one",
-            entry.index, entry.term
-        ))
-    })
-}
-
-/// The response of an [`ErasedMachine`]. [`Node::propose`](crate::Node::propose) restores its type.
-pub(crate) type ErasedResponse = Box<dyn Any + Send>;
-
-/// Replaces the machine by the restored machine. Returns the old machine, because dropping it may take long.
-pub(crate) type Replacement = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
-
-/// A [`StateMachine`] without its type parameters. All code inside [`Node`](crate::Node) uses this trait, so that
-/// openraft is compiled only in this crate, and not again in every crate that has a state machine.
-pub(crate) trait ErasedMachine: Send + Sync {
-    fn apply(&self, entry: EntryContext, command: &[u8]) -> io::Result<ErasedResponse>;
-    fn before_handover(&self) -> postcard::Result<Option<Vec<u8>>>;
-    fn after_election(&self) -> postcard::Result<Option<Vec<u8>>>;
-    fn freeze(&self) -> SnapshotWriter;
-    fn freeze_for_comparison(&self) -> Option<SnapshotWriter>;
-    /// Reads a snapshot. Reads of the current machine continue until the replacement is called.
-    fn restore(self: Arc<Self>, snapshot: &mut dyn Read) -> io::Result<Replacement>;
-}
-
-impl<M: StateMachine> ErasedMachine for RwLock<M> {
-    fn apply(&self, entry: EntryContext, command: &[u8]) -> io::Result<ErasedResponse> {
-        let command = decode_command::<M>(entry, command)?;
-        let response = self.write().apply(entry, command);
-        Ok(Box::new(response.map_err(io::Error::other)?))
-    }
-
-    fn before_handover(&self) -> postcard::Result<Option<Vec<u8>>> {
-        let command = self.read().before_handover();
-        command.as_ref().map(postcard::to_allocvec).transpose()
-    }
-
-    fn after_election(&self) -> postcard::Result<Option<Vec<u8>>> {
-        let command = self.read().after_election();
-        command.as_ref().map(postcard::to_allocvec).transpose()
-    }
-
-    fn freeze(&self) -> SnapshotWriter {
-        self.read().freeze()
-    }
-
-    fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
-        self.read().freeze_for_comparison()
-    }
-
-    fn restore(self: Arc<Self>, snapshot: &mut dyn Read) -> io::Result<Replacement> {
-        let restored = self.read().restore(snapshot)?;
-        Ok(Box::new(move || {
-            Box::new(std::mem::replace(&mut *self.write(), restored))
-        }))
     }
 }

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
+use crate::error::version_answer;
 use crate::types::{Member, NodeId, StoredMembership};
 
 /// The longest name or address of a member, in bytes.
@@ -296,6 +297,20 @@ pub enum MembershipError {
     /// openraft rejected the change.
     #[error("raft rejected the change: {0}")]
     Raft(String),
+    /// A member, or a node that wants to become one, has not confirmed that it understands a
+    /// [version](crate::StateMachine::version_of) of commands.
+    #[error(
+        "commands of version {needed} are needed, and {node} {}",
+        version_answer(*understood)
+    )]
+    OldBuild {
+        /// The node.
+        node: NodeId,
+        /// The version that it must understand.
+        needed: u32,
+        /// The node's version. `None` if it has not answered.
+        understood: Option<u32>,
+    },
 }
 
 /// A request about the membership. Its encoding is part of the peer protocol: add variants only at the end.
@@ -310,6 +325,8 @@ pub(crate) enum MembershipRequest {
     TransferLeadership { to: Option<NodeId> },
     /// Return the newest membership that this node knows to be committed.
     Committed,
+    /// Raise the cluster's version of commands. A node with raft-core 0.1.0 closes the connection when it gets this.
+    RaiseCommandVersion { version: u32 },
 }
 
 /// A [`MembershipRequest`] for another node.

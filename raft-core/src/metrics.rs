@@ -151,11 +151,13 @@ pub(crate) fn register_outcomes() {
 pub(crate) fn count_outcome<T>(result: &Result<T, ProposeError>) {
     let outcome = match result {
         Ok(_) => "applied",
-        Err(ProposeError::NotProposed) => "not_proposed",
+        Err(ProposeError::NotProposed | ProposeError::NotUnderstood { .. }) => "not_proposed",
         Err(ProposeError::Overloaded) => "overloaded",
         Err(ProposeError::DiskFull) => "disk_full",
         Err(ProposeError::Unknown) => "unknown",
-        Err(ProposeError::TooLarge { .. } | ProposeError::Encoding(_)) => "invalid",
+        Err(
+            ProposeError::TooLarge { .. } | ProposeError::Encoding(_) | ProposeError::Unreadable(_),
+        ) => "invalid",
     };
     counter!(PROPOSALS, "outcome" => outcome).increment(1);
 }

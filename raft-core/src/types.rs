@@ -49,7 +49,7 @@ pub struct ClusterId(pub u128);
 /// The text is not an id in hexadecimal form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an id: expected hexadecimal digits")]
-pub struct ParseIdError(String);
+pub struct ParseIdError(pub(crate) String);
 
 impl FromStr for ClusterId {
     type Err = ParseIdError;
@@ -131,6 +131,9 @@ pub(crate) struct Proposal {
     pub command: Bytes,
 }
 
+/// The version of commands with which a cluster begins, and the only version of a machine that declares none.
+pub(crate) const FIRST_COMMAND_VERSION: u32 = 1;
+
 /// Marks an entry with several commands. No node has this id, because node ids have 48 bits.
 const SEVERAL: NodeId = NodeId(u64::MAX);
 
@@ -168,6 +171,24 @@ impl Proposal {
     }
 
     pub fn is_checkpoint(&self) -> bool {
+        self.has_no_commands() && self.command.is_empty()
+    }
+
+    /// An entry without commands, which raises the cluster's version of commands.
+    pub fn command_version(version: u32) -> Self {
+        Self {
+            command: Bytes::copy_from_slice(&version.to_le_bytes()),
+            ..Self::new(0, Vec::new())
+        }
+    }
+
+    /// Reverses [`Proposal::command_version`].
+    pub fn raised_version(&self) -> Option<u32> {
+        let version = self.command[..].try_into().ok()?;
+        self.has_no_commands().then(|| u32::from_le_bytes(version))
+    }
+
+    fn has_no_commands(&self) -> bool {
         self.id.node == SEVERAL && self.id.sequence == 0
     }
 

@@ -39,7 +39,7 @@ const PACKAGES: &[(&str, &str)] = &[
 ];
 
 /// The layers of `raft-core`, from the top. A module may import the modules that follow it in this list.
-const RAFT_CORE: &str = "node cluster consensus network inspection storage config status metrics machine membership \
+const RAFT_CORE: &str = "sessions node cluster consensus network inspection storage config status metrics machine membership \
                          types trace runtime simulated_host error";
 
 /// This module supports tests and may import every other module, so it is not checked.

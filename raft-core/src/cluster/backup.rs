@@ -106,7 +106,13 @@ pub fn restore<M: StateMachine>(
         stamp: 0,
     };
     prepare(&mut state, entry, cluster, &info).map_err(StartError::Configuration)?;
-    write_directory(directory, cluster, entry.index, state.freeze())?;
+    write_directory(
+        directory,
+        cluster,
+        entry.index,
+        M::COMMAND_VERSION,
+        state.freeze(),
+    )?;
     Ok(Restored {
         cluster,
         backup: info,
@@ -117,6 +123,7 @@ fn write_directory(
     directory: &Path,
     cluster: ClusterId,
     index: u64,
+    command_version: u32,
     state: SnapshotWriter,
 ) -> Result<(), StartError> {
     DataDirectory::create_restored(directory, cluster, |folder, node| {
@@ -129,7 +136,7 @@ fn write_directory(
             last_membership: StoredMembership::new(last, membership),
         };
         let snapshots = SnapshotStore::open(folder)?;
-        let partial = snapshots.build(&meta, state)?;
+        let partial = snapshots.build(&meta, command_version, state)?;
         snapshots.adopt(partial, &meta).map(drop)
     })
 }

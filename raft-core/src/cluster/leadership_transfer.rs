@@ -115,7 +115,7 @@ impl MembershipCoordinator {
     }
 
     async fn commit_last_command(&self, deadline: Instant) -> Result<(), MembershipError> {
-        let command = self.machine.before_handover();
+        let command = self.machine.before_handover(self.command_version());
         let Some(command) = command.map_err(|error| MembershipError::Raft(error.to_string()))?
         else {
             return Ok(());

@@ -14,6 +14,7 @@ use openraft::{Precondition, Raft};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::command_version::RefusedVersion;
 use super::health::HealthWatch;
 use super::membership_rules::LeaderView;
 use crate::consensus::apply::Applier;
@@ -42,6 +43,8 @@ pub(crate) struct MembershipCoordinator {
     pub health: Arc<HealthWatch>,
     /// Locked while the membership or the leader is being changed.
     pub changing: Arc<Mutex<()>>,
+    /// Locked while a proposal of this node asks for a higher version of commands.
+    pub refused_version: Mutex<Option<RefusedVersion>>,
     /// Locked while this node finds out whether the leader is gone.
     pub probing_leader: Mutex<()>,
     /// When a leader last sent something.
@@ -192,6 +195,10 @@ impl MembershipCoordinator {
                 .transfer(to, deadline)
                 .await
                 .map(MembershipReply::Leader),
+            MembershipRequest::RaiseCommandVersion { version } => self
+                .raise_version_as_leader(version, deadline)
+                .await
+                .map(|()| MembershipReply::Membership(self.committed_membership())),
             MembershipRequest::Committed => {
                 Ok(MembershipReply::Membership(self.committed_membership()))
             }
@@ -200,7 +207,7 @@ impl MembershipCoordinator {
     }
 
     /// Returns the current term if this node leads with a quorum, and has applied the first entry of this term.
-    pub(super) fn leading_term(&self) -> Result<u64, MembershipError> {
+    pub fn leading_term(&self) -> Result<u64, MembershipError> {
         let metrics = self.router.metrics.borrow_watched();
         let term = metrics.current_term;
         let leads = metrics.state.is_leader() && leader(&metrics) == Some(self.identity.node);
@@ -260,6 +267,9 @@ impl MembershipCoordinator {
             return Ok(group.membership);
         };
         self.check_reachable(&group, change).await?;
+        if let MembershipChange::AddLearner { node, member } = change {
+            self.check_new_member(*node, member).await?;
+        }
         tracing::info!(?change, "changing the membership");
         // Removed voters leave the group instead of becoming learners.
         let request = ChangeMembershipRequest::new(step, false).with_preconditions([

@@ -13,13 +13,14 @@
 //!
 //! Only the leader changes the membership, so other nodes forward such requests. On the leader,
 //! `membership_coordinator` carries out what `membership_rules` allows, and `leadership_transfer` hands the leadership
-//! to another voter.
+//! to another voter. `command_version` keeps commands out of the log until every member understands them.
 //!
 //! `backup` writes and restores backups. `survivor` writes a backup from the data directory of a stopped node.
 
 pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod bootstrap_permission;
+mod command_version;
 pub(crate) mod divergence;
 pub(crate) mod duplicate_node;
 mod free_space;

@@ -126,6 +126,10 @@ impl PeerRequests {
                 let hash = self.hashes.wait_for(index, HASH_TIMEOUT).await;
                 Ok(Reply::StateHash(hash))
             }
+            Request::CommandVersion => {
+                let version = self.coordinator.machine.command_version();
+                Ok(Reply::CommandVersion(version))
+            }
             _ => Ok(Reply::Failed("unexpected request type".to_owned())),
         };
         reply.unwrap_or_else(|error| Reply::Failed(error.to_string()))

@@ -184,7 +184,14 @@ impl SelfMembership {
                 tracing::info!("added as a learner; receiving the log");
                 return Ok(JOINING_CHECK_INTERVAL);
             }
-            Err(error @ (MembershipError::Duplicate { .. } | MembershipError::Invalid { .. })) => {
+            Err(
+                error @ (MembershipError::Duplicate { .. }
+                | MembershipError::Invalid { .. }
+                | MembershipError::OldBuild {
+                    understood: Some(_),
+                    ..
+                }),
+            ) => {
                 let why = format!("the cluster rejects this node: {error}");
                 self.state.send_replace(State::Refused(why));
             }

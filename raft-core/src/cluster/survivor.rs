@@ -41,7 +41,7 @@ pub fn back_up_directory<M: StateMachine>(
     let mut apply = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(proposal) if Some(entry.log_id.index) > covered.get() => {
             for_each_command(entry.log_id, proposal, |entry, _, command| {
-                machine.apply(entry, command).map(drop)
+                Ok(machine.apply(entry, command).map(drop)?)
             })
         }
         _ => Ok(()),

@@ -4,8 +4,8 @@
 //! writes to the log.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use ::metrics::histogram;
@@ -20,12 +20,17 @@ use parking_lot::Mutex;
 
 use crate::consensus::pending::{Applied, Pending};
 use crate::consensus::state_hashes::StateHashes;
-use crate::machine::{ErasedMachine, REBASE_AFTER, SnapshotWriter, for_each_command};
+use crate::error::ProposeError;
+use crate::machine::{
+    ErasedMachine, MachineFailure, REBASE_AFTER, SnapshotWriter, for_each_command,
+};
 use crate::metrics::APPLY_SECONDS;
 use crate::runtime::{InstantOf, Runtime, Tokio};
 use crate::storage::log::{SyncLog, check_follows};
 use crate::storage::snapshots::{SnapshotData, SnapshotStore};
-use crate::types::{LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, Vote};
+use crate::types::{
+    FIRST_COMMAND_VERSION, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+};
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -36,6 +41,8 @@ pub(crate) struct AppliedProgress<R: Runtime = Tokio> {
     pub at: InstantOf<R>,
     /// How often the pause between two entries was too long to count as cluster time.
     pub stalls: u64,
+    /// The highest version of commands that may be proposed: see `cluster::command_version`.
+    pub command_version: u32,
 }
 
 pub(crate) type AppliedReceiver<R = Tokio> = WatchReceiverOf<TypeConfig<R>, AppliedProgress<R>>;
@@ -58,6 +65,9 @@ pub(crate) struct Applier<R: Runtime = Tokio> {
     publisher: Mutex<AppliedSender<R>>,
     pub applied: AppliedReceiver<R>,
     membership: StoredMembership,
+    command_version: u32,
+    /// Why this applier has stopped, if the machine is the cause. openraft keeps only a text.
+    pub failure: Arc<OnceLock<MachineFailure>>,
     snapshots: SnapshotStore,
     /// The log is synced before a snapshot file gets its final name.
     log: Arc<dyn SyncLog>,
@@ -76,7 +86,10 @@ impl<R: Runtime> Applier<R> {
     ) -> io::Result<Self> {
         let mut last = None;
         let mut membership = StoredMembership::default();
+        let mut command_version = FIRST_COMMAND_VERSION;
         if let Some((meta, file)) = snapshots.newest()? {
+            command_version = file.command_version()?;
+            MachineFailure::check_version(command_version, machine.command_version())?;
             last = meta.last_log_id;
             membership = meta.last_membership;
             let replace = machine.clone().restore(&mut file.body()?)?;
@@ -86,6 +99,7 @@ impl<R: Runtime> Applier<R> {
             last,
             at: TypeConfig::<R>::now(),
             stalls: 0,
+            command_version,
         });
         Ok(Self {
             machine,
@@ -93,6 +107,8 @@ impl<R: Runtime> Applier<R> {
             publisher: Mutex::new(publisher),
             applied,
             membership,
+            command_version,
+            failure: Arc::default(),
             snapshots,
             log: Arc::new(log),
             applied_bytes: Arc::default(),
@@ -109,13 +125,25 @@ impl<R: Runtime> Applier<R> {
         (self.machine.freeze(), meta)
     }
 
+    fn record(&self, failure: MachineFailure) -> io::Error {
+        self.failure.get_or_init(|| failure).clone().into()
+    }
+
+    fn check_version(&self, version: u32) -> io::Result<()> {
+        MachineFailure::check_version(version, self.machine.command_version())
+            .map_err(|failure| self.record(failure))
+    }
+
     fn apply_commands(&self, log_id: LogId, proposal: &Proposal) -> io::Result<()> {
         let began = Instant::now();
         for_each_command(log_id, proposal, |entry, id, command| {
-            let response = self.machine.apply(entry, command)?;
+            let response = self.machine.apply(entry, command);
             let index = entry.index;
-            self.pending
-                .end_attempt(id, Ok(Applied { index, response }));
+            let result = match response.map_err(|failure| self.record(failure))? {
+                Some(response) => Ok(Applied { index, response }),
+                None => Err(ProposeError::Unknown),
+            };
+            self.pending.end_attempt(id, result);
             Ok(())
         })?;
         histogram!(APPLY_SECONDS).record(began.elapsed());
@@ -132,6 +160,7 @@ impl<R: Runtime> Applier<R> {
                 last,
                 at,
                 stalls: applied.stalls + u64::from(stalled),
+                command_version: self.command_version,
             };
             true
         });
@@ -170,6 +199,7 @@ pub(crate) struct Builder {
     // In a mutex because openraft requires builders to be `Sync`.
     writer: Mutex<Option<SnapshotWriter>>,
     meta: SnapshotMeta,
+    command_version: u32,
     snapshots: SnapshotStore,
     log: Arc<dyn SyncLog>,
 }
@@ -184,7 +214,8 @@ impl<R: Runtime> RaftSnapshotBuilder<TypeConfig<R>> for Builder {
             .take()
             .ok_or_else(|| io::Error::other("this frozen state was built already"))?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
-        let partial = R::blocking(move || snapshots.build(&meta, writer)).await?;
+        let version = self.command_version;
+        let partial = R::blocking(move || snapshots.build(&meta, version, writer)).await?;
         self.log.sync().await?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let file = R::blocking(move || snapshots.adopt(partial, &meta)).await?;
@@ -223,7 +254,13 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
                         self.hashes.add(log_id.index, state);
                     }
                 }
-                EntryPayload::Normal(proposal) => self.apply_commands(log_id, &proposal)?,
+                EntryPayload::Normal(proposal) => match proposal.raised_version() {
+                    Some(version) => {
+                        self.check_version(version)?;
+                        self.command_version = self.command_version.max(version);
+                    }
+                    None => self.apply_commands(log_id, &proposal)?,
+                },
             }
             self.publish_progress(Some(log_id));
             if let Some(responder) = responder {
@@ -240,6 +277,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
         Builder {
             writer: Mutex::new(Some(writer)),
             meta,
+            command_version: self.command_version,
             snapshots: self.snapshots.clone(),
             log: self.log.clone(),
         }
@@ -256,6 +294,9 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
             // Only tests pass a complete file of another node.
             SnapshotData::Whole(file) => R::blocking(move || snapshots.copy(&file)).await?,
         };
+        let source = received.file()?;
+        let command_version = R::blocking(move || source.command_version()).await?;
+        self.check_version(command_version)?;
         let (machine, source) = (self.machine.clone(), received.file()?);
         let replace = R::blocking(move || machine.restore(&mut source.body()?)).await?;
         self.log.sync().await?;
@@ -270,6 +311,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
         .await?;
         self.applied_bytes.store(0, Ordering::Relaxed);
         self.membership = meta.last_membership.clone();
+        self.command_version = command_version;
         // The snapshot may include proposals of this node. Their responses are lost.
         self.pending.fail_all_unknown();
         if let Some(last) = meta.last_log_id {

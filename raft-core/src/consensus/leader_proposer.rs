@@ -173,10 +173,11 @@ impl<R: Runtime> Proposer<R> {
         let mut commands = Vec::with_capacity(batch.len());
         // openraft can reject an entry and accept the next. So each entry begins with this command until one is applied.
         if self.opened_term.load(Ordering::Relaxed) < term {
-            match self.machine.after_election() {
+            let version = self.applied.borrow_watched().command_version;
+            match self.machine.after_election(version) {
                 Ok(first) => commands.extend(first.map(|it| (ProposalId::default(), it.into()))),
                 Err(error) => {
-                    tracing::error!(%error, "cannot encode the first command of the term");
+                    tracing::error!(%error, "cannot make the first command of the term");
                     batch.into_iter().for_each(|queued| (queued.not_proposed)());
                     return true;
                 }

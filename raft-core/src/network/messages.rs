@@ -95,6 +95,8 @@ pub(crate) enum Request {
     },
     /// Says that the caller stops, because its data contradicts the cluster's.
     Diverged,
+    /// Asks for the highest version of commands that the node understands.
+    CommandVersion,
 }
 
 /// The answer to [`Request::Entry`].
@@ -141,4 +143,5 @@ pub(crate) enum Reply {
     },
     StateHash(Option<StateHash>),
     Noted,
+    CommandVersion(u32),
 }

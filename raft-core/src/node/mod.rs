@@ -3,13 +3,14 @@
 //! [`Node`] is a thin generic wrapper around [`RaftNode`], which does the work. `RaftNode` is not generic, so that
 //! openraft is compiled only once.
 
+pub(crate) mod leadership;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::io::{self, Write};
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +18,6 @@ use futures::future::BoxFuture;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;
-use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -36,7 +36,9 @@ use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::Ask;
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::{BackupError, CompareError, ProposeError, ReadError, StartError};
-use crate::machine::{ErasedResponse, Priority, Stamper, StateMachine};
+use crate::machine::{
+    ErasedResponse, MachineFailure, Priority, Stamper, StateMachine, encode_readable,
+};
 use crate::membership::{
     Membership, MembershipChange, MembershipError, MembershipReply, MembershipRequest,
     MembershipVersion,
@@ -85,6 +87,8 @@ pub struct RaftNode {
     log: LogStore,
     coordinator: Arc<MembershipCoordinator>,
     self_membership: watch::Receiver<State>,
+    leadership: watch::Receiver<Option<u64>>,
+    machine_failure: Arc<OnceLock<MachineFailure>>,
     divergence: Arc<Divergence>,
     hashes: Arc<StateHashes>,
     bootstrap: Arc<BootstrapState>,
@@ -137,6 +141,8 @@ impl<M: StateMachine> Node<M> {
     /// error, the command is not applied and never will be. [`ProposeError::Overloaded`] is returned immediately if too
     /// many proposals are in flight for the command's [`Priority`], on this node or on the leader.
     /// [`ProposeError::NotProposed`] is returned immediately if this node [cannot serve](crate::Health::can_serve).
+    /// [`ProposeError::Unreadable`] and [`ProposeError::NotUnderstood`] keep a command out of the log that would stop
+    /// nodes.
     ///
     /// # Cancellation
     /// A dropped call leaves the outcome unknown. The proposal counts as in flight until it has
@@ -157,10 +163,12 @@ impl<M: StateMachine> Node<M> {
         deadline: std::time::Instant,
         trace: Option<TraceContext>,
     ) -> impl Future<Output = Result<Applied<M::Response>, ProposeError>> + Send + use<'_, M> {
-        let priority = M::priority(command);
-        let command = encode(command);
+        let (priority, version) = (M::priority(command), M::version_of(command));
+        let command = encode::<M>(command);
         async move {
-            let proposed = self.node.propose(priority, command?, deadline, trace);
+            let proposed = self
+                .node
+                .propose(priority, version, command?, deadline, trace);
             Ok(proposed.await?.into_typed())
         }
     }
@@ -186,6 +194,9 @@ impl RaftNode {
     /// This node's current view of the group.
     pub fn status(&self) -> Status {
         let mut status = self.coordinator.status();
+        if let Some(failure) = self.machine_failure.get() {
+            status.failure = Some(failure.to_string());
+        }
         if let State::Removed(why) = &*self.self_membership.borrow() {
             status.failure = Some(why.clone());
         }
@@ -196,6 +207,31 @@ impl RaftNode {
             Finding::Stopped(why) => status.failure = Some(why),
         }
         status
+    }
+
+    /// Why the state machine has stopped this node, if it has. [`failed`](Self::failed) returns the same as text.
+    pub fn machine_failure(&self) -> Option<MachineFailure> {
+        self.machine_failure.get().cloned()
+    }
+
+    /// The highest [version](StateMachine::version_of) of commands that all members are known to understand, as far as
+    /// this node has applied the log.
+    pub fn command_version(&self) -> u32 {
+        self.coordinator.command_version()
+    }
+
+    /// Raises the cluster's [`command_version`](Self::command_version) to that of this build, as its first new command
+    /// would. Call it when all members are upgraded, so that new commands work even if a member is down by then.
+    /// Afterwards, no member can go back to an older build. Works on any node, and can be repeated.
+    ///
+    /// # Errors
+    /// [`MembershipError::OldBuild`] if a member has not confirmed the version. After other errors, call it again.
+    pub fn finish_upgrade(
+        &self,
+        deadline: std::time::Instant,
+    ) -> BoxFuture<'_, Result<(), MembershipError>> {
+        let version = self.coordinator.machine.command_version();
+        Box::pin(self.coordinator.raise_version(version, deadline.into()))
     }
 
     /// The other members that have stopped since this node started, because their data contradicts the cluster's.
@@ -216,7 +252,7 @@ impl RaftNode {
         )
     }
 
-    /// Whether this node is the leader, as far as it knows.
+    /// Whether this node is the leader, as far as it knows. To wait for that, see [`while_leader`](Self::while_leader).
     pub fn is_leader(&self) -> bool {
         self.raft.is_leader()
     }
@@ -258,22 +294,29 @@ impl RaftNode {
     fn propose(
         &self,
         priority: Priority,
+        version: u32,
         command: Bytes,
         deadline: std::time::Instant,
         trace: Option<TraceContext>,
     ) -> BoxFuture<'_, Result<Applied<ErasedResponse>, ProposeError>> {
         Box::pin(async move {
-            let deadline = Tokio::instant(deadline);
             let trace = Trace {
                 context: trace,
                 tracer: self.tracer.clone(),
             };
-            let result = if self.coordinator.health.can_serve() {
-                let proposed = self.router.propose(priority, command, deadline, trace);
-                proposed.await
-            } else {
-                Err(ProposeError::NotProposed)
+            let proposed = async {
+                if !self.coordinator.health.can_serve() {
+                    return Err(ProposeError::NotProposed);
+                }
+                self.coordinator
+                    .require_version(version, deadline.into())
+                    .await?;
+                let deadline = Tokio::instant(deadline);
+                self.router
+                    .propose(priority, command, deadline, trace)
+                    .await
             };
+            let result = proposed.await;
             count_outcome(&result);
             result
         })
@@ -308,8 +351,9 @@ impl RaftNode {
     ) -> Result<(), ReadError> {
         let mut applied = self.router.applied.clone();
         let reached = applied.wait_until(|applied| applied.index() >= Some(index));
+        let is_intact = || !self.divergence.is_found() && self.machine_failure.get().is_none();
         match timeout_at(Instant::from_std(deadline), reached).await {
-            Ok(Ok(_)) if !self.divergence.is_found() => Ok(()),
+            Ok(Ok(_)) if is_intact() => Ok(()),
             Ok(_) | Err(_) => Err(ReadError::Behind),
         }
     }
@@ -464,9 +508,8 @@ impl RaftNode {
     }
 }
 
-fn encode(command: &impl Serialize) -> Result<Bytes, ProposeError> {
-    let command = postcard::to_allocvec(command)
-        .map_err(|error| ProposeError::Encoding(error.to_string()))?;
+fn encode<M: StateMachine>(command: &M::Command) -> Result<Bytes, ProposeError> {
+    let command = encode_readable(command)?;
     match command.len() {
         ..=MAX_COMMAND_BYTES => Ok(command.into()),
         bytes => Err(ProposeError::TooLarge {

@@ -6,11 +6,13 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::{Mutex, mpsc};
+use openraft::errors::Fatal;
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::RaftNode;
+use super::leadership::publish_leadership;
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
 use crate::cluster::divergence::Divergence;
@@ -141,7 +143,8 @@ async fn start_parts(
         .change_identity(|identity| identity.log_made = true)
         .await?;
     let in_snapshot = snapshots.current().map(|(meta, _)| meta.last_membership);
-    if log.is_blank() && in_snapshot.is_none() {
+    let is_empty = log.is_blank() && in_snapshot.is_none();
+    if is_empty {
         cluster = bootstrap.follow_peers(&acceptor).await?.unwrap_or(cluster);
     }
     let identity = NodeIdentity { node, cluster };
@@ -154,7 +157,7 @@ async fn start_parts(
 
     // Start openraft, which replicates and applies from now on.
     let (applied, applied_bytes) = (applier.applied.clone(), applier.applied_bytes.clone());
-    let hashes = applier.hashes.clone();
+    let (hashes, machine_failure) = (applier.hashes.clone(), applier.failure.clone());
     let transfers = SnapshotTransfers::default();
     let lost_entries = Arc::<LostEntries>::default();
     let addresses = AddressResolver::default();
@@ -195,6 +198,7 @@ async fn start_parts(
         machine: machine.clone(),
         health: health.clone(),
         changing: Arc::default(),
+        refused_version: Mutex::default(),
         probing_leader: Mutex::default(),
         leader_heard_at: parking_lot::Mutex::new(Instant::now()),
         max_silence: MISSED_HEARTBEATS * config.heartbeat_interval,
@@ -262,6 +266,11 @@ async fn start_parts(
     let free_space = coordinator.clone();
     tasks.spawn(free_space.watch_free_space(config.data_directory, config.free_space_floor_bytes));
     tasks.spawn(update_gauges(router.clone(), log.backlog()));
+    let (leading_term, leadership) = watch::channel(None);
+    tasks.spawn(publish_leadership(coordinator.clone(), leading_term));
+    if is_empty && bootstrap.identity().joined.is_none() {
+        tasks.spawn(coordinator.clone().raise_version_of_new_cluster());
+    }
 
     Ok(RaftNode {
         raft,
@@ -271,6 +280,8 @@ async fn start_parts(
         log,
         coordinator,
         self_membership,
+        leadership,
+        machine_failure,
         divergence,
         hashes,
         bootstrap,
@@ -327,10 +338,15 @@ async fn start_raft(
     let config = config.to_openraft(&identity.cluster.to_string());
     let mut config = config.map_err(StartError::Configuration)?;
     allow_slow_replies(&mut config);
+    let machine_failure = applier.failure.clone();
+    let explain = |fatal: Fatal<TypeConfig>| {
+        let failure = machine_failure.get();
+        StartError::Raft(failure.map_or_else(|| fatal.to_string(), ToString::to_string))
+    };
     let raft = Raft::new(identity.node, config.into(), network, log.clone(), applier).await;
-    let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+    let raft = raft.map_err(explain)?;
     // Until openraft has handled a message, its metrics do not show what this node has committed.
     let started = raft.with_raft_state(|_| ()).await;
-    started.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+    started.map_err(explain)?;
     Ok(raft)
 }

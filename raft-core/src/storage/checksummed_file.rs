@@ -79,6 +79,11 @@ fn body_bytes(file: &File, body_start: u64) -> io::Result<u64> {
     body_bytes.ok_or_else(|| corrupt_data("it is truncated"))
 }
 
+/// Returns the header. The file must have been verified. Blocking.
+pub(crate) fn header<H: DeserializeOwned>(file: &File, magic: &Magic, what: &str) -> io::Result<H> {
+    codec::decode(what, &read_header(file, magic)?.0)
+}
+
 /// Returns a reader for the body. The file must have been verified. Blocking.
 pub(crate) fn body(file: &Arc<File>, magic: &Magic) -> io::Result<impl Read + use<>> {
     let (_, body_start) = read_header(file, magic)?;

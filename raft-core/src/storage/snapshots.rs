@@ -4,8 +4,8 @@
 //! the name of a snapshot is always complete. Only the newest snapshot is kept. An older snapshot that is being sent
 //! remains readable, because its file is still open.
 //!
-//! A snapshot is a [checksummed file](crate::storage::checksummed_file). Its header is the metadata, and its body is
-//! the state of the state machine.
+//! A snapshot is a [checksummed file](crate::storage::checksummed_file). Its header is the metadata, followed by the
+//! cluster's version of commands if that has been raised. Its body is the state of the state machine.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufWriter, Read, Write};
@@ -14,20 +14,33 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use crate::error::with_context;
 use crate::metrics::SnapshotProgress;
+use crate::status::default_if_absent;
 use crate::storage::checksummed_file;
 use crate::storage::durable_fs;
 use crate::storage::unfinished_writes::UnfinishedWrites;
-use crate::types::SnapshotMeta;
+use crate::types::{FIRST_COMMAND_VERSION, SnapshotMeta};
 
 const MAGIC: &checksummed_file::Magic = b"PALISNAP";
 const SUFFIX: &str = "snapshot";
 /// A growing file is synced each time it has grown by this many bytes. A single sync at the end would block the syncs
 /// of the log for seconds.
 const SYNC_BYTES: u64 = 8 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    meta: SnapshotMeta,
+    // Older builds neither write nor read this field.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "default_if_absent"
+    )]
+    command_version: Option<u32>,
+}
 
 /// A complete snapshot file. It remains readable after a newer snapshot has replaced it.
 #[derive(Clone, Debug)]
@@ -133,11 +146,16 @@ impl SnapshotStore {
     pub fn build(
         &self,
         meta: &SnapshotMeta,
+        command_version: u32,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<PartialSnapshot> {
+        let header = Header {
+            meta: meta.clone(),
+            command_version: (command_version > FIRST_COMMAND_VERSION).then_some(command_version),
+        };
         let mut partial = self.begin(SnapshotProgress::begin("build", None, 0))?;
         let mut out = BufWriter::with_capacity(1 << 20, &mut partial);
-        checksummed_file::write(&mut out, MAGIC, meta, write)?;
+        checksummed_file::write(&mut out, MAGIC, &header, write)?;
         out.flush()?;
         drop(out);
         Ok(partial)
@@ -213,7 +231,7 @@ impl Write for PartialSnapshot {
 }
 
 impl SnapshotFile {
-    fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self {
             path: path.to_owned(),
             file: Arc::new(File::open(path)?),
@@ -238,6 +256,13 @@ impl SnapshotFile {
         checksummed_file::body(&self.file, MAGIC).map_err(|error| self.with_path(error))
     }
 
+    /// The cluster's version of commands at the time of the snapshot. The file must have been verified. Blocking.
+    pub fn command_version(&self) -> io::Result<u32> {
+        let header: Header = checksummed_file::header(&self.file, MAGIC, "its header")
+            .map_err(|error| self.with_path(error))?;
+        Ok(header.command_version.unwrap_or(FIRST_COMMAND_VERSION))
+    }
+
     /// Verifies length and checksum and returns the metadata. Blocking.
     pub fn verify(&self) -> io::Result<SnapshotMeta> {
         checksummed_file::verify(&self.file, MAGIC, "its header")
@@ -259,7 +284,9 @@ mod tests {
 
     fn build(store: &SnapshotStore, index: u64, body: &[u8]) -> SnapshotFile {
         let partial = store
-            .build(&meta(index), |out| out.write_all(body))
+            .build(&meta(index), FIRST_COMMAND_VERSION, |out| {
+                out.write_all(body)
+            })
             .unwrap();
         assert_eq!(partial.verify().unwrap(), meta(index));
         store.adopt(partial, &meta(index)).unwrap()

@@ -1,0 +1,219 @@
+//! Keeps commands out of the log until every member understands them.
+//!
+//! The cluster has a version of commands, which is in the log and in snapshots, and never falls. Before a node proposes
+//! a command of a higher version, it asks the leader to raise the cluster's version. The leader does so if every member
+//! says that it understands this version. From then on, nobody is asked, so members may be down; and no node of an older
+//! build is added.
+//!
+//! The version rises as late as possible, because until then a member can go back to its older build.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::ClientWriteResult;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::membership_coordinator::MembershipCoordinator;
+use crate::error::ProposeError;
+use crate::membership::{MembershipError, MembershipRequest};
+use crate::network::{Reply, Request};
+use crate::types::{Callback, FIRST_COMMAND_VERSION, Member, NodeId, Proposal, TypeConfig};
+
+/// A member that does not answer within this time has not confirmed its version.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a new cluster tries to begin with the version of its members.
+const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
+const NEW_CLUSTER_PAUSE: Duration = Duration::from_millis(100);
+
+/// The leader's last refusal to raise the version for a proposal of this node.
+pub(crate) struct RefusedVersion {
+    version: u32,
+    at: Instant,
+    error: ProposeError,
+}
+
+impl MembershipCoordinator {
+    /// The cluster's version, as far as this node has applied the log.
+    pub fn command_version(&self) -> u32 {
+        self.router.applied.borrow_watched().command_version
+    }
+
+    /// Makes sure that a command of `version` may be proposed.
+    pub async fn require_version(
+        self: &Arc<Self>,
+        version: u32,
+        deadline: Instant,
+    ) -> Result<(), ProposeError> {
+        if version <= self.command_version() {
+            return Ok(());
+        }
+        // Each request opens connections. So only one proposal asks at a time, and those that wait share a refusal.
+        let began = Instant::now();
+        let turn = timeout_at(deadline, self.refused_version.lock()).await;
+        let mut refused = turn.map_err(|_| ProposeError::NotProposed)?;
+        if let Some(refused) = &*refused
+            && refused.version == version
+            && refused.at > began
+        {
+            return Err(refused.error.clone());
+        }
+        let (node, understood) = match self.raise_version(version, deadline).await {
+            Ok(()) => return Ok(()),
+            Err(MembershipError::OldBuild {
+                node, understood, ..
+            }) => (Some(node), understood),
+            // A leader with raft-core 0.1.0 closes the connection.
+            Err(MembershipError::Unknown) if Instant::now() < deadline => {
+                (self.status().progress.leader, None)
+            }
+            Err(_) => (None, None),
+        };
+        let node = node.ok_or(ProposeError::NotProposed)?;
+        let member = self.status().membership.members.remove(&node);
+        let error = ProposeError::NotUnderstood {
+            version,
+            member: member.map_or_else(|| node.to_string(), |member| member.name),
+            understood,
+        };
+        *refused = Some(RefusedVersion {
+            version,
+            at: Instant::now(),
+            error: error.clone(),
+        });
+        Err(error)
+    }
+
+    /// Asks the leader to raise the cluster's version to `version`, unless it is that high already.
+    pub async fn raise_version(
+        self: &Arc<Self>,
+        version: u32,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        if version > self.command_version() {
+            let request = MembershipRequest::RaiseCommandVersion { version };
+            self.send_to_leader(request, deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets a new cluster begin with the version of its members, which have no older build to go back to.
+    pub async fn raise_version_of_new_cluster(self: Arc<Self>) {
+        let deadline = Instant::now() + NEW_CLUSTER_TIMEOUT;
+        let version = self.machine.command_version();
+        while let Err(error) = self.raise_version(version, deadline).await {
+            let has_old_member = matches!(
+                error,
+                MembershipError::OldBuild {
+                    understood: Some(_),
+                    ..
+                }
+            );
+            if has_old_member || Instant::now() >= deadline {
+                tracing::info!(%error, version, "the new cluster begins with an older version of commands");
+                return;
+            }
+            sleep(NEW_CLUSTER_PAUSE).await;
+        }
+    }
+
+    /// Raises the cluster's version if every member understands `version`. Only for the leader.
+    pub(super) async fn raise_version_as_leader(
+        self: &Arc<Self>,
+        version: u32,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        let mut confirmed = BTreeSet::new();
+        let (term, changing) = loop {
+            // The lock is free while members are asked. Otherwise a dead member could keep itself from being removed.
+            let changing = timeout_at(deadline, self.changing.clone().lock_owned()).await;
+            let changing = changing.map_err(|_| MembershipError::InProgress)?;
+            let term = self.leading_term()?;
+            if version <= self.command_version() {
+                return Ok(());
+            }
+            let mut members = self.status().membership.members;
+            members.retain(|node, _| !confirmed.contains(node));
+            if members.is_empty() {
+                break (term, changing);
+            }
+            drop(changing);
+            let asked = members
+                .iter()
+                .map(|(node, member)| self.check_understands(*node, member, version));
+            let answers = timeout_at(deadline, try_join_all(asked)).await;
+            answers.map_err(|_| MembershipError::NoLeader)??;
+            confirmed.extend(members.into_keys());
+        };
+        tracing::info!(version, "raising the version of commands");
+        let coordinator = self.clone();
+        // No node may be added until the entry is applied, even if the caller stops waiting.
+        let raising = tokio::spawn(async move {
+            let raised = coordinator.commit_version(version, term).await;
+            drop(changing);
+            raised
+        });
+        match timeout_at(deadline, raising).await {
+            Ok(Ok(true)) => Ok(()),
+            Ok(Ok(false)) => Err(MembershipError::NoLeader),
+            Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown),
+        }
+    }
+
+    /// Commits the entry that raises the version, but only in `term`: another leader may have added members.
+    async fn commit_version(&self, version: u32, term: u64) -> bool {
+        let (done, outcome) = oneshot::channel();
+        let callback = Callback {
+            traced: Vec::new(),
+            call: Box::new(move |result: ClientWriteResult<TypeConfig>| {
+                // The receiver waits below, unless the runtime ends.
+                let _ = done.send(result.is_ok());
+            }),
+        };
+        let write = self.raft.write(Proposal::command_version(version));
+        write.with_leader(term).responder(callback).await.is_ok() && outcome.await == Ok(true)
+    }
+
+    /// Checks that a node which wants to be added understands the cluster's commands. Only for the leader.
+    pub(super) async fn check_new_member(
+        &self,
+        node: NodeId,
+        member: &Member,
+    ) -> Result<(), MembershipError> {
+        match self.command_version() {
+            FIRST_COMMAND_VERSION => Ok(()),
+            needed => self.check_understands(node, member, needed).await,
+        }
+    }
+
+    async fn check_understands(
+        &self,
+        node: NodeId,
+        member: &Member,
+        needed: u32,
+    ) -> Result<(), MembershipError> {
+        let understood = if node == self.identity.node {
+            Some(self.machine.command_version())
+        } else {
+            let (address, request) = (&member.peer_address, Request::CommandVersion);
+            let reply = self
+                .dialer
+                .call(address, Some(node), &request, ANSWER_TIMEOUT);
+            match reply.await {
+                Ok(Reply::CommandVersion(version)) => Some(version),
+                Ok(_) | Err(_) => None,
+            }
+        };
+        if understood < Some(needed) {
+            return Err(MembershipError::OldBuild {
+                node,
+                needed,
+                understood,
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Commands that cannot be read back, or that the state machine cannot apply.
+
+use std::sync::OnceLock;
+
+use raft_core::{EntryContext, MachineError, MachineFailure, ProposeError, Start, verify};
+use serde_json::{Value, json};
+
+use crate::support::*;
+
+struct WithJson;
+
+impl Build for WithJson {
+    type Command = (u64, Option<Value>);
+
+    fn number((number, _): Self::Command) -> Result<u64, MachineError> {
+        Ok(number)
+    }
+}
+
+struct Superstitious;
+
+impl Build for Superstitious {
+    type Command = u64;
+
+    fn number(number: u64) -> Result<u64, MachineError> {
+        assert!(number != 13, "{number} is unlucky");
+        match number {
+            4 => Err(MachineError("four".to_owned())),
+            _ => Ok(number),
+        }
+    }
+
+    fn before_freeze() {
+        panic!("too cold");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn propose_refuses_a_command_that_cannot_be_read_back() {
+    let places = Place::three();
+    let nodes = start_all::<List<WithJson>>(&places).await;
+    for node in &nodes {
+        let refused = node.propose(&(1, Some(json!({"a": 1}))), deadline()).await;
+        let Err(ProposeError::Unreadable(cause)) = refused else {
+            panic!("{refused:?}");
+        };
+        assert!(cause.contains("serde_json::Value"), "{cause}");
+    }
+    nodes[0].propose(&(2, None), deadline()).await.unwrap();
+    for node in &nodes {
+        assert_eq!(numbers(node).await, [2]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_explains_a_panic_and_a_new_build_continues() {
+    let places = Place::three();
+    let nodes = start_all::<List<Superstitious>>(&places).await;
+    let before = nodes[0].propose(&12, deadline()).await.unwrap().index;
+    let proposed = nodes[0].propose(&13, deadline()).await;
+    assert_eq!(proposed, Err(ProposeError::Unknown));
+    let reason = in_time(nodes[0].failed()).await;
+    let Some(MachineFailure::Panicked { entry, message }) = nodes[0].machine_failure() else {
+        panic!("{reason}");
+    };
+    assert_eq!(message, "13 is unlucky");
+    assert!(entry.index > before);
+    let explanation = format!("index {}, ordinal 0: 13 is unlucky", entry.index);
+    assert!(reason.contains(&explanation), "{reason}");
+    assert!(nodes[0].wait_applied(before, deadline()).await.is_err());
+    stop_all(nodes).await;
+
+    let nodes = start_all::<List<Plain>>(&places).await;
+    nodes[1].propose(&14, deadline()).await.unwrap();
+    for node in &nodes {
+        assert_eq!(numbers(node).await, [12, 13, 14]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_explains_the_same_failure_again() {
+    for (number, message) in [(13, "13 is unlucky"), (4, "failed: four (at index")] {
+        let place = Place::new("n0", Start::Alone);
+        let node = place.start::<List<Superstitious>>().await;
+        node.propose(&number, deadline()).await.unwrap_err();
+        let first = in_time(node.failed()).await;
+        assert!(first.contains(message), "{first}");
+        stop(node).await;
+        let again = place.failure::<List<Superstitious>>().await;
+        assert!(again.ends_with(&first), "{again}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn is_skipped_gets_past_a_command_that_nobody_can_read() {
+    static SKIPPED: OnceLock<(u64, u32)> = OnceLock::new();
+    /// Reads only the numbers 0 and 1.
+    struct Picky;
+    impl Build for Picky {
+        type Command = bool;
+
+        fn number(bit: bool) -> Result<u64, MachineError> {
+            Ok(bit.into())
+        }
+
+        fn is_skipped(entry: EntryContext) -> bool {
+            SKIPPED.get() == Some(&(entry.index, entry.ordinal))
+        }
+    }
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<List<Plain>>().await;
+    node.propose(&1, deadline()).await.unwrap();
+    let index = node.propose(&7, deadline()).await.unwrap().index;
+    node.propose(&0, deadline()).await.unwrap();
+    stop(node).await;
+
+    let reason = place.failure::<List<Picky>>().await;
+    assert!(reason.contains(&format!("entry {index} ")), "{reason}");
+    SKIPPED.set((index, 0)).unwrap();
+    let node = place.start::<List<Picky>>().await;
+    assert_eq!(numbers(&node).await, [1, 0]);
+    stop(node).await;
+    let verified = verify(&place.config.data_directory, &List::<Picky>::default());
+    assert_eq!(verified.unwrap().problems, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_explains_a_panic_in_freeze() {
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<List<Superstitious>>().await;
+    node.propose(&1, deadline()).await.unwrap();
+    node.trigger_snapshot().await.unwrap();
+    let reason = in_time(node.failed()).await;
+    assert!(reason.contains("in `freeze`: too cold"), "{reason}");
+}

@@ -1,0 +1,9 @@
+//! Tests the library as its users see it: real nodes in one process, through the public API.
+
+#![cfg(test)]
+
+mod bad_commands;
+mod command_versions;
+mod leadership;
+mod sessions;
+mod support;

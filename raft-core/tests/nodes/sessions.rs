@@ -1,0 +1,86 @@
+//! Retries in sessions, on real nodes.
+
+use std::fs::File;
+use std::num::NonZeroU32;
+
+use futures::future::join_all;
+use raft_core::{CommandId, Node, SessionError, Sessions, Start, restore};
+
+use crate::support::*;
+
+type Machine = Sessions<List<Plain>>;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn propose_in_session_applies_once_on_any_node() {
+    let places = Place::three();
+    let nodes = start_all::<Machine>(&places).await;
+    let session = nodes[0].open_session(deadline()).await.unwrap();
+    let id = CommandId {
+        session,
+        sequence: 1,
+    };
+    let tries = nodes
+        .iter()
+        .map(|node| node.propose_in_session(id, 7, deadline()));
+    for applied in join_all(tries).await {
+        assert_eq!(applied.unwrap().response, 1);
+    }
+    let plain = nodes[1].propose_without_session(8, deadline()).await;
+    assert_eq!(plain.unwrap().response, 2);
+    for node in &nodes {
+        replace_log_by_snapshot(node).await;
+    }
+    stop_all(nodes).await;
+
+    let nodes = start_all::<Machine>(&places[1..]).await;
+    let retry = nodes[0].propose_in_session(id, 7, deadline()).await;
+    assert_eq!(retry.unwrap().response, 1);
+    nodes[1].close_session(session, deadline()).await.unwrap();
+    let retry = nodes[0].propose_in_session(id, 7, deadline()).await;
+    assert_eq!(retry, Err(SessionError::Expired));
+    assert_eq!(nodes[0].read(|list| list.0.clone()), [7, 8]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_session_keeps_to_the_limit() {
+    let place = Place::new("n0", Start::Alone);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let machine = Machine::default().with_limit(NonZeroU32::MIN);
+    let node = Node::start(place.config.clone(), listener, machine, ())
+        .await
+        .unwrap();
+    for _ in 0..3 {
+        node.open_session(deadline()).await.unwrap();
+    }
+    stop(node).await;
+    // A node with another limit replays the log to the same state.
+    let node = place.start::<Machine>().await;
+    node.read_barrier(deadline()).await.unwrap();
+    assert_eq!(node.read(Sessions::session_count), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_adds_sessions_to_a_cluster_without() {
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<List<Plain>>().await;
+    node.propose(&1, deadline()).await.unwrap();
+    let backup = tempfile::NamedTempFile::new().unwrap();
+    let out = File::create(backup.path()).unwrap();
+    node.backup(out, 0, deadline()).await.unwrap();
+    stop(node).await;
+    let reason = place.failure::<Machine>().await;
+    assert!(reason.contains("this build cannot read"), "{reason}");
+
+    let place = Place::new("n0", Start::Existing);
+    let directory = &place.config.data_directory;
+    restore(
+        backup.path(),
+        directory,
+        &Machine::default(),
+        |_, _, _, _| Ok(()),
+    )
+    .unwrap();
+    let node = place.start::<Machine>().await;
+    let applied = node.propose_without_session(2, deadline()).await;
+    assert_eq!(applied.unwrap().response, 2);
+}

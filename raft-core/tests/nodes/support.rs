@@ -1,0 +1,190 @@
+//! Places for nodes, and a state machine whose builds differ.
+
+use std::io::{self, Read};
+use std::marker::PhantomData;
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use raft_core::{
+    Config, EntryContext, MachineError, Member, Node, RaftNode, SnapshotWriter, Start, StartError,
+    StateMachine,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tempfile::TempDir;
+
+const LONG: Duration = Duration::from_secs(60);
+
+pub fn deadline() -> Instant {
+    Instant::now() + LONG
+}
+
+pub async fn in_time<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(LONG, work).await.expect("in time")
+}
+
+pub async fn wait_until(mut holds: impl FnMut() -> bool) {
+    in_time(async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+}
+
+/// The folder and the port of a node, which outlast its process.
+pub struct Place {
+    pub config: Config,
+    listener: TcpListener,
+    _folder: TempDir,
+}
+
+impl Place {
+    pub fn new(name: &str, start: Start) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let member = Member::new(name, listener.local_addr().unwrap().to_string());
+        let mut config = Config::new(folder.path().join("data"), member, start);
+        config.keep_entries = 0;
+        Self {
+            config,
+            listener,
+            _folder: folder,
+        }
+    }
+
+    pub fn three() -> Vec<Self> {
+        let mut places = ["n0", "n1", "n2"].map(|name| Self::new(name, Start::Existing));
+        let peers: Vec<String> = places.iter().map(Self::address).collect();
+        for place in &mut places {
+            place.config.start = Start::InitialPeers(peers.clone());
+        }
+        places.into()
+    }
+
+    pub fn address(&self) -> String {
+        self.config.member.peer_address.clone()
+    }
+
+    pub async fn try_start<M: StateMachine + Default>(&self) -> Result<Node<M>, StartError> {
+        in_time(async {
+            loop {
+                let listener = self.listener.try_clone().unwrap().try_into().unwrap();
+                match Node::start(self.config.clone(), listener, M::default(), ()).await {
+                    // The tasks of the previous node end a moment after it was dropped.
+                    Err(StartError::InUse(_)) => tokio::time::sleep(LONG / 1000).await,
+                    started => return started,
+                }
+            }
+        })
+        .await
+    }
+
+    pub async fn start<M: StateMachine + Default>(&self) -> Node<M> {
+        self.try_start().await.unwrap()
+    }
+
+    /// Starts a node that must fail, at its start or soon after, and returns the reason.
+    pub async fn failure<M: StateMachine + Default>(&self) -> String {
+        match self.try_start::<M>().await {
+            Ok(node) => {
+                let reason = in_time(node.failed()).await;
+                stop(node).await;
+                reason
+            }
+            Err(error) => error.to_string(),
+        }
+    }
+}
+
+pub async fn start_all<M: StateMachine + Default>(places: &[Place]) -> Vec<Node<M>> {
+    join_all(places.iter().map(Place::start)).await
+}
+
+pub async fn stop<M: StateMachine>(node: Node<M>) {
+    node.stop().await.unwrap();
+}
+
+pub async fn stop_all<M: StateMachine>(nodes: Vec<Node<M>>) {
+    join_all(nodes.into_iter().map(stop)).await;
+}
+
+/// Takes a snapshot of everything that was committed, and waits until the log before it is purged.
+pub async fn replace_log_by_snapshot(node: &RaftNode) {
+    node.read_barrier(deadline()).await.unwrap();
+    let committed = node.status().progress.committed_index;
+    node.trigger_snapshot().await.unwrap();
+    wait_until(|| node.status().progress.purged_index >= committed).await;
+}
+
+/// One build of a service that keeps a list of numbers.
+pub trait Build: Send + Sync + 'static {
+    type Command: Serialize + DeserializeOwned + Send;
+    const COMMAND_VERSION: u32 = 1;
+
+    fn number(command: Self::Command) -> Result<u64, MachineError>;
+
+    fn version_of(_: &Self::Command) -> u32 {
+        1
+    }
+
+    fn is_skipped(_: EntryContext) -> bool {
+        false
+    }
+
+    fn before_freeze() {}
+}
+
+pub struct List<B>(pub Vec<u64>, PhantomData<B>);
+
+impl<B> Default for List<B> {
+    fn default() -> Self {
+        Self(Vec::new(), PhantomData)
+    }
+}
+
+impl<B: Build> StateMachine for List<B> {
+    type Command = B::Command;
+    type Response = usize;
+    const COMMAND_VERSION: u32 = B::COMMAND_VERSION;
+
+    fn apply(&mut self, _: EntryContext, command: B::Command) -> Result<usize, MachineError> {
+        self.0.push(B::number(command)?);
+        Ok(self.0.len())
+    }
+
+    fn version_of(command: &B::Command) -> u32 {
+        B::version_of(command)
+    }
+
+    fn is_skipped(&self, entry: EntryContext) -> bool {
+        B::is_skipped(entry)
+    }
+
+    fn freeze(&self) -> SnapshotWriter {
+        B::before_freeze();
+        let numbers = self.0.clone();
+        Box::new(move |out| Ok(serde_json::to_writer(out, &numbers)?))
+    }
+
+    fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
+        Ok(Self(serde_json::from_reader(snapshot)?, PhantomData))
+    }
+}
+
+pub async fn numbers<B: Build>(node: &Node<List<B>>) -> Vec<u64> {
+    node.read_barrier(deadline()).await.unwrap();
+    node.read(|list| list.0.clone())
+}
+
+pub struct Plain;
+
+impl Build for Plain {
+    type Command = u64;
+
+    fn number(number: u64) -> Result<u64, MachineError> {
+        Ok(number)
+    }
+}
