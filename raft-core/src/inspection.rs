@@ -6,6 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use openraft::EntryPayload;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{StartError, with_context};
 use crate::machine::{StateMachine, decode_command, for_each_command};
@@ -16,7 +17,7 @@ use crate::storage::snapshots::SnapshotStore;
 use crate::types::{ClusterId, Entry, LogId, NodeId, StoredMembership};
 
 /// Term and index of a log entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPosition {
     /// The term of the leader that created the entry.
     pub term: u64,
@@ -34,7 +35,7 @@ impl LogPosition {
 }
 
 /// A node's last vote.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRecord {
     /// The term.
     pub term: u64,
@@ -43,7 +44,7 @@ pub struct VoteRecord {
 }
 
 /// The contents of the synced mark, a file that records how much of the log was synced to disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncedMark {
     /// The term of the newest vote.
     pub vote_term: u64,
@@ -54,7 +55,7 @@ pub struct SyncedMark {
 }
 
 /// The newest snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRecord {
     /// Its file.
     pub path: PathBuf,
@@ -65,7 +66,7 @@ pub struct SnapshotRecord {
 }
 
 /// What a data directory holds.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspection {
     /// The node that the directory belongs to.
     pub node: NodeId,

@@ -100,7 +100,7 @@ pub(crate) fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deseriali
 }
 
 /// A member, according to the membership in the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
     /// Its node id.
     pub node: NodeId,
@@ -115,7 +115,7 @@ pub struct MemberStatus {
 }
 
 /// A node's view of the group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     /// The node that has this view.
     pub node: NodeId,

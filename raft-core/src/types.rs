@@ -3,6 +3,8 @@
 //! Proposals carry commands as bytes, so that the log, the network and openraft are not generic
 //! over the state machine.
 
+mod serialization;
+
 use std::fmt;
 use std::io;
 use std::marker::PhantomData;
@@ -19,32 +21,29 @@ use crate::trace::LeaderStep;
 ///
 /// An erased directory gets a new id, so a node that has lost its vote and log cannot vote under its old id. People see
 /// the member's `name` instead of the id.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    Display,
-    From,
-)]
+///
+/// In JSON and other formats for people, an id is the hexadecimal text that it prints. Decimal numbers are read too,
+/// also as strings. So text without a letter begins with a zero, which is added if the id prints without one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display, From)]
 #[display("{_0:012x}")]
-#[serde(transparent)]
 pub struct NodeId(pub u64);
 
-/// Identifies one cluster: 128 random bits, agreed when it is bootstrapped.
-#[derive(
-    Clone, Copy, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
+/// Identifies one cluster: 128 random bits, agreed when it is bootstrapped. It is serialized like a [`NodeId`].
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[display("{_0:032x}")]
-#[serde(transparent)]
 pub struct ClusterId(pub u128);
+
+impl NodeId {
+    /// A new id, which is serialized exactly as it prints.
+    pub(crate) fn random() -> Self {
+        loop {
+            let id = Self(rand::random_range(1..1 << 48));
+            if !serialization::is_decimal(&id.to_string()) {
+                return id;
+            }
+        }
+    }
+}
 
 /// The text is not an id in hexadecimal form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -92,8 +91,8 @@ impl Member {
     }
 }
 
-/// A hash of a member's state: the first half of its SHA-256.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+/// A hash of a member's state: the first half of its SHA-256. In JSON, it is the hexadecimal text that it prints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 #[display("{:032x}", u128::from_be_bytes(*_0))]
 pub struct StateHash(pub [u8; 16]);
 

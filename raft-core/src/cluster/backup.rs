@@ -42,7 +42,7 @@ pub struct BackupInfo {
 }
 
 /// The result of [`restore`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
     /// The new cluster. The node that starts in the directory is its only member.
     pub cluster: ClusterId,

@@ -19,6 +19,7 @@ use std::time::{Duration, SystemTime};
 use futures::future::{BoxFuture, join_all};
 use openraft::Raft;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -461,7 +462,7 @@ fn with_random_cluster_id(members: Vec<InitialMember>) -> Bootstrap {
 }
 
 /// A new cluster with one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bootstrapped {
     /// Its only member.
     pub node: NodeId,

@@ -3,6 +3,7 @@
 //! [`Node`] is a thin generic wrapper around [`RaftNode`], which does the work. `RaftNode` is not generic, so that
 //! openraft is compiled only once.
 
+mod applied;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -46,7 +46,7 @@ pub struct MemberHealth {
 }
 
 /// Why the cluster cannot rely on a member that answers. The text continues the member's name.
-#[derive(Clone, Copy, Debug, Display, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Display, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sickness {
     /// See [`Health::log_hangs`] and [`Health::snapshot_hangs`].
     #[display("has a disk that hangs")]

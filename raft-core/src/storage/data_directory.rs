@@ -138,7 +138,7 @@ impl Identity {
     fn new() -> Self {
         Self {
             format: FORMAT,
-            node: NodeId(rand::random_range(1..1 << 48)),
+            node: NodeId::random(),
             bootstrap: None,
             log_made: false,
             joined: None,
@@ -509,6 +509,26 @@ mod tests {
                 assert_eq!(read, identity, "byte {at}");
             }
         }
+    }
+
+    /// Earlier builds check the checksum, so not even an id that looks decimal may be written differently.
+    #[test]
+    fn identity_has_ids_exactly_as_they_print() {
+        let (_folder, mut identity) = create_directory();
+        let node = NodeId(0x1234_5678_9012);
+        let cluster = ClusterId(0x1234_5678_9012_3456_7890_1234_5678_9012);
+        identity.node = node;
+        identity.bootstrap = Some(Bootstrap {
+            cluster,
+            members: vec![InitialMember::new(node, Member::default())],
+        });
+        identity.joined.as_mut().unwrap().cluster = cluster;
+        let fields = serde_json::to_value(&identity).unwrap();
+        assert_eq!(fields["node_id"], "123456789012");
+        assert_eq!(fields["founding"]["members"][0]["node_id"], "123456789012");
+        assert_eq!(fields["founding"]["cluster_id"], cluster.to_string());
+        assert_eq!(fields["joined"]["cluster_id"], cluster.to_string());
+        assert_eq!(serde_json::from_value(fields).ok(), Some(identity));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use itertools::Itertools;
 use openraft::async_runtime::watch::WatchReceiver;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Divergence;
@@ -31,7 +32,7 @@ pub(crate) const HASH_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of [`RaftNode::compare_states`](crate::RaftNode::compare_states).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StateComparison {
     /// The log index at which the members have hashed their states.

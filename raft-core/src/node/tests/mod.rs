@@ -1,6 +1,7 @@
 //! Tests groups of real nodes in one process, with real sockets and RocksDB.
 
 mod divergence;
+mod json;
 mod snapshots;
 
 use std::net::SocketAddr;
