@@ -44,7 +44,6 @@ mod runtime;
 #[doc(hidden)]
 pub mod simulated_host;
 #[cfg(any(test, feature = "simulation"))]
-#[doc(hidden)]
 pub mod simulation;
 mod status;
 mod storage;

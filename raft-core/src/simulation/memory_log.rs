@@ -14,7 +14,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::C;
+use super::virtual_time::C;
 use crate::storage::log::SyncLog;
 use crate::types::{Entry, LogId, Vote};
 
@@ -37,7 +37,7 @@ struct Disk {
 
 /// The log of one process. Clones share it. The simulated disk outlives the process.
 #[derive(Clone, Default)]
-pub(crate) struct MemoryLog {
+pub(super) struct MemoryLog {
     disk: Arc<Mutex<Disk>>,
     /// The number of crashes before this process began. After the next crash, all calls on this log and its clones
     /// fail.

@@ -1,72 +1,98 @@
-//! Three nodes in one thread, on virtual time, over a simulated network and simulated disks.
+//! Tests a state machine on three simulated nodes, under crashes, partitions and slow disks. Needs the feature
+//! `simulation`.
 //!
-//! These parts are the production code: openraft, `Applier`, `Proposer`, `Pending`, admission, and the retries of
-//! proposals. The simulation replaces the runtime, the log, the transport, the bootstrap, and the task that purges the
-//! log. The seed determines delays, losses, faults and load, so the same seed gives the same trace.
+//! Give a [`Simulation`] a function for the empty machine and a generator of commands:
 //!
-//! A [`Subject`] provides the state machine. Everything is generic over the subject, so that openraft is compiled for
-//! virtual time only in `tests/tests/simulation.rs`. This module exists for that test and is not a public API.
+//! ```no_run
+//! # use std::io::{self, Read};
+//! # use raft_core::{EntryContext, MachineError, SnapshotWriter, StateMachine};
+//! # struct Counter(u64);
+//! # impl StateMachine for Counter {
+//! #     type Command = u64;
+//! #     type Response = u64;
+//! #     fn apply(&mut self, _: EntryContext, add: u64) -> Result<u64, MachineError> {
+//! #         self.0 += add;
+//! #         Ok(self.0)
+//! #     }
+//! #     fn freeze(&self) -> SnapshotWriter {
+//! #         let sum = self.0;
+//! #         Box::new(move |out| write!(out, "{sum}"))
+//! #     }
+//! #     fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
+//! #         io::read_to_string(snapshot)?.parse().map(Self).map_err(io::Error::other)
+//! #     }
+//! # }
+//! use raft_core::simulation::Simulation;
+//!
+//! #[test]
+//! fn counter_survives_faults() {
+//!     Simulation::new(|| Counter(0), |random, _counter| random.below(100))
+//!         .run()
+//!         .unwrap();
+//! }
+//! ```
+//!
+//! This alone finds a machine that is not deterministic, a snapshot that loses a part of the state, a panic or an
+//! error in `apply`, and a command that cannot be read back: see [`Cause`]. To check the rules of your service, add an
+//! [`invariant`](Simulation::invariant) or a [`judge`](Simulation::judge).
+//!
+//! # How it works
+//!
+//! A *run* is one seed in one [`Scenario`]. The nodes run in one thread, on virtual time, with the production code for
+//! Raft, proposals, applying and snapshots. The network, the log and the bootstrap are simulated. The seed determines
+//! all delays, losses, faults and commands, so it repeats the run with the same build.
+//!
+//! Then the log of the run is applied to further machines, whose responses and states must be equal: to two machines
+//! at once, to one a second later, and to machines that are restored from their snapshots again and again.
 
 #![allow(
     clippy::unwrap_used,
     reason = "a step that cannot go on fails the run, which prints how to repeat it"
 )]
+#![allow(
+    clippy::test_attr_in_doctest,
+    reason = "the example is a test, and running it would compile the cluster once more"
+)]
 
+// From the top: each module imports only modules of its own group and of the groups below.
+mod builder;
+mod outcome;
+mod subject;
+
+mod library_scenarios;
+mod runner;
+mod scenario;
+
+mod clients;
+mod cluster;
 mod memory_log;
 mod network;
 mod process;
-#[cfg(test)]
-pub(crate) mod register;
-mod scenario;
+mod witness;
 mod world;
 
-use std::io;
+mod comparison;
+mod machines;
+mod replay;
+mod replica;
 
-use openraft_rt_sim::SimRuntime;
+mod random;
+#[cfg(test)]
+pub(crate) mod register;
+mod violation;
+mod virtual_time;
 
-use crate::machine::{EntryContext, StateMachine};
-use crate::runtime::Runtime;
-use crate::types::{NodeId, TypeConfig};
-
-pub use scenario::{
-    Run, crash_all_repeatedly, cut_one_way_repeatedly, inject_random_faults,
-    propose_to_a_leader_that_is_cut_off, read_at_a_replaced_leader,
-    send_snapshots_to_troubled_followers, stop_a_leader_that_has_applied_nothing,
+pub use builder::Simulation;
+pub use outcome::{Failure, Summary};
+pub use random::Random;
+pub use scenario::Scenario;
+pub use subject::{
+    Run, Subject, crash_all_repeatedly, cut_one_way_repeatedly, inject_random_faults,
+    send_snapshots_to_troubled_followers,
 };
-
-/// What the simulation tests: a state machine, the commands of its clients, and a check of its responses.
-pub trait Subject: Send + 'static {
-    /// The state machine.
-    type Machine: StateMachine<Command: Clone>;
-
-    /// The empty machine with which a process of this node starts.
-    fn machine(&self, node: NodeId) -> Self::Machine;
-
-    /// The next command of a client that has seen this state.
-    fn command(&mut self, state: &Self::Machine) -> <Self::Machine as StateMachine>::Command;
-
-    /// Fails if a response is wrong. The responses of each node come in log order, mixed with those of the other nodes.
-    fn judge(
-        &mut self,
-        entry: EntryContext,
-        command: &<Self::Machine as StateMachine>::Command,
-        response: &<Self::Machine as StateMachine>::Response,
-    ) -> Result<(), String>;
-}
-
-/// The runtime of the simulation: one thread and virtual time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Simulated;
-
-impl Runtime for Simulated {
-    type Async = SimRuntime;
-
-    /// Runs the work immediately: there is only this thread, and the work always ends.
-    fn blocking<T: Send + 'static>(
-        work: impl FnOnce() -> io::Result<T> + Send + 'static,
-    ) -> impl Future<Output = io::Result<T>> + Send {
-        std::future::ready(work())
-    }
-}
-
-type C = TypeConfig<Simulated>;
+#[doc(hidden)]
+pub use subject::{
+    crash_all_again_and_again, propose_to_a_leader_that_is_cut_off, read_at_a_replaced_leader,
+    stop_a_leader_that_has_applied_nothing, through_faults,
+};
+pub use violation::Cause;

@@ -2,6 +2,7 @@
 //!
 //! A sender notices a lost message only when its timeout expires.
 
+use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::future::ready;
 use std::sync::Arc;
@@ -9,19 +10,20 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, stream};
+use openraft::Raft;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::TypeConfigExt;
 use tokio::sync::{Mutex, oneshot};
 
-use super::process::Process;
+use super::virtual_time::{C, Simulated};
 use super::world::{Endpoint, REPLY_TIMEOUT, World};
-use super::{C, Subject};
-use crate::consensus::apply::install_snapshot;
+use crate::consensus::apply::{Applier, install_snapshot};
+use crate::consensus::proposal_router::ProposalRouter;
 use crate::error::ProposeError;
 use crate::network::append_stream::pipeline_appends;
 use crate::network::{Forward, ForwardedProposal};
@@ -38,23 +40,31 @@ type BoxStream<'a, T> = openraft::base::BoxStream<'a, T>;
 type RpcResult<T> = Result<T, RPCError<C>>;
 type Snapshot = openraft::type_config::alias::SnapshotOf<C, SnapshotData>;
 
-pub(super) struct Wire<S: Subject> {
-    pub world: Arc<World<S>>,
+/// The parts of a process that answer messages.
+pub(super) struct Host {
+    pub endpoint: Endpoint,
+    pub raft: Raft<C, Applier<Simulated>>,
+    pub router: ProposalRouter<Wire, Simulated>,
+}
+
+/// The hosts that run.
+pub(super) type Hosts = Arc<parking_lot::Mutex<BTreeMap<NodeId, Arc<Host>>>>;
+
+/// The network, as one process sees it.
+#[derive(Clone)]
+pub(super) struct Wire {
+    pub world: Arc<World>,
+    pub hosts: Hosts,
     pub from: Endpoint,
 }
 
-impl<S: Subject> Clone for Wire<S> {
-    fn clone(&self) -> Self {
-        Self {
-            world: self.world.clone(),
-            from: self.from,
-        }
+impl Wire {
+    fn host(&self, node: NodeId) -> Option<Arc<Host>> {
+        self.hosts.lock().get(&node).cloned()
     }
-}
 
-impl<S: Subject> Wire<S> {
     /// Delays a message, and returns the process that it reaches; `None` if it is lost.
-    async fn deliver(&self, to: NodeId, what: &(dyn Display + Sync)) -> Option<Arc<Process<S>>> {
+    async fn deliver(&self, to: NodeId, what: &(dyn Display + Sync)) -> Option<Arc<Host>> {
         let (world, from) = (&self.world, self.from);
         if !world.is_running(from) {
             return None;
@@ -70,7 +80,7 @@ impl<S: Subject> Wire<S> {
             world.micros(50..2_000)
         };
         C::sleep(delay).await;
-        let target = world.process_of(to);
+        let target = self.host(to);
         let Some(target) = target.filter(|_| !world.is_cut(from.node, to)) else {
             world.note(format_args!("{from} -> n{} lost on its way: {what}", to.0));
             return None;
@@ -80,10 +90,10 @@ impl<S: Subject> Wire<S> {
     }
 
     /// Delivers an answer, unless the process that asked has restarted.
-    async fn reply(&self, from: &Process<S>, what: &(dyn Display + Sync)) -> Option<()> {
+    async fn reply(&self, from: &Host, what: &(dyn Display + Sync)) -> Option<()> {
         let reply = Wire {
-            world: self.world.clone(),
             from: from.endpoint,
+            ..self.clone()
         };
         let reached = reply.deliver(self.from.node, what).await?;
         (reached.endpoint == self.from).then_some(())
@@ -95,7 +105,7 @@ impl<S: Subject> Wire<S> {
         &self,
         to: NodeId,
         what: String,
-        serve: impl FnOnce(Arc<Process<S>>) -> F + Send + 'static,
+        serve: impl FnOnce(Arc<Host>) -> F + Send + 'static,
     ) -> RpcResult<T> {
         let (done, answer) = oneshot::channel();
         let wire = self.clone();
@@ -149,10 +159,10 @@ fn network_error() -> RPCError<C> {
     NetworkError::from_string("no answer in time").into()
 }
 
-impl<S: Subject> RaftNetworkFactory<C> for Wire<S> {
-    type Network = Peer<S>;
+impl RaftNetworkFactory<C> for Wire {
+    type Network = Peer;
 
-    async fn new_client(&mut self, target: NodeId, _member: &Member) -> Peer<S> {
+    async fn new_client(&mut self, target: NodeId, _member: &Member) -> Peer {
         Peer {
             wire: self.clone(),
             to: target,
@@ -160,12 +170,12 @@ impl<S: Subject> RaftNetworkFactory<C> for Wire<S> {
     }
 }
 
-pub(super) struct Peer<S: Subject> {
-    wire: Wire<S>,
+pub(super) struct Peer {
+    wire: Wire,
     to: NodeId,
 }
 
-impl<S: Subject> RaftNetworkV2<C> for Peer<S> {
+impl RaftNetworkV2<C> for Peer {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
@@ -189,8 +199,8 @@ impl<S: Subject> RaftNetworkV2<C> for Peer<S> {
     {
         Box::pin(async move {
             let (wire, to) = (self.wire.clone(), self.to);
-            let leader = wire.world.process_of(wire.from.node);
-            if leader.is_none() || wire.world.process_of(to).is_none() {
+            let leader = wire.host(wire.from.node);
+            if leader.is_none() || wire.host(to).is_none() {
                 // Pause like the real transport, because openraft itself would retry immediately.
                 C::sleep(RECONNECT_PAUSE).await;
                 return Err(Unreachable::from_string("connection refused").into());
@@ -204,7 +214,7 @@ impl<S: Subject> RaftNetworkV2<C> for Peer<S> {
 
     async fn vote(&mut self, request: VoteRequest<C>, _: RPCOption) -> RpcResult<VoteResponse<C>> {
         let what = format!("vote {request}");
-        let vote = |target: Arc<Process<S>>| async move { target.raft.vote(request).await.ok() };
+        let vote = |target: Arc<Host>| async move { target.raft.vote(request).await.ok() };
         self.wire.call(self.to, what, vote).await
     }
 
@@ -214,9 +224,20 @@ impl<S: Subject> RaftNetworkV2<C> for Peer<S> {
         _: RPCOption,
     ) -> RpcResult<VoteResponse<C>> {
         let what = format!("pre-vote {request}");
-        let vote =
-            |target: Arc<Process<S>>| async move { target.raft.pre_vote(request).await.ok() };
+        let vote = |target: Arc<Host>| async move { target.raft.pre_vote(request).await.ok() };
         self.wire.call(self.to, what, vote).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<C>,
+        _: RPCOption,
+    ) -> RpcResult<TransferLeaderResponse<C>> {
+        let what = format!("transfer {request}");
+        let transfer = |target: Arc<Host>| async move {
+            target.raft.handle_transfer_leader(request).await.ok()
+        };
+        self.wire.call(self.to, what, transfer).await
     }
 
     async fn full_snapshot(
@@ -238,7 +259,7 @@ impl<S: Subject> RaftNetworkV2<C> for Peer<S> {
     }
 }
 
-impl<S: Subject> Forward for Wire<S> {
+impl Forward for Wire {
     fn forward(
         &self,
         leader: NodeId,
@@ -248,7 +269,7 @@ impl<S: Subject> Forward for Wire<S> {
     ) -> BoxFuture<'_, Option<BoxFuture<'static, ProposeError>>> {
         Box::pin(async move {
             // A stopped process rejects the connection. A partitioned process does not answer.
-            self.world.process_of(leader)?;
+            self.host(leader)?;
             let (refuse, refused) = oneshot::channel();
             C::spawn(deliver_proposal(self.clone(), leader, proposal, refuse));
             let refused: BoxFuture<'static, ProposeError> = Box::pin(async {
@@ -263,8 +284,8 @@ impl<S: Subject> Forward for Wire<S> {
 }
 
 /// Delivers a proposal to a leader. If the leader rejects it, delivers the rejection to the sender.
-async fn deliver_proposal<S: Subject>(
-    wire: Wire<S>,
+async fn deliver_proposal(
+    wire: Wire,
     leader: NodeId,
     proposal: ForwardedProposal,
     refuse: oneshot::Sender<ProposeError>,

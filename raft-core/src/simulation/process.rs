@@ -1,22 +1,26 @@
 //! One simulated process: the real parts of a node on a simulated disk and network.
 
-use std::io::{self, Read};
+use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use openraft::Raft;
 use openraft::async_runtime::watch::{WatchReceiver, WatchSender};
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::WatchSenderOf;
-use openraft::{Instant, Raft};
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
 use super::memory_log::MemoryLog;
-use super::network::Wire;
-use super::world::{Endpoint, Place, World};
-use super::{C, Simulated, Subject};
+use super::network::{Host, Wire};
+use super::replica::{Command, Replica};
+use super::violation::{Cause, Violation};
+use super::virtual_time::{C, Simulated};
+use super::witness::{Clock, Witness};
+use super::world::World;
 use crate::config::{Config, Start};
 use crate::consensus::admission::Admission;
 use crate::consensus::apply::Applier;
@@ -24,126 +28,14 @@ use crate::consensus::leader_proposer::Proposer;
 use crate::consensus::pending::{Applied, Pending};
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::error::ProposeError;
-use crate::machine::{EntryContext, MachineError, Priority, SnapshotWriter, Stamper, StateMachine};
-use crate::runtime::InstantOf;
 use crate::storage::snapshots::SnapshotStore;
 use crate::trace::Trace;
-use crate::types::{Member, NodeId};
+use crate::types::Member;
 
-/// The state machine of one process. It records every command, and passes every response to [`Subject::judge`].
-pub(super) struct Witness<S: Subject> {
-    /// The place, the stamp and the number of each applied command.
-    pub seen: Vec<(Place, u64, u64)>,
-    pub machine: S::Machine,
-    world: Arc<World<S>>,
-    at: Endpoint,
-}
-
-impl<S: Subject> Witness<S> {
-    /// Returns the state of the machine, encoded as in a snapshot.
-    pub fn state(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        self.machine.freeze()(&mut bytes).unwrap();
-        bytes
-    }
-}
-
-impl<S: Subject> StateMachine for Witness<S> {
-    /// A unique number, and the command of the subject.
-    type Command = (u64, <S::Machine as StateMachine>::Command);
-    type Response = u64;
-
-    fn apply(
-        &mut self,
-        entry: EntryContext,
-        (number, command): Self::Command,
-    ) -> Result<u64, MachineError> {
-        let place = (entry.index, entry.ordinal);
-        let is_new = self.seen.last().is_none_or(|last| last.0 < place);
-        self.seen.push((place, entry.stamp, number));
-        let response = self.machine.apply(entry, command.clone())?;
-        if !self.world.is_running(self.at) {
-            // The tasks of a crashed process may continue for a moment. That has no effect.
-            return Ok(number);
-        }
-        self.world.record_applied(self.at, entry, number);
-        if !is_new {
-            let again = format!("{} applies {place:?} again", self.at);
-            self.world.violation(again);
-        }
-        let judged = self.world.subject.lock().judge(entry, &command, &response);
-        if let Err(wrong) = judged {
-            self.world.violation(format!("{}: {wrong}", self.at));
-        }
-        Ok(number)
-    }
-
-    fn priority((_, command): &Self::Command) -> Priority {
-        S::Machine::priority(command)
-    }
-
-    fn freeze(&self) -> SnapshotWriter {
-        self.world.note(format_args!("{} freezes", self.at));
-        let (seen, machine) = (self.seen.clone(), self.machine.freeze());
-        Box::new(move |out| {
-            let seen = postcard::to_allocvec(&seen).map_err(io::Error::other)?;
-            out.write_all(&seen)?;
-            machine(out)
-        })
-    }
-
-    fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
-        let mut bytes = Vec::new();
-        snapshot.read_to_end(&mut bytes)?;
-        let (seen, mut machine): (Vec<(Place, u64, u64)>, &[u8]) =
-            postcard::take_from_bytes(&bytes).map_err(io::Error::other)?;
-        self.world
-            .note(format_args!("{} restores {} commands", self.at, seen.len()));
-        self.world.state().snapshots_installed += 1;
-        Ok(Self {
-            seen,
-            machine: self.machine.restore(&mut machine)?,
-            world: self.world.clone(),
-            at: self.at,
-        })
-    }
-}
-
-/// Stamps with microseconds, which rise from entry to entry.
-struct Clock<S: Subject> {
-    last: u64,
-    /// The stamp and the time of the last rebase.
-    base: (u64, InstantOf<Simulated>),
-    machine: Arc<RwLock<Witness<S>>>,
-    world: Arc<World<S>>,
-    at: Endpoint,
-}
-
-impl<S: Subject> Stamper for Clock<S> {
-    fn rebase(&mut self) {
-        let machine = self.machine.read();
-        let applied = machine.seen.last().map_or(0, |seen| seen.1);
-        self.last = self.last.max(applied);
-        self.base = (self.last, C::now());
-        self.world
-            .note(format_args!("{} rebases to {}", self.at, self.last));
-    }
-
-    fn stamp(&mut self) -> u64 {
-        let (base, since) = self.base;
-        let now = base + since.elapsed().as_micros() as u64;
-        self.last = now.max(self.last + 1);
-        self.world
-            .note(format_args!("{} stamps {}", self.at, self.last));
-        self.last
-    }
-}
-
-pub(super) struct Process<S: Subject> {
-    pub endpoint: Endpoint,
-    pub raft: Raft<C, Applier<Simulated>>,
-    pub machine: Arc<RwLock<Witness<S>>>,
-    pub router: ProposalRouter<Wire<S>, Simulated>,
+pub(super) struct Process {
+    host: Arc<Host>,
+    wire: Wire,
+    pub machine: Arc<RwLock<Witness>>,
     pub log: MemoryLog,
     /// Whether the disk hangs: then nothing is synced.
     pub disk_hangs: AtomicBool,
@@ -151,34 +43,45 @@ pub(super) struct Process<S: Subject> {
     has_crashed: WatchSenderOf<C, bool>,
 }
 
+impl Deref for Process {
+    type Target = Host;
+
+    fn deref(&self) -> &Host {
+        &self.host
+    }
+}
+
 const KEEP_ENTRIES: u64 = 20;
 
-impl<S: Subject> Process<S> {
+impl Process {
     /// Starts a process on the contents of `log` and `folder`.
     pub async fn start(
-        world: &Arc<World<S>>,
-        endpoint: Endpoint,
+        wire: Wire,
+        replica: Box<dyn Replica>,
         log: MemoryLog,
         folder: &Path,
     ) -> Arc<Self> {
+        let (world, endpoint) = (wire.world.clone(), wire.from);
         let mut config = Config::new("", Member::default(), Start::Existing);
         config.snapshot_after_entries = 150;
         let pending = Arc::new(Pending::new(endpoint.node, world.number(0..u64::MAX)));
         let machine = Arc::new(RwLock::new(Witness {
             seen: Vec::new(),
-            machine: world.subject.lock().machine(endpoint.node),
+            replica,
             world: world.clone(),
             at: endpoint,
         }));
-        let snapshots = SnapshotStore::open(folder).unwrap();
-        let applier =
+        let opened = SnapshotStore::open(folder).and_then(|snapshots| {
             Applier::<Simulated>::open(machine.clone(), pending.clone(), snapshots, log.clone())
-                .unwrap();
-        let applied = applier.applied.clone();
-        let wire = Wire {
-            world: world.clone(),
-            from: endpoint,
+        });
+        let applier = match opened {
+            Ok(applier) => applier,
+            Err(error) => {
+                let message = format!("{endpoint} does not start: {error}");
+                world.fail(Violation::new(Cause::Cluster, message)).await
+            }
         };
+        let applied = applier.applied.clone();
         let settings = Arc::new(config.to_openraft("simulation").unwrap());
         let raft = Raft::new(endpoint.node, settings, wire.clone(), log.clone(), applier).await;
         let raft = raft.unwrap();
@@ -189,13 +92,7 @@ impl<S: Subject> Process<S> {
             queue,
             log: Arc::default(),
             applied: applied.clone(),
-            stamper: Box::new(Clock {
-                last: 0,
-                base: (0, C::now()),
-                machine: machine.clone(),
-                world: world.clone(),
-                at: endpoint,
-            }),
+            stamper: Box::new(Clock::new(machine.clone())),
             leading_term: None,
             election: None,
             stalls: 0,
@@ -209,19 +106,24 @@ impl<S: Subject> Process<S> {
             admission,
             pending,
             queue: proposals,
-            peers: wire,
+            peers: wire.clone(),
         };
-        let process = Arc::new(Self {
+        let host = Arc::new(Host {
             endpoint,
             raft,
-            machine,
             router,
+        });
+        wire.hosts.lock().insert(endpoint.node, host.clone());
+        let process = Arc::new(Self {
+            host,
+            wire,
+            machine,
             log,
             disk_hangs: AtomicBool::new(false),
             has_crashed: C::watch_channel(false).0,
         });
         world.note(format_args!("{endpoint} starts"));
-        world.state().running.insert(endpoint.node, process.clone());
+        world.state().running.insert(endpoint);
         C::spawn(sync_periodically(world.clone(), process.clone()));
         C::spawn(purge_periodically(world.clone(), process.clone()));
         C::spawn(watch_state(world.clone(), process.clone()));
@@ -230,8 +132,10 @@ impl<S: Subject> Process<S> {
 
     /// Ends the process like a power cut: it loses what was not synced. Returns the log for the
     /// next process, and the number of lost entries.
-    pub async fn crash(&self, world: &World<S>) -> (MemoryLog, usize) {
-        world.state().running.remove(&self.endpoint.node);
+    pub async fn crash(&self) -> (MemoryLog, usize) {
+        let world = &self.wire.world;
+        world.state().running.remove(&self.endpoint);
+        self.wire.hosts.lock().remove(&self.endpoint.node);
         let (log, lost) = self.log.crash();
         let crashed = self.endpoint;
         world.note(format_args!("{crashed} crashes, {lost} entries lost"));
@@ -242,20 +146,27 @@ impl<S: Subject> Process<S> {
         (log, lost)
     }
 
-    /// Asks the subject for a command that fits the state of this process, and proposes it like
-    /// [`Node::propose`](crate::Node::propose). A crash leaves the outcome unknown.
+    /// Proposes the next command of a client that has seen the state of this process.
     pub async fn propose(
         &self,
         number: u64,
         limit: Duration,
     ) -> Result<Applied<u64>, ProposeError> {
-        let command = {
-            let machine = self.machine.read();
-            let command = machine.world.subject.lock().command(&machine.machine);
-            (number, command)
-        };
-        let priority = Witness::<S>::priority(&command);
-        let command = postcard::to_allocvec(&command).unwrap();
+        let command = self.machine.read().replica.next_command();
+        match command {
+            Ok(command) => self.propose_command(number, command, limit).await,
+            Err(wrong) => self.wire.world.fail(wrong).await,
+        }
+    }
+
+    /// Proposes like [`Node::propose`](crate::Node::propose). A crash leaves the outcome unknown.
+    pub async fn propose_command(
+        &self,
+        number: u64,
+        Command { bytes, priority }: Command,
+        limit: Duration,
+    ) -> Result<Applied<u64>, ProposeError> {
+        let command = postcard::to_allocvec(&(number, Bytes::from(bytes))).unwrap();
         let deadline = C::now() + limit;
         let proposed = self
             .router
@@ -270,7 +181,7 @@ impl<S: Subject> Process<S> {
 }
 
 /// Simulates the disk: syncs the writes in batches, unless the disk hangs.
-async fn sync_periodically<S: Subject>(world: Arc<World<S>>, process: Arc<Process<S>>) {
+async fn sync_periodically(world: Arc<World>, process: Arc<Process>) {
     while world.is_running(process.endpoint) {
         C::sleep(world.micros(200..3_000)).await;
         if process.log.is_dirty()
@@ -283,7 +194,7 @@ async fn sync_periodically<S: Subject>(world: Arc<World<S>>, process: Arc<Proces
 }
 
 /// Purges entries that a snapshot covers, except the last [`KEEP_ENTRIES`], like `consensus::log_retention`.
-async fn purge_periodically<S: Subject>(world: Arc<World<S>>, process: Arc<Process<S>>) {
+async fn purge_periodically(world: Arc<World>, process: Arc<Process>) {
     loop {
         C::sleep(world.millis(200..1_000)).await;
         if !world.is_running(process.endpoint) {
@@ -300,7 +211,7 @@ async fn purge_periodically<S: Subject>(world: Arc<World<S>>, process: Arc<Proce
 }
 
 /// Writes changes of this node's role to the trace, and checks that each term has one leader.
-async fn watch_state<S: Subject>(world: Arc<World<S>>, process: Arc<Process<S>>) {
+async fn watch_state(world: Arc<World>, process: Arc<Process>) {
     let mut metrics = process.raft.metrics();
     let mut before = None;
     loop {
@@ -330,8 +241,4 @@ async fn watch_state<S: Subject>(world: Arc<World<S>>, process: Arc<Process<S>>)
             return;
         }
     }
-}
-
-pub(super) fn nodes() -> [NodeId; 3] {
-    [1, 2, 3].map(NodeId)
 }

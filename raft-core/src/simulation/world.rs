@@ -1,4 +1,4 @@
-//! The state that all simulated processes share: the random generator, the trace, the partitions, the subject, and a
+//! The state that all simulated processes share: the random generator, the trace, the partitions, and a
 //! record of all applied commands. Whenever a node applies a command, the command is compared with that record.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,14 +7,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use derive_more::Display;
 use openraft_rt_sim::SimInstant;
 use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
+use tokio::sync::Notify;
 
-use super::Subject;
-use super::process::Process;
+use super::violation::{Cause, Violation};
 use crate::machine::EntryContext;
 use crate::types::NodeId;
 
@@ -37,47 +38,53 @@ pub(super) struct Endpoint {
     pub life: u64,
 }
 
-pub(super) struct State<S: Subject> {
+pub(super) fn nodes() -> [NodeId; 3] {
+    [1, 2, 3].map(NodeId)
+}
+
+pub(super) struct State {
     random: SmallRng,
     pub trace: Vec<String>,
-    pub violations: Vec<String>,
+    pub violations: Vec<Violation>,
     /// Pairs of nodes, and since when all messages from the first to the second are lost.
     cuts: BTreeMap<(NodeId, NodeId), Duration>,
     /// Pairs of a follower and a leader. The follower's replies to appends wait just before the leader.
     pub held_replies: BTreeSet<(NodeId, NodeId)>,
-    pub running: BTreeMap<NodeId, Arc<Process<S>>>,
+    pub running: BTreeSet<Endpoint>,
     /// Who led in which term.
     pub leaders: BTreeMap<u64, NodeId>,
-    /// What was first applied at each place: term, stamp, and the number of the command.
-    pub applied: BTreeMap<Place, (u64, u64, u64)>,
+    /// What was first applied at each place: the entry, the number of the command, and the command.
+    pub applied: BTreeMap<Place, (EntryContext, u64, Bytes)>,
+    pub crashes: u64,
     pub snapshots_installed: u64,
 }
 
-pub(super) struct World<S: Subject> {
-    state: Mutex<State<S>>,
-    pub subject: Mutex<S>,
+pub(super) struct World {
+    state: Mutex<State>,
+    violated: Notify,
 }
 
-impl<S: Subject> World<S> {
-    pub fn new(seed: u64, subject: S) -> Arc<Self> {
+impl World {
+    pub fn new(seed: u64) -> Arc<Self> {
         let state = State {
             random: SmallRng::seed_from_u64(seed),
             trace: Vec::new(),
             violations: Vec::new(),
             cuts: BTreeMap::new(),
             held_replies: BTreeSet::new(),
-            running: BTreeMap::new(),
+            running: BTreeSet::new(),
             leaders: BTreeMap::new(),
             applied: BTreeMap::new(),
+            crashes: 0,
             snapshots_installed: 0,
         };
         Arc::new(Self {
             state: Mutex::new(state),
-            subject: Mutex::new(subject),
+            violated: Notify::new(),
         })
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State<S>> {
+    pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
@@ -86,9 +93,40 @@ impl<S: Subject> World<S> {
         self.state().trace.push(line);
     }
 
+    /// Records that the library has broken a guarantee.
     pub fn violation(&self, what: String) {
-        self.note(format_args!("VIOLATION {what}"));
-        self.state().violations.push(what);
+        self.record(Violation::new(Cause::Cluster, what));
+    }
+
+    /// Records a violation, which ends the run.
+    pub fn record(&self, violation: Violation) {
+        self.note(format_args!("VIOLATION {}", violation.message));
+        self.state().violations.push(violation);
+        self.violated.notify_one();
+    }
+
+    /// Records a violation. Never returns, because the run ends.
+    pub async fn fail<T>(&self, violation: Violation) -> T {
+        self.record(violation);
+        std::future::pending().await
+    }
+
+    pub async fn wait_for_violation(&self) {
+        self.violated.notified().await;
+    }
+
+    /// Forgets the later violations, which follow from the first.
+    pub fn take_first_violation(&self) -> Option<Violation> {
+        self.state().violations.drain(..).next()
+    }
+
+    /// All applied commands, in log order.
+    pub fn log(&self) -> Vec<(EntryContext, Vec<u8>)> {
+        self.state()
+            .applied
+            .values()
+            .map(|(entry, _, command)| (*entry, command.to_vec()))
+            .collect()
     }
 
     pub fn number(&self, range: Range<u64>) -> u64 {
@@ -107,14 +145,8 @@ impl<S: Subject> World<S> {
         Duration::from_millis(self.number(range))
     }
 
-    /// The process that runs as `node` now.
-    pub fn process_of(&self, node: NodeId) -> Option<Arc<Process<S>>> {
-        self.state().running.get(&node).cloned()
-    }
-
     pub fn is_running(&self, endpoint: Endpoint) -> bool {
-        self.process_of(endpoint.node)
-            .is_some_and(|process| process.endpoint == endpoint)
+        self.state().running.contains(&endpoint)
     }
 
     /// Whether a message is lost. A cut in one direction soon affects the other direction too, as with TCP.
@@ -150,14 +182,19 @@ impl<S: Subject> World<S> {
     }
 
     /// Records that a process applies a command. Every node must apply the same command at this place.
-    pub fn record_applied(&self, at: Endpoint, entry: EntryContext, command: u64) {
+    pub fn record_applied(&self, at: Endpoint, entry: EntryContext, number: u64, command: &Bytes) {
         self.note(format_args!(
-            "{at} applies {}-{}.{} stamp={} command={command}",
+            "{at} applies {}-{}.{} stamp={} command={number}",
             entry.term, entry.index, entry.ordinal, entry.stamp
         ));
-        let fact = (entry.term, entry.stamp, command);
+        let fact = (entry, number, command.clone());
         let place = (entry.index, entry.ordinal);
-        let first = *self.state().applied.entry(place).or_insert(fact);
+        let first = self
+            .state()
+            .applied
+            .entry(place)
+            .or_insert(fact.clone())
+            .clone();
         if first != fact {
             self.violation(format!(
                 "{at} applies {fact:?} at {place:?}, where another node applied {first:?}"

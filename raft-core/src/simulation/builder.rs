@@ -1,0 +1,235 @@
+//! Describes a test of a state machine, and runs it with each seed in each scenario.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fmt::Debug;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use itertools::iproduct;
+use parking_lot::Mutex;
+
+use super::machines::{Machines, encode};
+use super::outcome::{Failure, Summary};
+use super::random::Random;
+use super::replay::{Invariant, Judge, Replay, compare_responses};
+use super::replica::{Driver, Encoded};
+use super::runner::{MAX_REAL_TIME, run_with_limit, simulate};
+use super::scenario::{Length, Scenario};
+use super::violation::{Cause, Violation, show};
+use super::world::World;
+use crate::machine::{EntryContext, StateMachine};
+
+const DEFAULT_SEEDS: u64 = 2;
+const SHOWN_TRACE_LINES: usize = 20;
+
+type Generator<M> = Box<dyn FnMut(&mut Random, &M) -> <M as StateMachine>::Command + Send>;
+
+/// A test of a state machine on a simulated cluster. See the [module](super) for an example.
+#[must_use = "a simulation does nothing until `run` is called"]
+pub struct Simulation<M: StateMachine> {
+    machines: Machines<M>,
+    /// Generators and judges have state, so each run gets new ones.
+    new_generator: Box<dyn Fn() -> Generator<M>>,
+    new_judges: Vec<Box<dyn Fn() -> Judge<M>>>,
+    invariants: Vec<Invariant<M>>,
+    seeds: Vec<u64>,
+    scenarios: Vec<Scenario>,
+    time_limit: Duration,
+}
+
+impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M> {
+    /// `empty` makes the machine with which a node starts. `command` makes the next command of a client, and sees the
+    /// state of the client's node, which may be out of date. Each run starts with its own clone of `command`.
+    ///
+    /// A seed repeats a run if `command` depends only on its arguments, and not on the order of a hash map.
+    pub fn new(
+        empty: impl Fn() -> M + Send + Sync + 'static,
+        command: impl FnMut(&mut Random, &M) -> M::Command + Clone + Send + 'static,
+    ) -> Self {
+        Self {
+            machines: Machines::new(move |_| empty()),
+            new_generator: Box::new(move || Box::new(command.clone())),
+            new_judges: Vec::new(),
+            invariants: Vec::new(),
+            seeds: (1..=DEFAULT_SEEDS).collect(),
+            scenarios: Scenario::ALL.to_vec(),
+            time_limit: MAX_REAL_TIME,
+        }
+    }
+
+    /// Adds a rule that must hold for the empty machine, after each command, and after `restore`. It may return an
+    /// error or panic.
+    pub fn invariant(
+        mut self,
+        holds: impl Fn(&M) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.invariants.push(Arc::new(holds));
+        self
+    }
+
+    /// Adds a judge of responses. It gets each committed command once, in log order, and may return an error or panic.
+    /// Each run starts with a clone of `model`, in which the judge can keep what it expects.
+    pub fn judge<Model: Clone + Send + 'static>(
+        mut self,
+        model: Model,
+        judge: impl Fn(&mut Model, EntryContext, &M::Command, &M::Response) -> Result<(), String>
+        + Clone
+        + Send
+        + 'static,
+    ) -> Self {
+        self.new_judges.push(Box::new(move || {
+            let (mut model, judge) = (model.clone(), judge.clone());
+            Box::new(move |entry, command, response| judge(&mut model, entry, command, response))
+        }));
+        self
+    }
+
+    /// Says which part of a machine is its state: machines that got the same commands must have equal views. Views are
+    /// compared instead of snapshots. They also show a field that is in no snapshot and in no response. If your
+    /// machine is `Clone`, `Debug` and `PartialEq`, pass `Clone::clone`.
+    pub fn view<V: Debug + PartialEq + 'static>(
+        mut self,
+        view: impl Fn(&M) -> V + Send + Sync + 'static,
+    ) -> Self {
+        self.machines.view = Some(Arc::new(move |machine| Box::new(view(machine))));
+        self
+    }
+
+    /// Converts the cluster's time to [`EntryContext::stamp`]. By default, a stamp is that time in microseconds.
+    ///
+    /// The cluster's time is virtual, and begins near 0. It rises from entry to entry, also when the leader changes.
+    /// It leaves out elections, and pauses of more than a second without a commit. A run covers some seconds of it.
+    pub fn stamps(mut self, stamp: fn(Duration) -> u64) -> Self {
+        self.machines.stamp = stamp;
+        self
+    }
+
+    /// Sets the seeds, for example `1..=100`. By default, they are 1 and 2.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn seeds(mut self, seeds: impl IntoIterator<Item = u64>) -> Self {
+        self.seeds = seeds.into_iter().collect();
+        assert!(!self.seeds.is_empty(), "`seeds` needs at least one seed");
+        self
+    }
+
+    /// Sets the scenarios. By default, [all](Scenario::ALL) run.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn scenarios(mut self, scenarios: impl IntoIterator<Item = Scenario>) -> Self {
+        self.scenarios = scenarios.into_iter().collect();
+        assert!(
+            !self.scenarios.is_empty(),
+            "`scenarios` needs at least one scenario"
+        );
+        self
+    }
+
+    /// Sets how much real time the cluster of one run may take, and then the replay of its log. Two minutes by default.
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.time_limit = limit;
+        self
+    }
+
+    /// Runs each scenario with each seed, one after the other, until something breaks. Blocking; needs no runtime.
+    pub fn run(&self) -> Result<Summary, Box<Failure>> {
+        let mut summary = Summary::default();
+        for (&seed, &scenario) in iproduct!(&self.seeds, &self.scenarios) {
+            let world = World::new(seed);
+            let violation = self.run_once(seed, scenario, &world, summary.runs == 0);
+            let mut state = world.state();
+            if let Some(violation) = violation {
+                let trace = mem::take(&mut state.trace);
+                return Err(Box::new(failure(seed, scenario, violation, trace)));
+            }
+            summary.runs += 1;
+            summary.commands += state.applied.len() as u64;
+            summary.leaders += state.leaders.len() as u64;
+            summary.crashes += state.crashes;
+            summary.snapshots_restored += state.snapshots_installed;
+        }
+        Ok(summary)
+    }
+
+    /// Runs the cluster, and replays its log.
+    fn run_once(
+        &self,
+        seed: u64,
+        scenario: Scenario,
+        world: &Arc<World>,
+        is_first: bool,
+    ) -> Option<Violation> {
+        let (replicas, inside) = (self.driver(seed).into_replicas(), world.clone());
+        run_with_limit(world, self.time_limit, move || {
+            simulate(seed, &inside, replicas, async |cluster| {
+                scenario.play(cluster, Length::Short).await;
+            })
+        });
+        let in_cluster = world.take_first_violation();
+        let can_replay_explain = |violation: &Violation| {
+            use Cause::{MachineFailed, NodesDiffer, Snapshot};
+            matches!(violation.cause, MachineFailed | NodesDiffer | Snapshot)
+        };
+        if !in_cluster.as_ref().is_none_or(can_replay_explain) {
+            return in_cluster;
+        }
+        let replay = Replay::new(self.machines.clone(), self.invariants.clone(), world.log());
+        let judges = self.new_judges.iter().map(|new| new()).collect();
+        let looks_for_clock = is_first || in_cluster.is_some();
+        run_with_limit(world, self.time_limit, move || {
+            replay.check(judges, looks_for_clock)
+        });
+        world.take_first_violation().or(in_cluster)
+    }
+
+    fn driver(&self, seed: u64) -> Driver<M> {
+        let (mut generate, mut random) = ((self.new_generator)(), Random::new(seed));
+        let mut first_responses = BTreeMap::new();
+        let check_response =
+            move |entry: EntryContext, _: &[u8], response: M::Response| match first_responses
+                .entry((entry.index, entry.ordinal))
+            {
+                Entry::Occupied(first) => compare_responses(first.get(), &response),
+                Entry::Vacant(free) => {
+                    free.insert(response);
+                    Ok(())
+                }
+            };
+        Driver {
+            machines: self.machines.clone(),
+            generate: Mutex::new(Box::new(move |state| generate(&mut random, state))),
+            encode: encode_or_show::<M>,
+            check_response: Mutex::new(Box::new(check_response)),
+            proposes_own_commands: true,
+        }
+    }
+}
+
+fn encode_or_show<M: StateMachine<Command: Debug>>(command: &M::Command) -> Encoded {
+    encode::<M>(command).map_err(|wrong| Violation {
+        message: format!("`{}`: {}", show(command), wrong.message),
+        ..wrong
+    })
+}
+
+fn failure(seed: u64, scenario: Scenario, violation: Violation, trace: Vec<String>) -> Failure {
+    let last_steps = match violation.cause {
+        _ if !violation.steps.is_empty() => violation.steps,
+        // What the cluster did has no part in these.
+        Cause::Command | Cause::TestFunction | Cause::Invariant => Vec::new(),
+        _ => trace[trace.len().saturating_sub(SHOWN_TRACE_LINES)..].to_vec(),
+    };
+    Failure {
+        seed,
+        scenario,
+        cause: violation.cause,
+        message: violation.message,
+        entry: violation.entry,
+        last_steps,
+        trace,
+    }
+}

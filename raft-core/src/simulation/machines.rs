@@ -1,0 +1,129 @@
+//! Calls the state machine under test. Each panic and error becomes a [`Violation`].
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::violation::{Cause, Violation, catch, check};
+use crate::machine::{EntryContext, SnapshotWriter, StateMachine};
+use crate::node::MAX_COMMAND_BYTES;
+use crate::types::NodeId;
+
+/// A value that the user has taken from a state, without its type.
+pub(super) trait View: Any + Debug {
+    fn equals(&self, other: &dyn Any) -> bool;
+}
+
+impl<T: Any + Debug + PartialEq> View for T {
+    fn equals(&self, other: &dyn Any) -> bool {
+        other
+            .downcast_ref()
+            .is_some_and(|other| is_same(self, other))
+    }
+}
+
+/// Like `==`, but also true for two values that contain the same NaN.
+pub(super) fn is_same<T: Debug + PartialEq>(one: &T, other: &T) -> bool {
+    one == other || {
+        let text = format!("{one:?}");
+        text.contains("NaN") && text == format!("{other:?}")
+    }
+}
+
+type TakeView<M> = dyn Fn(&M) -> Box<dyn View> + Send + Sync;
+
+/// What the user has said about the machines of a test.
+pub(super) struct Machines<M> {
+    pub empty: Arc<dyn Fn(NodeId) -> M + Send + Sync>,
+    pub view: Option<Arc<TakeView<M>>>,
+    pub stamp: fn(Duration) -> u64,
+}
+
+impl<M> Clone for Machines<M> {
+    fn clone(&self) -> Self {
+        Self {
+            empty: self.empty.clone(),
+            view: self.view.clone(),
+            stamp: self.stamp,
+        }
+    }
+}
+
+impl<M: StateMachine> Machines<M> {
+    pub fn new(empty: impl Fn(NodeId) -> M + Send + Sync + 'static) -> Self {
+        Self {
+            empty: Arc::new(empty),
+            view: None,
+            stamp: |time| time.as_micros() as u64,
+        }
+    }
+
+    pub fn empty_of(&self, node: NodeId) -> Result<M, Violation> {
+        let what = "the function for the empty machine";
+        catch(Cause::TestFunction, what, || (self.empty)(node))
+    }
+
+    /// An empty machine outside of the cluster.
+    pub fn empty(&self) -> Result<M, Violation> {
+        self.empty_of(NodeId(1))
+    }
+
+    /// The entry as the machine sees it. In the log, a stamp is in microseconds.
+    pub fn restamp(&self, entry: EntryContext) -> EntryContext {
+        let stamp = (self.stamp)(Duration::from_micros(entry.stamp));
+        EntryContext { stamp, ..entry }
+    }
+}
+
+/// Encodes a command, and checks that a node can read it.
+pub(super) fn encode<M: StateMachine>(command: &M::Command) -> Result<Vec<u8>, Violation> {
+    let bytes = check(Cause::Command, "encoding it", || {
+        postcard::to_allocvec(command)
+    })?;
+    if bytes.len() > MAX_COMMAND_BYTES {
+        let message = format!(
+            "it has {} bytes, more than {MAX_COMMAND_BYTES}",
+            bytes.len()
+        );
+        return Err(Violation::new(Cause::Command, message));
+    }
+    decode::<M>(&bytes)?;
+    Ok(bytes)
+}
+
+pub(super) fn decode<M: StateMachine>(bytes: &[u8]) -> Result<M::Command, Violation> {
+    check(Cause::Command, "reading it back", || {
+        postcard::from_bytes(bytes)
+    })
+}
+
+pub(super) fn apply<M: StateMachine>(
+    machine: &mut M,
+    entry: EntryContext,
+    command: &[u8],
+) -> Result<M::Response, Violation> {
+    let command = decode::<M>(command)?;
+    let applied = || machine.apply(entry, command).map_err(|error| error.0);
+    check(Cause::MachineFailed, "`apply`", applied).map_err(|failed| failed.at(entry))
+}
+
+pub(super) fn freeze<M: StateMachine>(machine: &M) -> Result<SnapshotWriter, Violation> {
+    catch(Cause::Snapshot, "`freeze`", || machine.freeze())
+}
+
+pub(super) fn write(frozen: SnapshotWriter) -> Result<Vec<u8>, Violation> {
+    let mut bytes = Vec::new();
+    check(Cause::Snapshot, "writing a snapshot", || frozen(&mut bytes))?;
+    Ok(bytes)
+}
+
+pub(super) fn snapshot<M: StateMachine>(machine: &M) -> Result<Vec<u8>, Violation> {
+    write(freeze(machine)?)
+}
+
+pub(super) fn restore<M: StateMachine>(replaced: &M, mut snapshot: &[u8]) -> Result<M, Violation> {
+    check(Cause::Snapshot, "`restore`", || {
+        replaced.restore(&mut snapshot)
+    })
+}

@@ -1,0 +1,11 @@
+//! Tests the public simulation as its users do: it must accept correct machines, and find each planted bug.
+//!
+//! All tests are in one program, because each program that runs a simulation compiles openraft for it.
+
+#![cfg(test)]
+
+mod bank;
+mod correct_machines;
+mod options;
+mod planted_bugs;
+mod store;
