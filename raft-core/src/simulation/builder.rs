@@ -21,7 +21,6 @@ use super::violation::{Cause, Violation, show};
 use super::world::World;
 use crate::machine::{EntryContext, StateMachine};
 
-const DEFAULT_SEEDS: u64 = 2;
 const SHOWN_TRACE_LINES: usize = 20;
 
 type Generator<M> = Box<dyn FnMut(&mut Random, &M) -> <M as StateMachine>::Command + Send>;
@@ -29,7 +28,7 @@ type Generator<M> = Box<dyn FnMut(&mut Random, &M) -> <M as StateMachine>::Comma
 /// A test of a state machine on a simulated cluster. See the [module](super) for an example.
 #[must_use = "a simulation does nothing until `run` is called"]
 pub struct Simulation<M: StateMachine> {
-    machines: Machines<M>,
+    pub(super) machines: Machines<M>,
     /// Generators and judges have state, so each run gets new ones.
     new_generator: Box<dyn Fn() -> Generator<M>>,
     new_judges: Vec<Box<dyn Fn() -> Judge<M>>>,
@@ -53,7 +52,7 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
             new_generator: Box::new(move || Box::new(command.clone())),
             new_judges: Vec::new(),
             invariants: Vec::new(),
-            seeds: (1..=DEFAULT_SEEDS).collect(),
+            seeds: vec![1],
             scenarios: Scenario::ALL.to_vec(),
             time_limit: MAX_REAL_TIME,
         }
@@ -106,7 +105,8 @@ impl<M: StateMachine<Command: Debug, Response: Debug + PartialEq>> Simulation<M>
         self
     }
 
-    /// Sets the seeds, for example `1..=100`. By default, they are 1 and 2.
+    /// Sets the seeds, for example `1..=100`. The default is the seed 1 alone, because a seed takes about ten seconds
+    /// without optimisation.
     ///
     /// # Panics
     /// If there is none.

@@ -238,7 +238,8 @@ impl Cluster {
             "{} hands over to n{}",
             leader.endpoint, next.0
         ));
-        leader.raft.trigger().transfer_leader(next).await.unwrap();
+        let triggered = leader.raft.trigger().transfer_leader(next).await;
+        self.world.or_fail("a handover", triggered).await;
     }
 
     /// Waits until every node has applied everything.

@@ -61,7 +61,8 @@ fn difference_of_snapshots<M: StateMachine>(
 ) -> Result<Option<String>, Violation> {
     let (first, second) = (snapshot(one)?, snapshot(other)?);
     let only_order_differs = count_bytes(&first) == count_bytes(&second);
-    if first == second || (only_order_differs && histories == Histories::Different) {
+    let may_order_differ = histories == Histories::Different || machines.stores_responses;
+    if first == second || (only_order_differs && may_order_differ) {
         return Ok(None);
     }
     let is_alike = |before: &[u8], now: &[u8]| {

@@ -38,6 +38,8 @@ pub(super) struct Machines<M> {
     pub empty: Arc<dyn Fn(NodeId) -> M + Send + Sync>,
     pub view: Option<Arc<TakeView<M>>>,
     pub stamp: fn(Duration) -> u64,
+    /// Whether the state holds encoded responses, whose bytes may be in the order of a hash map.
+    pub stores_responses: bool,
 }
 
 impl<M> Clone for Machines<M> {
@@ -46,6 +48,7 @@ impl<M> Clone for Machines<M> {
             empty: self.empty.clone(),
             view: self.view.clone(),
             stamp: self.stamp,
+            stores_responses: self.stores_responses,
         }
     }
 }
@@ -56,6 +59,7 @@ impl<M: StateMachine> Machines<M> {
             empty: Arc::new(empty),
             view: None,
             stamp: |time| time.as_micros() as u64,
+            stores_responses: false,
         }
     }
 

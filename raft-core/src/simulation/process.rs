@@ -17,7 +17,6 @@ use tokio::sync::mpsc;
 use super::memory_log::MemoryLog;
 use super::network::{Host, Wire};
 use super::replica::{Command, Replica};
-use super::violation::{Cause, Violation};
 use super::virtual_time::{C, Simulated};
 use super::witness::{Clock, Witness};
 use super::world::World;
@@ -74,17 +73,11 @@ impl Process {
         let opened = SnapshotStore::open(folder).and_then(|snapshots| {
             Applier::<Simulated>::open(machine.clone(), pending.clone(), snapshots, log.clone())
         });
-        let applier = match opened {
-            Ok(applier) => applier,
-            Err(error) => {
-                let message = format!("{endpoint} does not start: {error}");
-                world.fail(Violation::new(Cause::Cluster, message)).await
-            }
-        };
+        let applier = world.or_fail("starting a node", opened).await;
         let applied = applier.applied.clone();
         let settings = Arc::new(config.to_openraft("simulation").unwrap());
         let raft = Raft::new(endpoint.node, settings, wire.clone(), log.clone(), applier).await;
-        let raft = raft.unwrap();
+        let raft = world.or_fail("starting a node", raft).await;
         let admission = Arc::new(Admission::new(&config).unwrap());
         let (proposals, queue) = mpsc::channel(admission.most_proposals());
         let proposer = Proposer {
@@ -142,7 +135,8 @@ impl Process {
         self.has_crashed
             .send_if_modified(|crashed| !std::mem::replace(crashed, true));
         // Its tasks must be gone before the next process opens the same folder.
-        self.raft.shutdown().await.unwrap();
+        let stopped = self.raft.shutdown().await;
+        world.or_fail("stopping a node", stopped).await;
         (log, lost)
     }
 

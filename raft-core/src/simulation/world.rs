@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Notify;
 
-use super::violation::{Cause, Violation};
+use super::violation::{Cause, Violation, check};
 use crate::machine::EntryContext;
 use crate::types::NodeId;
 
@@ -109,6 +109,14 @@ impl World {
     pub async fn fail<T>(&self, violation: Violation) -> T {
         self.record(violation);
         std::future::pending().await
+    }
+
+    /// Ends the run if the step `what` has failed.
+    pub async fn or_fail<T>(&self, what: &str, result: Result<T, impl fmt::Display>) -> T {
+        match check(Cause::Cluster, what, || result) {
+            Ok(value) => value,
+            Err(violation) => self.fail(violation).await,
+        }
     }
 
     pub async fn wait_for_violation(&self) {

@@ -9,13 +9,16 @@ use std::fmt::{self, Display};
 
 use serde::de::{self, Deserializer, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
+use serde_json::value::RawValue;
 
 use super::{ClusterId, NodeId, StateHash};
 
 /// Asks `serde_json` for the text of the next value. This is the only way to accept both a string and a number of 128
-/// bits, which `serde_json` would otherwise round. Its own `RawValue` does the same, but fails inside a flattened
-/// struct or a tagged enum.
+/// bits, which `serde_json` would otherwise round. Its own [`RawValue`] does the same, but fails inside a
+/// flattened struct or a tagged enum.
 const RAW_JSON: &str = "$serde_json::private::RawValue";
+// Without its feature `raw_value`, `serde_json` would ignore the request. Then this line does not compile.
+const _: Option<&RawValue> = None;
 
 /// Whether `text` is a number as JSON writes it.
 pub(super) fn is_decimal(text: &str) -> bool {

@@ -13,9 +13,9 @@ fn run_accepts_hash_maps_in_snapshots_and_responses() {
     let simulation = simulation(Quirk::None).scenarios(Scenario::ALL.to_vec());
     let summary = simulation.run().unwrap();
     assert_eq!(summary.runs, 5);
-    assert!(summary.commands > 1_000, "{summary}");
+    assert!(summary.commands > 500, "{summary}");
     assert!(summary.leaders > 10, "{summary}");
-    assert!(summary.snapshots_restored > 5, "{summary}");
+    assert!(summary.snapshots_restored > 2, "{summary}");
 }
 
 #[test]

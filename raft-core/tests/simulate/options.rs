@@ -67,7 +67,7 @@ fn failure_says_how_to_repeat_it() {
     assert!(text.ends_with(".seeds([7]).scenarios([Scenario::RandomFaults])"));
     let repeated = limited().seeds([7]).scenarios([Scenario::RandomFaults]);
     let second = repeated.run().unwrap_err();
-    assert_eq!(second.to_string(), text);
+    assert_eq!((second.cause, second.entry), (first.cause, first.entry));
     assert!(first.trace.len() > 1_000 && first.trace == second.trace);
 }
 

@@ -1,5 +1,6 @@
 //! Without a judge, the simulation finds the usual mistakes, and says which one it is.
 
+use std::collections::HashSet;
 use std::fmt::Debug;
 use std::io::{self, Read};
 use std::marker::PhantomData;
@@ -52,6 +53,37 @@ fn run_finds_an_eviction_in_hash_order() {
 fn run_finds_hash_order_in_a_view() {
     let simulation = simulation(Quirk::StoresHashOrder).view(|store| store.state.note.clone());
     expect(simulation, Cause::NotDeterministic, "views differ");
+}
+
+/// Removes duplicates with a hash set, and keeps the set's order. No response shows it.
+struct Tags(Vec<u8>);
+
+impl StateMachine for Tags {
+    type Command = u8;
+    type Response = ();
+
+    fn apply(&mut self, _: EntryContext, tag: u8) -> Result<(), MachineError> {
+        let tags: HashSet<u8> = self.0.drain(..).chain([tag]).collect();
+        self.0.extend(tags);
+        Ok(())
+    }
+
+    fn freeze(&self) -> SnapshotWriter {
+        let tags = self.0.clone();
+        Box::new(move |out| out.write_all(&tags))
+    }
+
+    fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
+        let mut tags = Vec::new();
+        snapshot.read_to_end(&mut tags)?;
+        Ok(Self(tags))
+    }
+}
+
+#[test]
+fn run_finds_hash_order_in_a_stored_list() {
+    let simulation = Simulation::new(|| Tags(Vec::new()), |random, _| random.below(20) as u8);
+    expect(simulation, Cause::NotDeterministic, "snapshots differ");
 }
 
 /// In production, this would stop nodes.
