@@ -50,6 +50,10 @@ impl StateMachine for LockMachine {
         Ok(outcome)
     }
 
+    fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
+        Some(self.freeze())
+    }
+
     fn freeze(&self) -> SnapshotWriter {
         let frozen = self.table.freeze();
         Box::new(move |mut out| frozen.write(&mut out))
