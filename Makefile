@@ -27,6 +27,7 @@ help:
 	@echo 'make run     build, and start a cluster of $(NODES) nodes on this machine, in $(DATA)'
 	@echo 'make test    build, and run every test'
 	@echo 'make test-clients  tests the clients of all languages, which it installs'
+	@echo 'make test-library  packages raft-core, and runs programs for its released builds in a new project'
 	@echo 'make package a .deb for Debian 12, Ubuntu 22.04 and newer ones; make package-test also installs it somewhere empty'
 	@echo 'make release what one would publish, from a checkout without changes, in a folder; nothing is uploaded'
 	@echo 'make check   formatting, lints, licences: what changes nothing and must be clean'
@@ -91,6 +92,10 @@ test-clients:
 	@scripts/set-up clients
 	cargo build --release --workspace --bins --examples --locked
 	scripts/test-clients all '$(target_dir)/release'
+
+.PHONY: test-library
+test-library: set-up
+	scripts/test-library '$(target_dir)'
 
 # Quickest to fail first.
 .PHONY: check

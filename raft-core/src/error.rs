@@ -8,34 +8,41 @@ pub(crate) fn corrupt_data(why: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why.into())
 }
 
-/// Puts `what`, such as the name of a file, before the message of an error.
+/// Puts `what`, such as the name of a file, before the message of an error. A [`DataFault`] keeps its type.
 pub(crate) fn with_context(what: impl Display, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{what}: {error}"))
+    match DataFault::of(&error) {
+        Some(DataFault::Damaged(why)) => DataFault::Damaged(format!("{what}: {why}")).into_error(),
+        Some(DataFault::Diverged(why)) => {
+            DataFault::Diverged(format!("{what}: {why}")).into_error()
+        }
+        None => io::Error::new(error.kind(), format!("{what}: {error}")),
+    }
 }
 
-/// A node could not start.
-#[derive(Debug, thiserror::Error)]
+/// Why a node must not use its data directory. [`StartError::data_fault`](crate::StartError::data_fault) returns it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum StartError {
-    /// The settings contradict each other or the data directory.
+pub enum DataFault {
+    /// A part of the data is missing or damaged. The text says which.
+    #[error(
+        "{0}. This node must not vote with it, so it will not start. If its peers can serve, rebuild the node from \
+         them: keep the directory for analysis, remove the node from the cluster, and start it with `Start::Join` and \
+         an empty data directory; it comes back as a new node"
+    )]
+    Damaged(String),
+    /// The data contradicts the cluster's. The text says how, and what to do.
     #[error("{0}")]
-    Configuration(String),
-    /// Another process uses the data directory.
-    #[error("the data directory {0} is in use by another process; stop that one first")]
-    InUse(String),
-    /// This node is no member: the cluster was bootstrapped without it, has rejected it, or has removed it.
-    #[error("{0}")]
-    NotAMember(String),
-    /// This node was waiting to be added to a cluster, and its peers now have a new cluster, as after a restore. Start
-    /// the node again: it then joins the new cluster.
-    #[error("the peers have a new cluster; start this node again to join it")]
-    ClusterReplaced,
-    /// A file, the log or a snapshot cannot be used.
-    #[error("{0}")]
-    Storage(#[from] io::Error),
-    /// openraft refused to start.
-    #[error("raft cannot start: {0}")]
-    Raft(String),
+    Diverged(String),
+}
+
+impl DataFault {
+    pub(crate) fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    pub(crate) fn into_error(self) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, self)
+    }
 }
 
 /// Why a proposal has no response from the state machine.

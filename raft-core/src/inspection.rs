@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use openraft::EntryPayload;
 
-use crate::error::{StartError, with_context};
+use crate::error::with_context;
+use crate::failure::{StartError, divergence_message};
 use crate::machine::{StateMachine, decode_command, for_each_command};
 use crate::membership::Membership;
-use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS, divergence_message};
+use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS};
 use crate::storage::log::{Examined, check_snapshot, examine};
 use crate::storage::snapshots::SnapshotStore;
 use crate::types::{ClusterId, Entry, LogId, NodeId, StoredMembership};
@@ -109,7 +110,16 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
     };
     let mut state = |_, body: &mut dyn Read| machine.restore(body).map(drop);
-    let mut seen = inspect(directory, &mut state, &mut command)?;
+    verify_with(directory, &mut state, &mut command)
+}
+
+/// Like [`verify`], with the callbacks of [`inspect`] in place of a machine.
+pub(crate) fn verify_with(
+    directory: &Path,
+    state: &mut ReadState<'_>,
+    each: &mut dyn FnMut(&Entry) -> io::Result<()>,
+) -> Result<Inspection, StartError> {
+    let mut seen = inspect(directory, state, each)?;
     // `inspect` does not list this, because a backup can still be made from such a directory.
     let (_, identity) = Identity::peek(directory)?;
     let diverged = identity.diverged.as_deref().map(divergence_message);

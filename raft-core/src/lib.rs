@@ -26,21 +26,23 @@
 //!
 //! `examples/counter.rs` is a complete replicated counter: `cargo run --release --example counter`.
 //!
-//! This is the only crate of Palisade that uses openraft and RocksDB, and neither appears in its public API. This crate
-//! knows nothing about locks, HTTP or wall clocks.
+//! This crate is built on openraft and RocksDB. Neither appears in its public API.
 #![forbid(unsafe_code)]
 
 mod cluster;
 mod config;
 mod consensus;
 mod error;
+mod failure;
 mod inspection;
 mod machine;
 mod membership;
 pub mod metrics;
 mod network;
 mod node;
+mod released;
 mod runtime;
+mod shared;
 #[doc(hidden)]
 pub mod simulated_host;
 #[cfg(any(test, feature = "simulation"))]
@@ -57,7 +59,8 @@ pub use cluster::divergence::state_check::StateComparison;
 pub use cluster::survivor::back_up_directory;
 pub use config::{Config, MutualTls, PeerSecurity, Pem, Start, SyncPolicy};
 pub use consensus::pending::Applied;
-pub use error::{BackupError, CompareError, ProposeError, ReadError, StartError};
+pub use error::{BackupError, CompareError, DataFault, ProposeError, ReadError};
+pub use failure::{NodeFailure, SecondCluster, StartError};
 pub use inspection::{Inspection, LogPosition, SnapshotRecord, SyncedMark, VoteRecord, verify};
 pub use machine::{EntryContext, MachineError, Priority, SnapshotWriter, Stamper, StateMachine};
 pub use membership::{
@@ -69,6 +72,8 @@ pub use network::{
     server_name,
 };
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
+#[doc(hidden)]
+pub use released::{Founded, StatusWatch, found_alone, inspect};
 pub use status::{Health, MemberHealth, MemberStatus, NodeProgress, Role, Sickness, Status};
 pub use trace::{TraceContext, TracedStep, Tracer};
 pub use types::{ClusterId, Member, NodeId, ParseIdError, StateHash};

@@ -9,7 +9,6 @@ use std::io;
 use openraft::{AsyncRuntime, Instant};
 use tokio::task::JoinError;
 
-use crate::error::StartError;
 use crate::simulated_host;
 
 /// A runtime. It has no data, and is only used as a type parameter.
@@ -62,17 +61,8 @@ impl Runtime for Tokio {
     }
 }
 
-/// Runs blocking work during the start of a node.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
-) -> Result<T, StartError> {
-    spawn_blocking(work)
-        .await
-        .map_err(|error| StartError::Raft(error.to_string()))?
-}
-
 /// Runs the work in another thread. A simulated host has only one thread.
-async fn spawn_blocking<T: Send + 'static>(
+pub(crate) async fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     if simulated_host::current().is_some() {

@@ -1,7 +1,7 @@
 //! Lets a simulation run whole nodes in one thread. It replaces what a node needs from its machine: sockets, the thread
 //! that writes the log, and the threads for blocking work.
 //!
-//! This module exists for the simulation in `lock-service/server`, and is not a public API.
+//! This module exists for simulations of whole services, and is not a public API.
 
 use std::cell::RefCell;
 use std::io;

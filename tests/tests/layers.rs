@@ -15,7 +15,7 @@ use std::path::Path;
 const PACKAGES: &[(&str, &str)] = &[
     ("user-input", ""),
     ("host-names", ""),
-    ("raft-core", "host-names user-input"),
+    ("raft-core", ""),
     ("lock-service/api", ""),
     ("lock-service/model", "lock-api"),
     ("lock-service/specification", "lock-model"),
@@ -39,8 +39,8 @@ const PACKAGES: &[(&str, &str)] = &[
 ];
 
 /// The layers of `raft-core`, from the top. A module may import the modules that follow it in this list.
-const RAFT_CORE: &str = "node cluster consensus network inspection storage config status metrics machine membership \
-                         types trace runtime simulated_host error";
+const RAFT_CORE: &str = "released node cluster consensus network inspection storage config status metrics failure \
+                         machine membership types trace runtime simulated_host shared error";
 
 /// This module supports tests and may import every other module, so it is not checked.
 const SIMULATION: &str = "simulation";
@@ -82,6 +82,96 @@ fn raft_core_imports_only_downwards() {
         let is_down = layer(&from).is_some() && layer(&from) < layer(&to);
         assert!(is_down, "{from} imports {to}, which is not below it");
     }
+}
+
+/// Other packages compile these files too.
+#[test]
+fn raft_core_shares_only_files_without_imports() {
+    assert!(!read("raft-core")["shared"].contains("crate::"));
+}
+
+/// Without this feature, the tests of the log under power cuts would silently be left out.
+#[test]
+fn workspace_turns_on_the_power_cuts_of_raft_core() {
+    let manifest = read_to_string("../Cargo.toml").unwrap();
+    let line = manifest
+        .lines()
+        .find(|line| line.starts_with("raft-core ="));
+    assert!(line.unwrap().contains("\"power-cut-tests\""));
+}
+
+/// So either can be replaced. `scripts/interfaces` keeps the list of public items complete.
+#[test]
+fn raft_core_shows_no_type_of_openraft_or_rocksdb() {
+    let public = read_to_string("interfaces/rust.txt").unwrap();
+    let ours: Vec<&str> = public
+        .lines()
+        .filter(|line| line.contains("raft_core::"))
+        .collect();
+    assert!(ours.len() > 100, "only {} public items", ours.len());
+    for line in ours {
+        assert!(
+            !line.contains("openraft") && !line.contains("rocksdb"),
+            "{line}"
+        );
+    }
+}
+
+/// The messages and comments of the library are also for people who have never heard of the lock service.
+#[test]
+fn raft_core_does_not_speak_of_the_lock_service() {
+    let mut found = Vec::new();
+    let mut paths = vec![Path::new("../raft-core/src").to_owned()];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else {
+            let terms = terms_of_the_service(&read_to_string(&path).unwrap());
+            found.extend(
+                terms
+                    .iter()
+                    .map(|term| format!("{}: {term}", path.display())),
+            );
+        }
+    }
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn terms_of_the_service_finds_flags_in_broken_lines() {
+    let text = "\"start it with \\\n    --join, or --\\\n    learner\" // the same\n// locks\n// `cargo run --release`";
+    assert_eq!(
+        terms_of_the_service(text),
+        ["--join", "--learner", "same locks"]
+    );
+}
+
+/// Finds options of programs other than cargo and its tests, and other words that only the lock service should use.
+fn terms_of_the_service(source: &str) -> Vec<String> {
+    const CARGO_OPTIONS: &str =
+        "--release --example --features --test --exact --ignored --nocapture";
+    const TERMS: &str = "palisaded,`palisade ,`palisade`,lock-service,lock service,handbook,docs/operating,\
+                         grant locks,same locks,a lock may,a lock or,lock cycle,fencing";
+    let mut text = String::new();
+    for line in source.lines() {
+        let line = line
+            .trim_start()
+            .trim_start_matches(['/', '!'])
+            .trim_start();
+        text += &line
+            .strip_suffix('\\')
+            .map_or(format!("{line} "), str::to_owned);
+    }
+    let is_option = |word: &&str| {
+        word.strip_prefix("--")
+            .is_some_and(|name| name.starts_with(char::is_lowercase))
+    };
+    text.split(|letter| is_end_of_name(letter) && letter != '-')
+        .filter(is_option)
+        .filter(|option| !CARGO_OPTIONS.split(' ').any(|allowed| allowed == *option))
+        .chain(TERMS.split(',').filter(|term| text.contains(term)))
+        .map(str::to_owned)
+        .collect()
 }
 
 #[test]

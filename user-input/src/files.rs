@@ -3,22 +3,12 @@
 //! People also name pipes, as in `--ca <(vault read ...)`, and by mistake devices such as `/dev/zero`. So there are
 //! limits on the size and on the wait.
 
-use std::fs::File;
 use std::io::{self, ErrorKind, Read};
-use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use nix::errno::Errno;
-use nix::fcntl::OFlag;
-use nix::poll::{PollFd, PollFlags, poll};
+use crate::input_file::InputFile;
 
 const MAX_MEBIBYTES: u64 = 16;
-/// How long a named pipe may be without a writer, in milliseconds.
-const WRITER_TIMEOUT_MS: u16 = 2_000;
-/// How long the writer of a pipe may take. It may first ask somebody for a password.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reads a file or a pipe of at most 16 MiB. Blocking.
 ///
@@ -37,62 +27,17 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// A file or a pipe that cannot block its reader for ever. A read fails with [`ErrorKind::TimedOut`] if a named pipe
-/// has no writer for 2 s, or if a pipe has not ended after a minute.
-#[derive(Debug)]
-pub struct InputFile {
-    file: File,
-    deadline: Instant,
-}
-
-impl InputFile {
-    /// Opens a file, without waiting for the writer of a pipe.
-    pub fn open(path: &Path) -> io::Result<Self> {
-        let file = File::options()
-            .read(true)
-            .custom_flags(OFlag::O_NONBLOCK.bits())
-            .open(path)?;
-        Ok(Self {
-            file,
-            deadline: Instant::now() + READ_TIMEOUT,
-        })
-    }
-}
-
-impl Read for InputFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let timed_out = |why: String| Err(io::Error::new(ErrorKind::TimedOut, why));
-        while Instant::now() < self.deadline {
-            let mut files = [PollFd::new(self.file.as_fd(), PollFlags::POLLIN)];
-            let is_ready = match poll(&mut files, WRITER_TIMEOUT_MS) {
-                Err(Errno::EINTR) => continue,
-                ready => ready? > 0,
-            };
-            match self.file.read(buffer) {
-                // A pipe that has never had a writer reads as empty, but `poll` does not report an end.
-                Ok(0) if !is_ready => {
-                    return timed_out("it is a pipe, and nobody writes to it".to_owned());
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                read => return read,
-            }
-        }
-        timed_out(format!(
-            "it has not ended after {} s",
-            READ_TIMEOUT.as_secs()
-        ))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;
     use std::os::fd::AsRawFd;
     use std::path::PathBuf;
+    use std::time::Duration;
 
     use nix::sys::stat::Mode;
 
     use super::*;
+    use crate::input_file::WRITER_TIMEOUT_MS;
 
     /// The name under which a shell passes `<(...)`.
     fn path_of(pipe: &io::PipeReader) -> PathBuf {
@@ -125,14 +70,5 @@ mod tests {
         writing.join().unwrap();
         // Programs read some files again, such as that of the access token.
         assert_eq!(read_file(&path_of(&reader)).unwrap(), b"");
-    }
-
-    #[test]
-    fn read_gives_up_on_a_writer_that_never_ends() {
-        let (reader, _writer) = io::pipe().unwrap();
-        let mut file = InputFile::open(&path_of(&reader)).unwrap();
-        file.deadline = Instant::now() + Duration::from_millis(10);
-        let error = file.read(&mut [0]).unwrap_err();
-        assert!(error.to_string().contains("has not ended"), "{error}");
     }
 }

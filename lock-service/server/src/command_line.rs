@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use crate::COMMIT;
+use crate::advice::explain_error;
 use crate::auth::{self, FileRole};
 use crate::config::ServeArgs;
 use crate::dev::{self, DevArgs};
@@ -190,8 +191,8 @@ fn run(
             let verdict = offline::verify(&args, &mut Output);
             verdict.map_or_else(fail_io, |verdict| ExitCode::from(verdict as u8))
         }
-        Command::Backup(args) => exit_status(FAILED, back_up(&args, &mut Output)),
-        Command::Restore(args) => exit_status(FAILED, restore(&args).map(drop)),
+        Command::Backup(args) => exit_with_advice(back_up(&args, &mut Output)),
+        Command::Restore(args) => exit_with_advice(restore(&args).map(drop)),
         Command::Setup(args) => print(setup::run(&args)),
         Command::Check(args) => match setup::check(&args, &mut Output) {
             Ok(can_start) => ExitCode::from(if can_start { 0 } else { FAILED }),
@@ -262,6 +263,10 @@ fn exit_status(failed: u8, result: Result<(), impl std::fmt::Display>) -> ExitCo
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(failed, &error),
     }
+}
+
+fn exit_with_advice(result: Result<(), raft_core::StartError>) -> ExitCode {
+    exit_status(FAILED, result.map_err(|error| explain_error(&error)))
 }
 
 /// Creates an access token. Returns its entry for the --auth-file.

@@ -22,6 +22,7 @@
 //! - **What operators see:** `metrics`, `traces`, `last_hour`, `oldest_lock`, `member_reports`, `node_details`,
 //!   `commit_check`.
 
+mod advice;
 mod applied_record;
 mod auth;
 mod bodies;

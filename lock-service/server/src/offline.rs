@@ -9,6 +9,7 @@ use humantime::format_rfc3339_seconds;
 use raft_core::{BackupInfo, Inspection, LogPosition, StartError};
 use serde_json::{Value, json};
 
+use crate::advice::{AFTER_DIVERGENCE, explain_error, has_diverged};
 use crate::config::data_directory;
 use crate::file_owner::FileOwner;
 use crate::machine::LockMachine;
@@ -59,7 +60,13 @@ pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
             let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
             let data_dir = data_dir.map_err(invalid)?;
             let _owner = FileOwner::of(&data_dir);
-            let seen = raft_core::verify(&data_dir, &machine);
+            let mut seen = raft_core::verify(&data_dir, &machine);
+            if let Ok(seen) = &mut seen
+                && let Some(last) = seen.problems.last_mut()
+                && has_diverged(&data_dir)
+            {
+                *last = format!("{last}. {AFTER_DIVERGENCE}");
+            }
             ("data_dir", data_dir, seen.map(describe))
         }
         Some(path) => {
@@ -80,7 +87,7 @@ pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
             let seen = Description {
                 json: json!({}),
                 lines: Vec::new(),
-                problems: vec![error.to_string()],
+                problems: vec![explain_error(&error)],
             };
             (verdict, seen)
         }

@@ -13,6 +13,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::advice::{explain_error, explain_failure, log_advice, warn_of_new_cluster};
 use crate::applied_record::AppliedRecord;
 use crate::auth::Auth;
 use crate::certificate::Certificate;
@@ -53,7 +54,7 @@ pub enum ServeError {
     /// The settings, or a file that they name, cannot be used.
     #[error("{0}")]
     Settings(String),
-    #[error("{0}")]
+    #[error("{}", explain_error(.0))]
     Start(#[from] StartError),
     /// The node failed while it was running. It must stop, because its data may not be durable.
     #[error("this node has failed and stops: {0}")]
@@ -139,6 +140,7 @@ pub async fn run(
             &stopping,
         )
         .await;
+        background.spawn(log_advice(node.clone()));
         let service = serving.service.clone();
         if let Some(socket) = redis_socket {
             // No idle timeout, because Redis clients keep their connections open.
@@ -172,7 +174,7 @@ pub async fn run(
         }
         tokio::select! {
             () = &mut shutdown => tracing::info!("stopping"),
-            why = node.failed() => failure = Some(why),
+            why = node.wait_for_failure() => failure = Some(explain_failure(&why)),
         }
         serving.stop(clients, failure.is_some()).await?;
     } else {
@@ -369,7 +371,8 @@ async fn start_node(
         let listener = TcpListener::from_std(listener.try_clone()?)?;
         let machine = LockMachine::new(context.clone());
         let clock = ClusterClock::new(context.clock.clone());
-        match Node::start(settings.clone(), listener, machine, clock).await {
+        let start = Node::open(settings.clone(), listener, machine, clock);
+        match warn_of_new_cluster(&settings, start).await {
             Err(StartError::ClusterReplaced) => {
                 tracing::info!("the peers have a new cluster; starting again")
             }

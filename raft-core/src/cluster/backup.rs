@@ -15,7 +15,8 @@ use std::sync::Arc;
 use openraft::Membership;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{StartError, with_context};
+use crate::error::with_context;
+use crate::failure::StartError;
 use crate::machine::{EntryContext, SnapshotWriter, StateMachine};
 use crate::storage::checksummed_file;
 use crate::storage::data_directory::DataDirectory;

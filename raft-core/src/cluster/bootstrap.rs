@@ -26,14 +26,12 @@ use super::bootstrap_permission::BootstrapPermission;
 use crate::config::{Config, Start};
 use crate::consensus::admission::Admission;
 use crate::consensus::apply::Applier;
-use crate::error::{StartError, with_context};
+use crate::error::with_context;
+use crate::failure::{SecondCluster, StartError, run_blocking};
 use crate::network::{
     Acceptor, BootstrapHandler, Channel, Dialer, LogThrottle, Reply, Request, serve_bootstrap,
 };
-use crate::runtime::run_blocking;
-use crate::storage::data_directory::{
-    Bootstrap, DataDirectory, HOW_TO_COME_BACK, Identity, InitialMember, Joined,
-};
+use crate::storage::data_directory::{Bootstrap, DataDirectory, Identity, InitialMember, Joined};
 use crate::types::{ClusterId, Member, NodeId, TypeConfig};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
@@ -121,13 +119,13 @@ impl BootstrapState {
             // Answer questions meanwhile, so that peers that start at the same time find each other.
             () = serve_bootstrap(acceptor, self.me.node, self.clone()) => None,
         };
-        found.map_or(Ok(()), |why| Err(StartError::Configuration(why)))
+        found.map_or(Ok(()), |found| Err(StartError::SecondCluster(found)))
     }
 
-    /// Checks whether a peer from the settings is in a different cluster. Both clusters would grant the same locks. If
-    /// so, returns a message that explains what to do. Call this only if this node is the only member of its cluster.
-    /// Returns `None` without a check if this node joined its cluster, or began it together with other nodes.
-    pub async fn find_second_cluster(&self) -> Option<String> {
+    /// Checks whether a peer from the settings is in a different cluster. Call this only if this node is the only member
+    /// of its cluster. Returns `None` without a check if this node joined its cluster, or began it together with other
+    /// nodes.
+    pub async fn find_second_cluster(&self) -> Option<Box<SecondCluster>> {
         let began = self.identity().bootstrap?;
         let (Start::InitialPeers(named) | Start::Join(named)) = &self.config.start else {
             return None;
@@ -143,14 +141,11 @@ impl BootstrapState {
             let theirs = agreed?.cluster;
             (theirs != began.cluster).then_some((peer, theirs))
         })?;
-        Some(format!(
-            "there are two clusters, which would grant the same locks: {} ({}) is in cluster {theirs}, and this node has \
-             begun cluster {}, because a backup was restored here or `init` was run. To continue with the data of this node, stop \
-             all nodes of the other cluster, move their data aside, and start this node and then the others: they join it. \
-             Only if the other cluster has a majority and is the one that you want, move the data of this node aside \
-             instead, and start it again",
-            peer.name, peer.peer_address, began.cluster
-        ))
+        Some(Box::new(SecondCluster {
+            own_cluster: began.cluster,
+            peer: peer.into_member(),
+            peer_cluster: theirs,
+        }))
     }
 
     /// Records the cluster outside the data directory, so that this node begins no new cluster if its data is missing.
@@ -166,7 +161,7 @@ impl BootstrapState {
     async fn find_cluster(self: &Arc<Self>) -> Result<(), StartError> {
         let own_address = &self.me.peer_address;
         match &self.config.start {
-            Start::Existing => Err(empty_directory_error()),
+            Start::Existing => Err(StartError::EmptyDirectory),
             Start::Alone => {
                 self.agree(with_random_cluster_id(vec![self.me.clone()]))
                     .await
@@ -265,11 +260,7 @@ impl BootstrapState {
         let ordered = peers.iter().map(|peer| find_member(peer).cloned());
         match ordered.collect() {
             Some(ordered) => self.agree(with_random_cluster_id(ordered)).await,
-            None => Err(StartError::Configuration(
-                "the initial peers do not advertise the addresses they are listed under; give \
-                 each its listed address with --advertise-peer"
-                    .to_owned(),
-            )),
+            None => Err(StartError::PeerAddressDiffers),
         }
     }
 
@@ -470,7 +461,7 @@ pub struct Bootstrapped {
 }
 
 /// Creates a cluster with one node in an empty data directory, but does not start the node. Start the node with
-/// [`Node::start`](crate::Node::start) and [`Start::Existing`](crate::Start::Existing). Other nodes can then join.
+/// [`Node::open`](crate::Node::open) and [`Start::Existing`](crate::Start::Existing). Other nodes can then join.
 ///
 /// # Errors
 /// [`StartError::Configuration`] if the directory belongs to a cluster.
@@ -500,29 +491,36 @@ pub async fn bootstrap_alone(
     .await
 }
 
-/// Checks whether a node could start with these settings, without asking its peers and without changing anything.
-/// Returns `Some(reason)` if the node would wait because it may not begin a new cluster. Blocking. Fails like
-/// [`Node::start`](crate::Node::start).
+impl Config {
+    /// Checks whether a node could start with these settings, without asking its peers and without changing anything.
+    /// Returns `Some(reason)` if the node would wait because it may not begin a new cluster. Blocking. Fails like
+    /// [`Node::open`](crate::Node::open).
+    pub fn check(&self) -> Result<Option<String>, StartError> {
+        Admission::new(self).map_err(StartError::Configuration)?;
+        let valid = self.to_openraft("check");
+        valid.map_err(StartError::Configuration)?;
+        if let Some(identity) = DataDirectory::check(&self.data_directory)? {
+            refuse_removed(&identity)?;
+            if identity.cluster().is_some() {
+                return Ok(None);
+            }
+        }
+        let own_address = &self.member.peer_address;
+        match &self.start {
+            Start::Existing => Err(StartError::EmptyDirectory),
+            Start::Alone => Ok(None),
+            Start::InitialPeers(peers) => {
+                check_initial_peers(peers, own_address)?;
+                Ok(BootstrapPermission::read(self).refusal(now()))
+            }
+            Start::Join(via) => others_to_join(via, own_address).map(|_| None),
+        }
+    }
+}
+
+/// Like [`Config::check`], but fails like [`Node::start`](crate::Node::start).
 pub fn check_start(config: &Config) -> Result<Option<String>, StartError> {
-    Admission::new(config).map_err(StartError::Configuration)?;
-    let valid = config.to_openraft("check");
-    valid.map_err(StartError::Configuration)?;
-    if let Some(identity) = DataDirectory::check(&config.data_directory)? {
-        refuse_removed(&identity)?;
-        if identity.cluster().is_some() {
-            return Ok(None);
-        }
-    }
-    let own_address = &config.member.peer_address;
-    match &config.start {
-        Start::Existing => Err(empty_directory_error()),
-        Start::Alone => Ok(None),
-        Start::InitialPeers(peers) => {
-            check_initial_peers(peers, own_address)?;
-            Ok(BootstrapPermission::read(config).refusal(now()))
-        }
-        Start::Join(via) => others_to_join(via, own_address).map(|_| None),
-    }
+    config.check().map_err(StartError::into_general)
 }
 
 #[expect(
@@ -533,23 +531,13 @@ fn now() -> SystemTime {
     SystemTime::now()
 }
 
-fn empty_directory_error() -> StartError {
-    StartError::Configuration(
-        "the data directory is empty. If this node had data, mount its disk or restore a backup. For a new \
-         node, give --initial-peers, the same list on every node, to begin a cluster, or --join to join a \
-         running one"
-            .to_owned(),
-    )
-}
-
 fn refuse_removed(identity: &Identity) -> Result<(), StartError> {
     if !identity.removed {
         return Ok(());
     }
-    Err(StartError::NotAMember(format!(
-        "this node ({}) was removed from its cluster. {HOW_TO_COME_BACK}",
-        identity.node
-    )))
+    Err(StartError::Removed {
+        node: identity.node,
+    })
 }
 
 /// The bootstrap as a node that joined later reports it. Such a node does not know the initial members.
@@ -562,24 +550,21 @@ fn joined_bootstrap(cluster: ClusterId) -> Bootstrap {
 
 /// Checks the initial peers: this node must be one of them, and none may be listed twice.
 fn check_initial_peers(peers: &[String], own: &str) -> Result<(), StartError> {
-    let refuse = |why: String| Err(StartError::Configuration(why));
     if !peers.iter().any(|peer| peer == own) {
-        return refuse(format!(
-            "this node advertises the peer address {own}, which is not among the initial peers \
-             ({}); list it, or set --advertise-peer to the listed address",
-            peers.join(",")
-        ));
+        return Err(StartError::OwnAddressNotListed {
+            address: own.to_owned(),
+            peers: peers.to_vec(),
+        });
     }
     for (position, peer) in peers.iter().enumerate() {
         if peers[..position].contains(peer) {
-            return refuse(format!("the initial peer {peer} is listed twice"));
+            return Err(StartError::Configuration(format!(
+                "the initial peer {peer} is listed twice"
+            )));
         }
     }
     if peers.len() == 1 {
-        return refuse(
-            "a list of one initial peer would make a cluster of one; use `palisaded init` for that"
-                .to_owned(),
-        );
+        return Err(StartError::OneInitialPeer);
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Decides whether empty nodes may begin a new cluster.
 //!
 //! Empty data directories look the same before the first start of a cluster and after the loss of all its disks. In the
-//! second case, a new cluster would grant locks that are still held. So the initial peers begin a cluster only if each
-//! of them has permission:
+//! second case, a new cluster would break what the old one has promised. So the initial peers begin a cluster only
+//! if each of them has permission:
 //!
 //! - If [`Config::bootstrap_until`] is set, a node has permission until that time.
 //! - Otherwise a node has permission only if it has never belonged to a cluster. The node records its cluster in a
@@ -63,10 +63,10 @@ impl BootstrapPermission {
         let tomorrow = format_rfc3339_seconds(now + DAY).to_string();
         let tomorrow = tomorrow.split('T').next().unwrap_or_default();
         Some(format!(
-            "the data directory {} is empty, and this node begins no new cluster, which would grant locks that are \
-             still held: {reason}. If its disk is not mounted, mount it and restart the node. If the data of all nodes \
-             is lost, restore a backup on one node; the others then join it. Only for a first start, set \
-             `bootstrap_until = \"{tomorrow}\"` on all nodes",
+            "the data directory {} is empty, and this node begins no new cluster, which would forget all that the \
+             old one has promised: {reason}. If its disk is not mounted, mount it and restart the node. If the data \
+             of all nodes is lost, restore a backup on one node; the others then join it. Only for a first start, set \
+             `bootstrap_until` to {tomorrow} on all nodes",
             self.config.data_directory.display(),
         ))
     }

@@ -7,7 +7,7 @@ use tokio::net::{UdpSocket, lookup_host};
 use tokio::time::timeout;
 
 use super::membership_coordinator::ask_for_memberships;
-use crate::error::StartError;
+use crate::failure::StartError;
 use crate::membership::Membership;
 use crate::network::Dialer;
 use crate::simulated_host;
@@ -47,11 +47,10 @@ pub(crate) async fn refuse_duplicate(
     known.retain(|address| !address.is_empty() && *address != member.peer_address);
     for address in &known {
         if dialer.open(address, Some(me)).await.is_ok() {
-            return Err(StartError::Configuration(format!(
-                "node {me} already runs at {address}: this data directory is a copy of another \
-                 node's, or that process was not stopped. A node must not vote twice. Stop that \
-                 process to move the node; for another node, give an empty directory and --join"
-            )));
+            return Err(StartError::DuplicateNode {
+                node: me,
+                address: address.clone(),
+            });
         }
     }
     let newest = memberships
@@ -67,11 +66,10 @@ pub(crate) async fn refuse_duplicate(
     let own = &member.peer_address;
     let found = async { is_elsewhere(own).await && dialer.open(own, Some(me)).await.is_ok() };
     if timeout(OWN_ADDRESS_TIMEOUT, found).await == Ok(true) {
-        return Err(StartError::Configuration(format!(
-            "node {me} already runs at {own}, which is another machine: this machine is a copy of it, with its \
-             data and settings. A node must not vote twice. To add this machine as a new node, move the data \
-             aside, and give it settings and certificates of its own"
-        )));
+        return Err(StartError::DuplicateMachine {
+            node: me,
+            address: own.clone(),
+        });
     }
     Ok(())
 }
@@ -95,14 +93,10 @@ fn refuse_taken_place(
     let Some(owner) = owner else {
         return Ok(());
     };
-    Err(StartError::Configuration(format!(
-        "this is the data directory of the member `{}` ({}), but these settings have the name or the address of the \
-         member `{}` ({}). A node must not vote twice, so a copy cannot replace another node. If the disks were mixed \
-         up, give each node its own. If the machines have only exchanged their addresses, keep the data, and let the \
-         nodes advertise host names. If this is a copy and `{2}` has lost its data, move the copy aside, remove `{2}` from \
-         the cluster, and start it with an empty data directory",
-        recorded.name, recorded.peer_address, owner.name, owner.peer_address
-    )))
+    Err(StartError::DirectoryOfAnotherMember {
+        of_directory: Box::new(recorded.clone()),
+        of_settings: Box::new(owner.clone()),
+    })
 }
 
 /// Whether the address resolves, and none of its IP addresses belongs to this machine.

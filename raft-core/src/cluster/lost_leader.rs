@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use host_names::HostNames;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::membership_coordinator::MembershipCoordinator;
+use crate::shared::host_names::HostNames;
 use crate::simulated_host;
 use crate::types::NodeId;
 

@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep};
 
 use super::bootstrap::BootstrapState;
 use super::membership_coordinator::{MembershipCoordinator, ask_for_memberships};
-use crate::error::StartError;
+use crate::failure::{NodeFailure, StartError};
 use crate::membership::{
     Membership, MembershipChange, MembershipError, MembershipRequest, MembershipVersion,
 };
 use crate::network::LogThrottle;
-use crate::storage::data_directory::{HOW_TO_COME_BACK, Joined};
+use crate::storage::data_directory::Joined;
 use crate::types::Member;
 
 /// How often the task checks whether there is something to request.
@@ -37,10 +37,12 @@ pub(crate) enum State {
     Member,
     /// The node cannot join, for this reason. Asking again would not help.
     Refused(String),
+    /// The cluster does not add the node. Asking again would not help.
+    Rejected(MembershipError),
     /// The node was not added, and its peers now have a new cluster. It must start again to join that one.
     ClusterReplaced,
     /// The node must stop, for this reason: it was removed, or it has found a second cluster.
-    Removed(String),
+    Removed(NodeFailure),
 }
 
 pub(crate) struct SelfMembership {
@@ -97,7 +99,7 @@ impl SelfMembership {
             };
             if matches!(
                 *self.state.borrow(),
-                State::Refused(_) | State::ClusterReplaced | State::Removed(_)
+                State::Refused(_) | State::Rejected(_) | State::ClusterReplaced | State::Removed(_)
             ) {
                 return;
             }
@@ -128,8 +130,9 @@ impl SelfMembership {
         if committed.members.len() == 1
             && self.second_cluster_checked_at.elapsed() > SECOND_CLUSTER_INTERVAL
         {
-            if let Some(why) = self.bootstrap.find_second_cluster().await {
-                self.state.send_replace(State::Removed(why));
+            if let Some(found) = self.bootstrap.find_second_cluster().await {
+                self.state
+                    .send_replace(State::Removed(NodeFailure::SecondCluster(found)));
                 return Ok(CHECK_INTERVAL);
             }
             self.second_cluster_checked_at = Instant::now();
@@ -185,8 +188,7 @@ impl SelfMembership {
                 return Ok(JOINING_CHECK_INTERVAL);
             }
             Err(error @ (MembershipError::Duplicate { .. } | MembershipError::Invalid { .. })) => {
-                let why = format!("the cluster rejects this node: {error}");
-                self.state.send_replace(State::Refused(why));
+                self.state.send_replace(State::Rejected(error));
             }
             Err(_) if self.bootstrap.find_new_cluster().await.is_some() => {
                 self.state.send_replace(State::ClusterReplaced);
@@ -306,10 +308,10 @@ impl SelfMembership {
         self.bootstrap
             .change_identity(|identity| identity.removed = true)
             .await?;
-        let why = format!(
-            "it was removed from cluster {} (membership {version}). {}",
-            self.coordinator.identity.cluster, HOW_TO_COME_BACK
-        );
+        let why = NodeFailure::Removed {
+            cluster: self.coordinator.identity.cluster,
+            version,
+        };
         self.state.send_replace(State::Removed(why));
         Ok(())
     }

@@ -12,7 +12,8 @@ use openraft::EntryPayload;
 use parking_lot::RwLock;
 
 use super::backup::{self, BackupInfo};
-use crate::error::{StartError, corrupt_data, with_context};
+use crate::error::{corrupt_data, with_context};
+use crate::failure::StartError;
 use crate::inspection::{Inspection, LogPosition, inspect};
 use crate::machine::{ErasedMachine, StateMachine, for_each_command};
 use crate::types::Entry;

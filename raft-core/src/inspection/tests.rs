@@ -36,7 +36,10 @@ async fn verify_describes_a_data_directory() {
     assert!(seen.problems[0].contains(gone), "{seen:?}");
     let error = retry_while_in_use(async || group.restart(0).await).await;
     let error = error.err().unwrap().to_string();
-    assert!(error.contains(gone) && error.contains("--join"), "{error}");
+    assert!(
+        error.contains(gone) && error.contains("Start::Join"),
+        "{error}"
+    );
 
     fs::remove_dir_all(folder.join("log")).unwrap();
     let seen = retry_while_in_use(inspect_folder).await.unwrap();

@@ -19,7 +19,7 @@ use crate::simulated_host;
 use crate::types::{LogId, TypeConfig};
 
 /// The maximum number of appends in flight to one follower. Each append has at most about 1 MB. With a window of 1, a
-/// single client does 0.7 times as many lock cycles (an acquire and a release).
+/// single client does 0.7 times as many proposals.
 const APPEND_WINDOW: usize = 8;
 
 type AppendReply<R> = Result<StreamAppendResult<TypeConfig<R>>, RPCError<TypeConfig<R>>>;

@@ -10,7 +10,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{Error, InconsistentKeys};
-use user_input::{InputFile, is_der, tidy_pem};
+
+use crate::shared::certificates::{self, is_der, tidy_pem};
+use crate::shared::input_file::InputFile;
 
 const MAX_BYTES: u64 = 1 << 20;
 const P_521_OID: [u8; 7] = [0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
@@ -30,7 +32,7 @@ pub fn read_certificate_file(what: &str, path: &Path) -> Result<Vec<u8>, String>
 
 /// Finds the certificates in a file's content. Fails if there is no certificate, or if a certificate is damaged.
 pub fn certificates(what: &str, content: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    user_input::certificates(content).map_err(|error| format!("{what} {error}"))
+    certificates::certificates(content).map_err(|error| format!("{what} {error}"))
 }
 
 /// Finds the certificates and the private key in two files. Each argument is a file's name for error messages, and its

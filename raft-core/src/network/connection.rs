@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use host_names::HostNames;
 use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::{mpsc, oneshot};
@@ -28,6 +27,7 @@ use super::messages::{Hello, MAGIC, Reply, Request, VERSION, Welcome};
 use super::spare_connections::SpareConnections;
 use super::tls;
 use crate::metrics::count_failed_connection;
+use crate::shared::host_names::HostNames;
 use crate::trace::TraceContext;
 use crate::types::{ClusterId, NodeId};
 

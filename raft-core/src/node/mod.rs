@@ -35,7 +35,8 @@ use crate::consensus::pending::Applied;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::Ask;
 use crate::consensus::state_hashes::StateHashes;
-use crate::error::{BackupError, CompareError, ProposeError, ReadError, StartError};
+use crate::error::{BackupError, CompareError, ProposeError, ReadError};
+use crate::failure::{NodeFailure, StartError};
 use crate::machine::{ErasedResponse, Priority, Stamper, StateMachine};
 use crate::membership::{
     Membership, MembershipChange, MembershipError, MembershipReply, MembershipRequest,
@@ -78,7 +79,7 @@ impl<M: StateMachine> Deref for Node<M> {
 /// Its futures are boxed, because an async function is compiled where it is awaited. Without the boxes, every crate
 /// that uses this crate would compile openraft again.
 pub struct RaftNode {
-    raft: Raft<TypeConfig, Applier>,
+    pub(crate) raft: Raft<TypeConfig, Applier>,
     router: Arc<ProposalRouter<Arc<PeerLinks>>>,
     tracer: Option<Arc<dyn Tracer>>,
     reads: mpsc::Sender<Ask>,
@@ -96,7 +97,11 @@ impl<M: StateMachine> Node<M> {
     /// Starts a node: opens the data directory, bootstraps or joins a cluster if necessary, and serves peers on
     /// `listener`. Returns when this node is a member of a cluster. A new node waits for its peers without a time
     /// limit. To stop waiting, drop the future. A later start continues from the same point.
-    pub async fn start(
+    ///
+    /// # Errors
+    /// Each situation in which somebody must act has its own variant of [`StartError`], or a
+    /// [`data_fault`](StartError::data_fault).
+    pub async fn open(
         config: Config,
         listener: TcpListener,
         machine: M,
@@ -105,7 +110,20 @@ impl<M: StateMachine> Node<M> {
         Self::start_on(config, listener.into(), machine, stamper).await
     }
 
-    /// Like [`start`](Self::start), in a simulation. The node must be polled within
+    /// Like [`open`](Self::open), but reports a situation only as [`StartError::Configuration`],
+    /// [`StartError::NotAMember`] or [`StartError::Raft`], with its message.
+    pub async fn start(
+        config: Config,
+        listener: TcpListener,
+        machine: M,
+        stamper: impl Stamper,
+    ) -> Result<Self, StartError> {
+        Self::open(config, listener, machine, stamper)
+            .await
+            .map_err(StartError::into_general)
+    }
+
+    /// Like [`open`](Self::open), in a simulation. The node must be polled within
     /// [`run_on`](crate::simulated_host::run_on) with the same host.
     #[doc(hidden)]
     pub async fn start_simulated(
@@ -186,16 +204,29 @@ impl RaftNode {
     /// This node's current view of the group.
     pub fn status(&self) -> Status {
         let mut status = self.coordinator.status();
-        if let State::Removed(why) = &*self.self_membership.borrow() {
-            status.failure = Some(why.clone());
-        }
+        status.failure = self
+            .find_failure(status.failure)
+            .map(|failure| failure.to_string());
+        status
+    }
+
+    /// Why this node has failed, if it has: see [`wait_for_failure`](Self::wait_for_failure).
+    pub fn failure(&self) -> Option<NodeFailure> {
+        self.find_failure(self.coordinator.status().failure)
+    }
+
+    /// `of_raft` says why openraft has stopped, which may be only the effect of another failure.
+    fn find_failure(&self, of_raft: Option<String>) -> Option<NodeFailure> {
         match self.divergence.finding() {
             Finding::None => {}
             // The process must not end before the data directory is marked.
-            Finding::Stopping { .. } => status.failure = None,
-            Finding::Stopped(why) => status.failure = Some(why),
+            Finding::Stopping { .. } => return None,
+            Finding::Stopped(failure) => return Some(failure),
         }
-        status
+        if let State::Removed(failure) = &*self.self_membership.borrow() {
+            return Some(failure.clone());
+        }
+        of_raft.map(NodeFailure::Other)
     }
 
     /// The other members that have stopped since this node started, because their data contradicts the cluster's.
@@ -236,14 +267,19 @@ impl RaftNode {
     /// Waits until this node has failed permanently, and returns the reason: a storage error, a failed `apply`, data
     /// that contradicts the cluster's, or the node's removal from the cluster. Also returns if the node was stopped.
     /// Cancellation safe.
-    pub async fn failed(&self) -> String {
+    pub async fn wait_for_failure(&self) -> NodeFailure {
         loop {
-            if let Some(failure) = self.status().failure {
+            if let Some(failure) = self.failure() {
                 return failure;
             }
             // Polling is cheaper than waiting for a change of the metrics, because they change with every entry.
             tokio::time::sleep(FAILURE_CHECK_INTERVAL).await;
         }
+    }
+
+    /// Like [`wait_for_failure`](Self::wait_for_failure), but returns only the message.
+    pub async fn failed(&self) -> String {
+        self.wait_for_failure().await.to_string()
     }
 
     /// Asks a member for its progress. `None` if the member does not answer within `limit`. Cancellation safe.

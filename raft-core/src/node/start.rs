@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::LocalBoxFuture;
+use futures::future::BoxFuture;
 use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::Fatal;
+use openraft::storage::RaftStateMachine;
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -30,18 +32,19 @@ use crate::consensus::log_retention::limit_log;
 use crate::consensus::pending::Pending;
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::consensus::reads::answer_reads;
-use crate::error::{StartError, corrupt_data};
+use crate::error::{DataFault, corrupt_data};
+use crate::failure::{NodeFailure, StartError, run_blocking};
 use crate::machine::{ErasedMachine, Stamper};
 use crate::metrics::{describe, register_outcomes};
 use crate::network::{
     Acceptor, AddressResolver, Channel, Dialer, Listener, LostEntries, NetworkFactory, PeerLinks,
     Silence, SnapshotTransfers, SpareKeeper, serve_peers,
 };
-use crate::runtime::{Tokio, run_blocking};
+use crate::runtime::Tokio;
 use crate::status::SILENCE;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
 use crate::storage::log::{LogStore, with_remedy};
-use crate::storage::snapshots::SnapshotStore;
+use crate::storage::snapshots::{SnapshotData, SnapshotStore};
 use crate::types::{Member, NodeId, NodeIdentity, StoredMembership, TypeConfig};
 
 const READ_QUEUE: usize = 4096;
@@ -56,13 +59,19 @@ impl RaftNode {
         listener: Listener,
         machine: Arc<dyn ErasedMachine>,
         stamper: Box<dyn Stamper>,
-    ) -> LocalBoxFuture<'static, Result<Self, StartError>> {
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             let node = start_parts(config, listener, machine, stamper).await?;
             let mut joined = node.join_cluster().await;
             // The leader's first message can stop openraft before the start is over. Report the real reason.
             if joined.is_err() && node.divergence.is_found() {
-                joined = Err(corrupt_data(node.failed().await).into());
+                let error = match node.wait_for_failure().await {
+                    failure @ NodeFailure::Diverged(_) => {
+                        DataFault::Diverged(failure.to_string()).into_error()
+                    }
+                    failure => corrupt_data(failure.to_string()),
+                };
+                joined = Err(error.into());
             }
             if joined.is_err()
                 && let Err(error) = node.stop().await
@@ -80,6 +89,7 @@ impl RaftNode {
             let settled = state.wait_for(|state| *state != State::Joining).await;
             match settled.map(|state| state.clone()) {
                 Ok(State::Refused(why)) => Err(StartError::NotAMember(why)),
+                Ok(State::Rejected(why)) => Err(StartError::Rejected(why)),
                 Ok(State::ClusterReplaced) => Err(StartError::ClusterReplaced),
                 // A removed node also starts successfully. `failed` reports the removal immediately afterwards.
                 Ok(_) => {
@@ -92,7 +102,7 @@ impl RaftNode {
         };
         tokio::select! {
             joined = joined => joined,
-            why = self.failed() => Err(StartError::Raft(why)),
+            why = self.wait_for_failure() => Err(StartError::Failed(why)),
         }
     }
 
@@ -327,10 +337,21 @@ async fn start_raft(
     let config = config.to_openraft(&identity.cluster.to_string());
     let mut config = config.map_err(StartError::Configuration)?;
     allow_slow_replies(&mut config);
-    let raft = Raft::new(identity.node, config.into(), network, log.clone(), applier).await;
+    let raft = new_raft(identity.node, config, network, log.clone(), applier).await;
     let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
     // Until openraft has handled a message, its metrics do not show what this node has committed.
     let started = raft.with_raft_state(|_| ()).await;
     started.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
     Ok(raft)
+}
+
+/// Generic only so that the future is `Send`. The compiler believes the trait, but cannot prove it for [`Applier`].
+fn new_raft<A: RaftStateMachine<TypeConfig, SnapshotData = SnapshotData>>(
+    node: NodeId,
+    config: openraft::Config,
+    network: NetworkFactory,
+    log: LogStore,
+    applier: A,
+) -> BoxFuture<'static, Result<Raft<TypeConfig, A>, Fatal<TypeConfig>>> {
+    Box::pin(Raft::new(node, config.into(), network, log, applier))
 }

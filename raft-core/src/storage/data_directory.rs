@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_with::{DisplayFromStr, IfIsHumanReadable, serde_as};
 
-use crate::error::{StartError, corrupt_data, with_context};
+use crate::error::{DataFault, corrupt_data, with_context};
+use crate::failure::{StartError, divergence_message};
 use crate::membership::MembershipVersion;
 use crate::storage::codec::unknown_version;
 use crate::storage::durable_fs;
@@ -71,7 +72,7 @@ pub(crate) struct Bootstrap {
     #[serde_as(as = "Hexadecimal")]
     #[serde(rename = "cluster_id")]
     pub cluster: ClusterId,
-    /// The members, in the order of `--initial-peers`. The first member initialises the cluster.
+    /// The members, in the order of `Start::InitialPeers`. The first member initialises the cluster.
     pub members: Vec<InitialMember>,
 }
 
@@ -90,21 +91,6 @@ pub(crate) struct Joined {
     pub added: Option<MembershipVersion>,
     /// Whether the node has become a voter. After that, the node never again asks to be promoted.
     pub promoted: bool,
-}
-
-/// What to do with a removed node.
-pub(crate) const HOW_TO_COME_BACK: &str = "A removed node cannot return, and its data directory cannot be used again. To add this machine \
-     to the cluster again, start it with --join and an empty data directory";
-
-/// Says what has happened to a node that has diverged for the reason `why`, and what to do.
-pub(crate) fn divergence_message(why: &str) -> String {
-    format!(
-        "this node's data contradicts the cluster's: {why}. This happens when disks of nodes are restored from \
-         snapshots, or when hardware is faulty. Acknowledged changes may be lost. The node does not start again with \
-         this data directory; keep the directory, because it may have the only copy of those changes. If a majority of \
-         the voters still serves, replace this node with an empty one. Otherwise, make a new cluster from the data \
-         directory that has the history that you want to keep. See \"Disk snapshots\" in the handbook"
-    )
 }
 
 #[serde_as]
@@ -271,7 +257,9 @@ fn check_log_exists(path: &Path, identity: &Identity) -> Result<(), StartError> 
 
 fn check_has_not_diverged(path: &Path, identity: &Identity) -> Result<(), StartError> {
     match &identity.diverged {
-        Some(why) => Err(in_directory(path)(corrupt_data(divergence_message(why)))),
+        Some(why) => Err(in_directory(path)(
+            DataFault::Diverged(divergence_message(why)).into_error(),
+        )),
         None => Ok(()),
     }
 }

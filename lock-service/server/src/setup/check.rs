@@ -12,13 +12,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use humantime::format_rfc3339_seconds;
 use raft_core::{
     MutualTls, PeerSecurity, Pem, Start, StartError, certificates_with_key,
-    check_peer_certificates, check_start, read_certificate_file,
+    check_peer_certificates, read_certificate_file,
 };
 use rustix::fs::{Access, access, statvfs};
 use rustix::process::geteuid;
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::grant_read::grant_read;
+use crate::advice::{AGAINST_NEW_CLUSTER, explain_error};
 use crate::auth::Auth;
 use crate::certificate::{Certificate, check_host};
 use crate::cluster_clock::unix_ms;
@@ -90,13 +91,15 @@ pub fn check(args: &ServeArgs, out: &mut dyn Write) -> io::Result<bool> {
 /// Checks whether the node can start with its data directory and its list of peers. Returns whether the node is already
 /// running. That is no failure, because people also check whether a running node can restart.
 fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<bool> {
-    let started = check_start(&config.node);
+    let started = config.node.check();
     let runs = matches!(started, Err(StartError::InUse(_)));
     let found = if runs {
         let why = "a process uses the data directory, so the node probably runs. Its ports are not checked";
         Ok(Some(why.to_owned()))
     } else {
-        started.map_err(|error| error.to_string())
+        started
+            .map(|refusal| refusal.map(|why| format!("{why}. {AGAINST_NEW_CLUSTER}")))
+            .map_err(|error| explain_error(&error))
     };
     report.add("start", found)?;
     let can_always_begin = matches!(config.node.start, Start::InitialPeers(_))

@@ -18,6 +18,7 @@ use super::network::{Host, Port, SocketListener};
 use super::process::Process;
 use super::random;
 use super::world::{ADMIN_TOKEN, NODES, Wanted, World, note};
+use crate::advice::explain_failure;
 use crate::auth::Auth;
 use crate::client_connections::{Accepted, Activity, Listener};
 use crate::cluster_clock::ClusterClock;
@@ -167,8 +168,8 @@ async fn serve(machine: Arc<Machine>, sigterm: CancellationToken) -> Result<(), 
         stopping,
     ));
 
-    match sigterm.run_until_cancelled(node.failed()).await {
-        Some(why) => Err(ServeError::Failed(why)),
+    match sigterm.run_until_cancelled(node.wait_for_failure()).await {
+        Some(why) => Err(ServeError::Failed(explain_failure(&why))),
         None => serving.stop(clients, false).await,
     }
 }

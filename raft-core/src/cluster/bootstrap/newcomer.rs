@@ -13,7 +13,7 @@ use futures::future::join_all;
 
 use super::{BootstrapState, joined_bootstrap};
 use crate::config::Start;
-use crate::error::StartError;
+use crate::failure::StartError;
 use crate::network::{Acceptor, serve_bootstrap};
 use crate::types::ClusterId;
 

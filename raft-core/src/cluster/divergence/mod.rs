@@ -24,9 +24,9 @@ use tokio::time::{Instant, timeout};
 use super::bootstrap::BootstrapState;
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::gauges::set;
+use crate::failure::NodeFailure;
 use crate::metrics::DIVERGED_MEMBERS;
 use crate::network::Request;
-use crate::storage::data_directory::divergence_message;
 use crate::types::NodeId;
 
 /// The time limit for each thing that a diverged node does before it reports its failure.
@@ -43,8 +43,7 @@ pub(crate) enum Finding {
         /// `false` if the leader may be the one that is wrong.
         is_certain: bool,
     },
-    /// The text is the message for the operator.
-    Stopped(String),
+    Stopped(NodeFailure),
 }
 
 pub(crate) struct Divergence {
@@ -104,7 +103,7 @@ impl Divergence {
                 %peer,
                 name = member.member.name,
                 "this member has stopped, because its data contradicts the cluster's. Acknowledged changes may be \
-                 lost, and a lock or other resource may have been given out twice. Its log says what to do"
+                 lost. Its log says what to do"
             );
         }
     }
@@ -150,15 +149,12 @@ impl Divergence {
                 "cannot mark the data directory; do not start this node again"
             );
         }
-        let message = if is_certain {
-            divergence_message(&why)
+        let failure = if is_certain {
+            NodeFailure::Diverged(why)
         } else {
-            format!(
-                "this node's data contradicts the leader's: {why}. No majority has confirmed either. Start the members \
-                 that are down, and then this node: the one that is wrong then stops for good"
-            )
+            NodeFailure::DiffersFromLeader(why)
         };
-        self.finding.send_replace(Finding::Stopped(message));
+        self.finding.send_replace(Finding::Stopped(failure));
     }
 
     async fn tell_members(&self) {

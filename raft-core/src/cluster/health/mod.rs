@@ -28,7 +28,7 @@ use crate::storage::unfinished_writes::UnfinishedWrites;
 use crate::types::NodeId;
 
 /// Without progress for this long, work has stalled. This is longer than the time after which a connection that hangs
-/// is replaced, and short enough that a new leader is elected long before a usual lease expires.
+/// is replaced, and short enough that a new leader is elected before most clients give up.
 const MIN_STALL: Duration = Duration::from_secs(3);
 
 pub(crate) struct HealthWatch {

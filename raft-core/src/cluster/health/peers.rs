@@ -87,7 +87,7 @@ impl HealthWatch {
         if let (None, Some(needed_ms), Some((delay, name))) = (before, needed_ms, slowest) {
             tracing::warn!(
                 "a round trip to {name} and a sync of its disk take {} ms, which is too slow for the election timeout \
-                 of {} ms: elections and requests can fail. Raise election_timeout_ms to {needed_ms} on all nodes",
+                 of {} ms: elections and requests can fail. All nodes need an election timeout of {needed_ms} ms",
                 delay.as_millis(),
                 timeout.as_millis()
             );

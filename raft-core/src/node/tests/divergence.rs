@@ -3,6 +3,7 @@
 use itertools::Itertools;
 
 use super::*;
+use crate::error::DataFault;
 
 async fn start_with_a_command() -> Group {
     let group = Group::start(3).await;
@@ -61,14 +62,22 @@ async fn check_hashes_stops_only_the_node_that_differs() {
         // Nobody asks for this comparison.
         let why = timeout(LONG, group.node(wrong).failed()).await.unwrap();
         assert!(why.contains("its state at log index"), "{why}");
+        assert!(matches!(
+            group.node(wrong).failure(),
+            Some(NodeFailure::Diverged(_))
+        ));
         let soon = Instant::now() + Duration::from_millis(200);
         assert!(group.node(wrong).read_barrier(soon).await.is_err());
         assert_eq!(group.node(other).diverged_members(), [id]);
 
         group.stop(wrong).await;
         let restarted = retry_while_in_use(async || group.restart(wrong).await).await;
-        let error = restarted.err().unwrap().to_string();
-        assert!(error.contains("its state at log index"), "{error}");
+        let error = restarted.err().unwrap();
+        assert!(matches!(error.data_fault(), Some(DataFault::Diverged(_))));
+        assert!(
+            error.to_string().contains("its state at log index"),
+            "{error}"
+        );
         for number in [other, (other + 1) % 3] {
             assert_eq!(group.read_commands(number).await, [1]);
         }
@@ -91,6 +100,10 @@ async fn check_hashes_marks_no_node_without_a_majority() {
     compare(group.node(leader)).await;
     let why = timeout(LONG, group.node(healthy).failed()).await.unwrap();
     assert!(why.contains("No majority has confirmed either"), "{why}");
+    assert!(matches!(
+        group.node(healthy).failure(),
+        Some(NodeFailure::DiffersFromLeader(_))
+    ));
 
     group.stop(healthy).await;
     for number in [down, healthy] {

@@ -1,6 +1,7 @@
 //! Tests groups of real nodes in one process, with real sockets and RocksDB.
 
 mod divergence;
+mod failures;
 mod snapshots;
 
 use std::net::SocketAddr;
@@ -95,7 +96,7 @@ impl Group {
             restore_hangs: self.restore_hangs.clone(),
             ..Register::default()
         };
-        Node::start(config, listener, machine, ()).await
+        Node::open(config, listener, machine, ()).await
     }
 
     pub async fn restart(&self, number: usize) -> Result<Node<Register>, StartError> {

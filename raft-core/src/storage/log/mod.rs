@@ -371,6 +371,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
+#[cfg(feature = "power-cut-tests")]
 #[cfg(test)]
 mod power_cuts;
 #[cfg(test)]

@@ -16,7 +16,7 @@ use rocksdb::{DB, DBCompressionType, DBRecoveryMode, LogLevel, Options};
 use super::keys;
 use super::synced_mark::{Mark, Reading};
 use super::{table_files, wal_damage};
-use crate::error::corrupt_data;
+use crate::error::{DataFault, corrupt_data};
 use crate::storage::codec;
 use crate::storage::durable_fs::{create_durable, sync};
 use crate::types::{Entry, LogId, NodeId, StoredMembership, Vote};
@@ -60,19 +60,12 @@ fn rejection_error(directory: &Path, why: io::Error) -> io::Error {
     with_remedy(io::Error::new(kind, verdict))
 }
 
-/// What to do with a node whose log is rejected.
-const HOW_TO_REBUILD: &str = "This node must not vote with it, so it will not start. To rebuild the node from its peers: keep the directory for \
-    analysis, remove the node from the cluster, and start it with --join and an empty data \
-    directory; it comes back as a new node. If the peers cannot serve either, see `A damaged node` \
-    in docs/operating/problems.md first";
-
-/// If `error` is about damaged data, adds the advice on how to rebuild the node.
+/// If `error` is about damaged data, makes it a [`DataFault`], which says how to rebuild the node.
 pub(crate) fn with_remedy(error: io::Error) -> io::Error {
-    match error.kind() {
-        io::ErrorKind::InvalidData => {
-            io::Error::new(error.kind(), format!("{error}. {HOW_TO_REBUILD}"))
-        }
-        _ => error,
+    if error.kind() == io::ErrorKind::InvalidData && DataFault::of(&error).is_none() {
+        DataFault::Damaged(error.to_string()).into_error()
+    } else {
+        error
     }
 }
 

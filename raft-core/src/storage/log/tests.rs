@@ -220,7 +220,7 @@ async fn open_rejects_damaged_synced_records() {
         std::fs::write(&wal, &bytes).unwrap();
         let error = reopen_error(folder.path()).await;
         assert!(error.contains("synced"), "{error}");
-        assert!(error.contains("--join"), "{error}");
+        assert!(error.contains("Start::Join"), "{error}");
         assert!(std::fs::read(&wal).unwrap() == bytes, "evidence was lost");
     }
     std::fs::write(&wal, &whole).unwrap();
@@ -337,7 +337,7 @@ async fn open_names_the_unknown_version_of_a_record() {
     let error = reopen_error(folder.path()).await;
     assert!(error.contains("format version 9"), "{error}");
     assert!(!error.contains("damaged"), "{error}");
-    assert!(!error.contains("--join"), "{error}");
+    assert!(!error.contains("Start::Join"), "{error}");
 }
 
 #[tokio::test]

@@ -1,7 +1,5 @@
 //! Certificates in PEM or DER.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::ParsedCertificate;
@@ -45,16 +43,6 @@ pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Inva
         // The parser's error is dropped, because it quotes the file, which could be secret.
         Err(_) => Err(InvalidCertificates::Damaged),
     }
-}
-
-/// Writes a certificate as PEM that every program reads.
-pub fn to_pem(certificate: &CertificateDer<'_>) -> String {
-    // 48 bytes make a line of 64 characters.
-    let lines: String = certificate
-        .chunks(48)
-        .map(|bytes| STANDARD.encode(bytes) + "\n")
-        .collect();
-    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
 /// Whether a file's content is DER and not PEM.

@@ -1,0 +1,165 @@
+//! Tests the types of the errors with which a node refuses to start or stops.
+
+use std::fs;
+use std::path::Path;
+
+use super::*;
+use crate::cluster::bootstrap::{bootstrap_alone, check_start};
+use crate::error::DataFault;
+use crate::inspection::verify;
+
+async fn listen() -> TcpListener {
+    TcpListener::bind("127.0.0.1:0").await.unwrap()
+}
+
+/// Opens a node at a new address, in a task of its own.
+async fn open(folder: &Path, name: &str, start: Start) -> Result<Node<Register>, StartError> {
+    retry_while_in_use(async || {
+        let listener = listen().await;
+        let member = Member::new(name, listener.local_addr()?.to_string());
+        let config = Config::new(folder, member, start.clone());
+        let opening = tokio::spawn(Node::open(config, listener, Register::default(), ()));
+        timeout(LONG, opening).await.unwrap().unwrap()
+    })
+    .await
+}
+
+#[tokio::test]
+async fn open_names_what_start_calls_configuration() {
+    type IsExpected = fn(&StartError) -> bool;
+    let peers = |list: &[&str]| Start::InitialPeers(list.iter().map(ToString::to_string).collect());
+    let cases: [(Start, IsExpected); 3] = [
+        (Start::Existing, |error| {
+            matches!(error, StartError::EmptyDirectory)
+        }),
+        (peers(&["127.0.0.1:1"]), |error| {
+            matches!(error, StartError::OneInitialPeer)
+        }),
+        (
+            peers(&["127.0.0.1:2", "127.0.0.1:3"]),
+            |error| matches!(error, StartError::OwnAddressNotListed { address, .. } if address == "127.0.0.1:1"),
+        ),
+    ];
+    for (start, is_expected) in cases {
+        let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let config = |number: usize| {
+            Config::new(
+                folders[number].path(),
+                Member::new("a", "127.0.0.1:1"),
+                start.clone(),
+            )
+        };
+        let opened = Node::open(config(0), listen().await, Register::default(), ()).await;
+        for error in [opened.err().unwrap(), config(1).check().unwrap_err()] {
+            assert!(is_expected(&error), "{error:?}");
+        }
+        let started = Node::start(config(2), listen().await, Register::default(), ()).await;
+        for error in [started.err().unwrap(), check_start(&config(1)).unwrap_err()] {
+            assert!(matches!(error, StartError::Configuration(_)), "{error:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_for_failure_and_open_report_a_removal() {
+    let mut group = Group::start(3).await;
+    let leader = group.leader().await;
+    let gone = (leader + 1) % 3;
+    let id = group.node(gone).id();
+    let by = deadline();
+    while group.node(leader).membership().contains(id) {
+        let change = MembershipChange::Remove { node: id };
+        if let Err(error) = group.node(leader).change_membership(change, None, by).await {
+            assert!(Instant::now() < by, "{error}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+    let failure = timeout(LONG, group.node(gone).wait_for_failure())
+        .await
+        .unwrap();
+    assert!(
+        matches!(failure, NodeFailure::Removed { .. }),
+        "{failure:?}"
+    );
+    assert_eq!(group.node(gone).status().failure, Some(failure.to_string()));
+
+    group.stop(gone).await;
+    let error = open(&group.folder(gone), "again", Start::Existing)
+        .await
+        .err()
+        .unwrap();
+    assert!(
+        matches!(error, StartError::Removed { node } if node == id),
+        "{error:?}"
+    );
+    assert!(matches!(error.into_general(), StartError::NotAMember(_)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_reports_a_taken_name_and_a_second_cluster() {
+    let group = Group::start(1).await;
+    group.node(0).propose(&1, deadline()).await.unwrap();
+    let join = Start::Join(group.advertised.clone());
+    let error = open(&group.folder(1), "n0", join.clone())
+        .await
+        .err()
+        .unwrap();
+    assert!(
+        matches!(
+            error,
+            StartError::Rejected(MembershipError::Duplicate { .. })
+        ),
+        "{error:?}"
+    );
+
+    let own = bootstrap_alone(group.folder(2), Member::new("n2", "127.0.0.1:1"))
+        .await
+        .unwrap();
+    // If the peer answers too late for the start, the running node finds it.
+    let found = match open(&group.folder(2), "n2", join).await {
+        Err(
+            StartError::SecondCluster(found)
+            | StartError::Failed(NodeFailure::SecondCluster(found)),
+        ) => found,
+        Err(error) => panic!("{error:?}"),
+        Ok(node) => match timeout(LONG, node.wait_for_failure()).await.unwrap() {
+            NodeFailure::SecondCluster(found) => found,
+            failure => panic!("{failure:?}"),
+        },
+    };
+    assert_eq!(
+        (found.own_cluster, found.peer_cluster),
+        (own.cluster, group.node(0).cluster_id())
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_fault_tells_damage_from_other_storage_errors() {
+    let mut group = Group::start(1).await;
+    group.stop(0).await;
+    let folder = group.folder(0);
+    let assert_damaged = |error: StartError| {
+        let Some(DataFault::Damaged(what)) = error.data_fault() else {
+            panic!("{error:?}");
+        };
+        assert!(what.contains(folder.to_str().unwrap()), "{what}");
+    };
+    fs::write(folder.join("log/synced-mark"), "damaged").unwrap();
+    assert_damaged(open(&folder, "n0", Start::Existing).await.err().unwrap());
+    fs::write(folder.join("identity.json"), "damaged").unwrap();
+    assert_damaged(open(&folder, "n0", Start::Existing).await.err().unwrap());
+    assert_damaged(
+        retry_while_in_use(async || verify(&folder, &Register::default()))
+            .await
+            .unwrap_err(),
+    );
+
+    let error = open(&folder.join("identity.json/below"), "n0", Start::Alone)
+        .await
+        .err()
+        .unwrap();
+    assert!(
+        matches!(error, StartError::Storage(_)) && error.data_fault().is_none(),
+        "{error:?}"
+    );
+}
