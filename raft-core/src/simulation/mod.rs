@@ -1,7 +1,7 @@
 //! Tests a state machine on three simulated nodes, under crashes, partitions and slow disks. Needs the feature
 //! `simulation`.
 //!
-//! Give a [`Simulation`] a function for the empty machine and a generator of commands:
+//! In a test, give a [`Simulation`] a function for the empty machine and a generator of commands:
 //!
 //! ```no_run
 //! # use std::io::{self, Read};
@@ -24,12 +24,9 @@
 //! # }
 //! use raft_core::simulation::Simulation;
 //!
-//! #[test]
-//! fn counter_survives_faults() {
-//!     Simulation::new(|| Counter(0), |random, _counter| random.below(100))
-//!         .run()
-//!         .unwrap();
-//! }
+//! Simulation::new(|| Counter(0), |random, _counter| random.below(100))
+//!     .run()
+//!     .unwrap();
 //! ```
 //!
 //! This alone finds a machine that is not deterministic, a snapshot that loses a part of the state, a panic or an
@@ -48,10 +45,6 @@
 #![allow(
     clippy::unwrap_used,
     reason = "a step that cannot go on fails the run, which prints how to repeat it"
-)]
-#![allow(
-    clippy::test_attr_in_doctest,
-    reason = "the example is a test, and running it would compile the cluster once more"
 )]
 
 // From the top: each module imports only modules of its own group and of the groups below.
