@@ -6,17 +6,19 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use openraft::EntryPayload;
+use serde::{Deserialize, Serialize};
 
-use crate::error::{StartError, with_context};
+use crate::error::with_context;
+use crate::failure::{StartError, divergence_message};
 use crate::machine::{MachineFailure, StateMachine, decode_command, for_each_command};
 use crate::membership::Membership;
-use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS, divergence_message};
+use crate::storage::data_directory::{Identity, LOG, SNAPSHOTS};
 use crate::storage::log::{Examined, check_snapshot, examine};
 use crate::storage::snapshots::{SnapshotFile, SnapshotStore};
 use crate::types::{ClusterId, Entry, LogId, NodeId, StoredMembership};
 
 /// Term and index of a log entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPosition {
     /// The term of the leader that created the entry.
     pub term: u64,
@@ -34,7 +36,7 @@ impl LogPosition {
 }
 
 /// A node's last vote.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRecord {
     /// The term.
     pub term: u64,
@@ -43,7 +45,7 @@ pub struct VoteRecord {
 }
 
 /// The contents of the synced mark, a file that records how much of the log was synced to disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncedMark {
     /// The term of the newest vote.
     pub vote_term: u64,
@@ -54,7 +56,7 @@ pub struct SyncedMark {
 }
 
 /// The newest snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotRecord {
     /// Its file.
     pub path: PathBuf,
@@ -65,7 +67,7 @@ pub struct SnapshotRecord {
 }
 
 /// What a data directory holds.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspection {
     /// The node that the directory belongs to.
     pub node: NodeId,
@@ -112,12 +114,22 @@ pub fn verify<M: StateMachine>(directory: &Path, machine: &M) -> Result<Inspecti
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
     };
     let mut state = |_, body: &mut dyn Read| machine.restore(body).map(drop);
-    let mut seen = inspect(directory, &mut state, &mut command)?;
+    let mut seen = verify_with(directory, &mut state, &mut command)?;
     if let Some(snapshot) = &seen.snapshot {
         let version = SnapshotFile::open(&snapshot.path)?.command_version()?;
         let too_old = MachineFailure::check_version(version, M::COMMAND_VERSION).err();
         seen.problems.extend(too_old.map(|it| it.to_string()));
     }
+    Ok(seen)
+}
+
+/// Like [`verify`], with the callbacks of [`inspect`] in place of a machine.
+pub(crate) fn verify_with(
+    directory: &Path,
+    state: &mut ReadState<'_>,
+    each: &mut dyn FnMut(&Entry) -> io::Result<()>,
+) -> Result<Inspection, StartError> {
+    let mut seen = inspect(directory, state, each)?;
     // `inspect` does not list this, because a backup can still be made from such a directory.
     let (_, identity) = Identity::peek(directory)?;
     let diverged = identity.diverged.as_deref().map(divergence_message);

@@ -26,26 +26,27 @@
 //!
 //! `examples/counter.rs` is a complete replicated counter: `cargo run --release --example counter`.
 //!
-//! This is the only crate of Palisade that uses openraft and RocksDB, and neither appears in its public API. This crate
-//! knows nothing about locks, HTTP or wall clocks.
+//! This crate is built on openraft and RocksDB. Neither appears in its public API.
 #![forbid(unsafe_code)]
 
 mod cluster;
 mod config;
 mod consensus;
 mod error;
+mod failure;
 mod inspection;
 mod machine;
 mod membership;
 pub mod metrics;
 mod network;
 mod node;
+mod released;
 mod runtime;
 mod sessions;
+mod shared;
 #[doc(hidden)]
 pub mod simulated_host;
 #[cfg(any(test, feature = "simulation"))]
-#[doc(hidden)]
 pub mod simulation;
 mod status;
 mod storage;
@@ -58,7 +59,8 @@ pub use cluster::divergence::state_check::StateComparison;
 pub use cluster::survivor::back_up_directory;
 pub use config::{Config, MutualTls, PeerSecurity, Pem, Start, SyncPolicy};
 pub use consensus::pending::Applied;
-pub use error::{BackupError, CompareError, ProposeError, ReadError, StartError};
+pub use error::{BackupError, CompareError, DataFault, ProposeError, ReadError};
+pub use failure::{NodeFailure, SecondCluster, StartError};
 pub use inspection::{Inspection, LogPosition, SnapshotRecord, SyncedMark, VoteRecord, verify};
 pub use machine::{
     EntryContext, MachineError, MachineFailure, Priority, SnapshotWriter, Stamper, StateMachine,
@@ -73,6 +75,8 @@ pub use network::{
 };
 pub use node::leadership::Leadership;
 pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
+#[doc(hidden)]
+pub use released::{Founded, StatusWatch, found_alone, inspect};
 pub use sessions::{CommandId, SessionCommand, SessionError, SessionId, SessionResponse, Sessions};
 pub use status::{Health, MemberHealth, MemberStatus, NodeProgress, Role, Sickness, Status};
 pub use trace::{TraceContext, TracedStep, Tracer};

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use openraft::Membership;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{StartError, with_context};
+use crate::error::with_context;
+use crate::failure::StartError;
 use crate::machine::{EntryContext, SnapshotWriter, StateMachine};
 use crate::storage::checksummed_file;
 use crate::storage::data_directory::DataDirectory;
@@ -42,7 +43,7 @@ pub struct BackupInfo {
 }
 
 /// The result of [`restore`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
     /// The new cluster. The node that starts in the directory is its only member.
     pub cluster: ClusterId,

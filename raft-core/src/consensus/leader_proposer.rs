@@ -36,7 +36,7 @@ const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest time limit for collecting commands while the previous entry is in flight. The limit is normally twice
 /// the duration of the last disk sync, because the disk is busy meanwhile. Without this minimum, throughput falls by
-/// 34% with 16 clients, and by 31% with 64 clients. Measured with `palisade bench --keep-lease --endpoints LEADER`.
+/// 34% with 16 clients, and by 31% with 64 clients.
 const MIN_BATCH_DELAY: Duration = Duration::from_micros(400);
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
 /// The task stops waiting for the callers of the previous entry after this many yields without a new command. These

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::error::ProposeError;
@@ -14,7 +15,7 @@ use crate::machine::ErasedResponse;
 use crate::types::{NodeId, ProposalId};
 
 /// A proposal's answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied<R> {
     /// The log index of its entry.
     pub index: u64,
