@@ -142,6 +142,7 @@ async fn nodes_that_all_lost_their_data_wait_for_a_restored_backup() {
     for node in 0..3 {
         let advice = ["begins no new cluster", "mount it", "restore a backup"];
         cluster.until_logged(node, &advice).await;
+        cluster.until_logged(node, &["still held"]).await;
         let reply = Acquire::new("job").send(&cluster.http(node)).await;
         reply.expect_problem(503, "no_leader");
     }
@@ -315,7 +316,11 @@ async fn node_that_may_not_bootstrap_says_what_to_do() {
         // `init` refuses peers. Otherwise each machine would have its own cluster, and each could grant the same lock.
         ("init --initial-peers 127.0.0.1:1,127.0.0.2:1", 2, not_alone),
         ("init --join 127.0.0.1:1,127.0.0.2:1", 2, not_alone),
-        (own, 1, "mount its disk or restore a backup"),
+        (
+            own,
+            1,
+            "restore a backup. For a new node, give --initial-peers",
+        ),
         (
             &format!("{own} --initial-peers 127.0.0.1:2"),
             1,
@@ -329,7 +334,7 @@ async fn node_that_may_not_bootstrap_says_what_to_do() {
         (
             &format!("{own} --initial-peers 127.0.0.1:1"),
             1,
-            "a list of one",
+            "a cluster of one; use `palisaded init`",
         ),
         (
             &format!("{own} --join 127.0.0.1:1"),

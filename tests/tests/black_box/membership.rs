@@ -133,7 +133,7 @@ async fn removed_node_stops_with_advice_when_it_returns() {
         "was removed from its cluster",
     ] {
         cluster.restart(dead);
-        cluster.wait_failure(dead, &[words]).await;
+        cluster.wait_failure(dead, &[words, "--join"]).await;
     }
     wait_until_voters(&cluster.http(new), &voters).await;
     // The node with the empty disk can now join as a new member.

@@ -68,11 +68,13 @@ async fn assert_tables_are_equal(cluster: &Cluster) {
 /// Starts `node`, which has alice's grant, beside two nodes that have granted the same lock to bob.
 async fn assert_stops_for_good(cluster: &mut Cluster, node: usize) {
     cluster.restart(node);
-    cluster.wait_failure(node, &[CONTRADICTS]).await;
+    let advice = [CONTRADICTS, "Disk snapshots"];
+    cluster.wait_failure(node, &advice).await;
     for other in others(node) {
         cluster
             .until_logged(other, &["this member has stopped"])
             .await;
+        cluster.until_logged(other, &["granted twice"]).await;
         cluster.wait_node_ready(other).await;
         assert_eq!(
             holder(&cluster.http(other).lock("job").await)["owner"],
@@ -80,11 +82,11 @@ async fn assert_stops_for_good(cluster: &mut Cluster, node: usize) {
         );
     }
     cluster.restart(node);
-    cluster.wait_failure(node, &[CONTRADICTS]).await;
+    cluster.wait_failure(node, &advice).await;
     assert!(!cluster.new_log(node).contains("serving"));
     let data = cluster.files(node).data.display().to_string();
     let (_, said) = run_palisaded(&format!("verify --data-dir {data}"), 1).await;
-    assert!(said.contains(CONTRADICTS), "{said}");
+    assert!(advice.iter().all(|words| said.contains(words)), "{said}");
     // The directory has the only copy of alice's grant.
     let backup = cluster.folder().join("lost.backup").display().to_string();
     run_palisaded(&format!("backup --data-dir {data} {backup}"), 0).await;
