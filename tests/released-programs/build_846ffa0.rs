@@ -16,7 +16,7 @@ async fn main() -> Outcome {
     let directory = config.data_directory.clone();
     let Founded { node: id, cluster } =
         tokio::spawn(found_alone(directory.clone(), config.member.clone())).await??;
-    let node = tokio::spawn(Node::start(config, listener, Sum(0), FixedStamp)).await??;
+    let node = Node::start(config, listener, Sum(0), FixedStamp).await?;
     let mut watch: StatusWatch = node.watch().clone();
     let index = node.propose(&vec![1], deadline()).await?.index;
     while watch.current().progress.applied_index < Some(index) {
