@@ -61,6 +61,7 @@ pages! {
     the_client_page_runs => "docs/reference/rust-client.md",
     the_go_page_runs => "docs/reference/go.md",
     the_library_page_runs => "docs/reference/library.md",
+    the_readme_of_kv_runs => "raft-core/examples/kv/README.md",
 }
 
 fn root() -> PathBuf {

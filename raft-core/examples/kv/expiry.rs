@@ -1,0 +1,27 @@
+//! The leader's task: it removes the keys whose TTL is over.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::store::Command;
+use crate::{KvNode, deadline};
+
+/// Never returns. `while_leader` starts it when this node becomes the leader, and drops it when the leadership ends.
+pub async fn remove_expired_keys(node: &KvNode, term: u64) {
+    tracing::info!(term, "this node now removes expired keys");
+    loop {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let now_unix_ms = unix_ms();
+        if node.read(|store| store.expired_keys(now_unix_ms).next().is_some()) {
+            let command = Command::Expire { now_unix_ms };
+            if let Err(error) = node.propose_without_session(command, deadline()).await {
+                tracing::warn!(%error, "cannot remove expired keys; trying again");
+            }
+        }
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "a TTL needs the wall clock")]
+pub fn unix_ms() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.unwrap_or_default().as_millis() as u64
+}

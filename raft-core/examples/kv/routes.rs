@@ -1,0 +1,207 @@
+//! The HTTP API. Every route works on every node, because the library forwards to the leader what the leader must do.
+
+use std::io::Seek;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{DefaultBodyLimit, Path, Query, State};
+use axum::http::StatusCode;
+use axum::routing::{delete, get, post};
+use axum::{Json, Router};
+use raft_core::{CommandId, Membership, MembershipChange, NodeId, SessionId, Status};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio_util::io::ReaderStream;
+
+use crate::expiry::unix_ms;
+use crate::failure::Failure;
+use crate::store::{Command, Item, MAX_VALUE_BYTES, Outcome};
+use crate::{KvNode, deadline};
+
+const MAX_KEY_BYTES: usize = 256;
+const MAX_BODY_BYTES: usize = 1 << 20;
+
+type App = State<Arc<KvNode>>;
+type Answer<T = ()> = Result<T, Failure>;
+
+pub fn router(node: Arc<KvNode>) -> Router {
+    Router::new()
+        .route("/keys/{*key}", get(get_key).put(put_key).delete(delete_key))
+        .route("/compare-and-set/{*key}", post(compare_and_set))
+        .route("/append/{*key}", post(append))
+        .route("/sessions", post(open_session))
+        .route("/sessions/{id}", delete(close_session))
+        .route("/status", get(status))
+        .route("/members/{id}", delete(remove_member))
+        .route("/leader", post(transfer_leadership))
+        .route("/snapshot", post(take_snapshot))
+        .route("/backup", get(back_up))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .with_state(node)
+}
+
+/// A key that has an allowed length.
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct Key(String);
+
+impl TryFrom<String> for Key {
+    type Error = String;
+
+    fn try_from(key: String) -> Result<Self, String> {
+        match key.len() {
+            ..=MAX_KEY_BYTES => Ok(Self(key)),
+            bytes => Err(format!("the key has {bytes} bytes, over {MAX_KEY_BYTES}")),
+        }
+    }
+}
+
+/// The query of a write. A write with `?session=ID&sequence=N` is applied once, however often it is sent.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Once {
+    session: Option<SessionId>,
+    sequence: Option<u64>,
+}
+
+async fn write(node: &KvNode, once: Once, command: Command) -> Answer {
+    let applied = match (once.session, once.sequence) {
+        (Some(session), Some(sequence)) => {
+            let id = CommandId { session, sequence };
+            node.propose_in_session(id, command, deadline()).await?
+        }
+        (None, None) => node.propose_without_session(command, deadline()).await?,
+        _ => return Err(Failure::bad_request("give both `session` and `sequence`")),
+    };
+    match applied.response {
+        Outcome::Done => Ok(()),
+        Outcome::ValueDiffers => Err(Failure::new(StatusCode::CONFLICT, "the value is not `old`")),
+        Outcome::ValueTooLong => Err(Failure::bad_request(format!(
+            "the value would have over {MAX_VALUE_BYTES} bytes"
+        ))),
+    }
+}
+
+async fn get_key(State(node): App, Path(Key(key)): Path<Key>) -> Answer<Json<Item>> {
+    // Without the barrier, a node that is behind would answer with an old value.
+    node.read_barrier(deadline()).await?;
+    match node.read(|store| store.item(&key).cloned()) {
+        Some(item) => Ok(Json(item)),
+        None => Err(Failure::new(StatusCode::NOT_FOUND, "there is no such key")),
+    }
+}
+
+/// This node reads its clock once, and puts the time into the command.
+fn item(value: String, ttl_seconds: Option<NonZeroU32>) -> Item {
+    Item {
+        value,
+        expires_unix_ms: ttl_seconds.map(|ttl| unix_ms() + 1000 * u64::from(ttl.get())),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Put {
+    value: String,
+    ttl_seconds: Option<NonZeroU32>,
+}
+
+async fn put_key(
+    State(node): App,
+    Path(Key(key)): Path<Key>,
+    Query(once): Query<Once>,
+    Json(body): Json<Put>,
+) -> Answer {
+    let item = item(body.value, body.ttl_seconds);
+    write(&node, once, Command::Put { key, item }).await
+}
+
+async fn delete_key(
+    State(node): App,
+    Path(Key(key)): Path<Key>,
+    Query(once): Query<Once>,
+) -> Answer {
+    write(&node, once, Command::Delete { key }).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CompareAndSet {
+    old: Option<String>,
+    value: String,
+    ttl_seconds: Option<NonZeroU32>,
+}
+
+async fn compare_and_set(
+    State(node): App,
+    Path(Key(key)): Path<Key>,
+    Query(once): Query<Once>,
+    Json(body): Json<CompareAndSet>,
+) -> Answer {
+    let (old, item) = (body.old, item(body.value, body.ttl_seconds));
+    write(&node, once, Command::CompareAndSet { key, old, item }).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Append {
+    text: String,
+}
+
+async fn append(
+    State(node): App,
+    Path(Key(key)): Path<Key>,
+    Query(once): Query<Once>,
+    Json(Append { text }): Json<Append>,
+) -> Answer {
+    write(&node, once, Command::Append { key, text }).await
+}
+
+async fn open_session(State(node): App) -> Answer<Json<Value>> {
+    let session = node.open_session(deadline()).await?;
+    Ok(Json(json!({ "session": session })))
+}
+
+async fn close_session(State(node): App, Path(session): Path<SessionId>) -> Answer {
+    Ok(node.close_session(session, deadline()).await?)
+}
+
+async fn status(State(node): App) -> Json<Status> {
+    Json(node.status())
+}
+
+async fn remove_member(State(node): App, Path(id): Path<NodeId>) -> Answer<Json<Membership>> {
+    let change = MembershipChange::Remove { node: id };
+    let membership = node.change_membership(change, None, deadline()).await?;
+    Ok(Json(membership))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Transfer {
+    to: Option<NodeId>,
+}
+
+async fn transfer_leadership(State(node): App, Json(body): Json<Transfer>) -> Answer<Json<Value>> {
+    let leader = node.transfer_leadership(body.to, deadline()).await?;
+    Ok(Json(json!({ "leader": leader })))
+}
+
+/// Nodes also take snapshots by themselves. The answer comes before the snapshot is complete.
+async fn take_snapshot(State(node): App) -> Answer<StatusCode> {
+    match node.trigger_snapshot().await {
+        Ok(()) => Ok(StatusCode::ACCEPTED),
+        Err(why) => Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, why)),
+    }
+}
+
+/// The backup goes to a temporary file first, so that a failure gets an error status and not half a body.
+async fn back_up(State(node): App) -> Answer<Body> {
+    let mut file = tempfile::tempfile()?;
+    let out = file.try_clone()?;
+    node.backup(out, unix_ms(), deadline()).await?;
+    file.rewind()?;
+    let chunks = ReaderStream::new(tokio::fs::File::from_std(file));
+    Ok(Body::from_stream(chunks))
+}
