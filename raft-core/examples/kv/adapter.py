@@ -44,7 +44,7 @@ def become_node(spec: dict[str, Any]) -> None:
     if spec.get("join"):
         command += ["--join", ",".join(peer for peer in peers if peer != own)]
     else:
-        command += ["--initial-peers", ",".join(peers)]
+        command += ["--initial-peers", ",".join(peers)] if len(peers) > 1 else ["--alone"]
     os.execvp(PROGRAM, command)
 
 

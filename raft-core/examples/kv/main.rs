@@ -71,6 +71,9 @@ struct Settings {
     /// At the first start: join the cluster of these peers
     #[arg(long, value_delimiter = ',')]
     join: Option<Vec<String>>,
+    /// At the first start: begin a cluster of only this node
+    #[arg(long, conflicts_with_all = ["initial_peers", "join"])]
+    alone: bool,
     /// The directory with ca.crt, NAME.crt and NAME.key, for mutual TLS between the nodes
     #[arg(long, required_unless_present = "plaintext")]
     tls: Option<PathBuf>,
@@ -132,6 +135,7 @@ async fn start_node(settings: Settings) -> Result<KvNode> {
     let start = match (settings.initial_peers, settings.join) {
         (Some(peers), _) => Start::InitialPeers(peers),
         (None, Some(peers)) => Start::Join(peers),
+        (None, None) if settings.alone => Start::Alone,
         (None, None) => Start::Existing,
     };
     let member = Member::new(&settings.name, settings.peer);

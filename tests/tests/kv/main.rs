@@ -13,7 +13,7 @@ use tests::{Authority, Reply, eventually, run_to_end, until};
 
 async fn start_alone(authority: &Authority) -> Node {
     let mut node = Node::new("a", authority);
-    node.start(&format!("--initial-peers {}", node.peer));
+    node.start("--alone");
     node
 }
 
@@ -280,12 +280,12 @@ async fn serve_refuses_wrong_settings() {
     let (_, said) = run_to_end(&mut node.command(&unprotected), 2).await;
     assert!(said.contains("--tls"), "{said}");
 
-    // Without --initial-peers or --join, an empty directory must not become a new cluster.
+    // Without a flag for the first start, an empty directory must not become a new cluster.
     node.start("");
     assert_eq!(node.wait_for_exit().await, Some(1));
 
     std::fs::remove_file(authority.ca()).unwrap();
-    node.start(&format!("--initial-peers {}", node.peer));
+    node.start("--alone");
     assert_eq!(node.wait_for_exit().await, Some(1));
     assert!(node.log().contains("ca.crt"));
 }
