@@ -32,7 +32,7 @@ class Unknown(Exception):
 def info() -> dict[str, Any]:
     if not shutil.which(PROGRAM):
         sys.exit(f"there is no program {PROGRAM}: build the example, and put its path into KV_PROGRAM")
-    features = ["cas-register", "register", "list", "leader", "transfer", "membership", "snapshots"]
+    features = ["cas-register", "list", "leader", "transfer", "membership", "snapshots"]
     faults = ["kill", "pause", "restart", "partition", "links", "clients", "late", "stall", "power", "disk"]
     return {"version": "kv", "features": features, "faults": [*faults, "transfer", "membership", "snapshot"]}
 
