@@ -18,14 +18,15 @@ fn has_happened(results: &Value, group: &str) -> bool {
         .any(|fault| fault["group"] == group && fault["installed"].as_u64() > Some(0))
 }
 
-/// On a busy machine, a short run may do too little for a verdict. Then a longer run follows.
+/// On a busy machine, a short run may do too little for a verdict. Then a longer run follows. The seed begins
+/// with a power cut and a new member, because these two count only if the cluster works meanwhile.
 #[test]
 fn kv_is_linearizable_under_faults() {
     for time in ["35s", "90s", "240s"] {
         let folder = tempfile::TempDir::with_prefix("palisade-kv-faults-").unwrap();
         let output = Command::new(bin_dir().join("palisade-jepsen"))
             .args(["run", "--system", ADAPTER, "--time", time])
-            .args("--workload mixed --clients 9 --rate 60 --seed 1".split(' '))
+            .args("--workload mixed --clients 9 --rate 60 --seed 16".split(' '))
             .args(["--nemesis", &FAULT_GROUPS.join(","), "--out"])
             .arg(folder.path())
             .env("KV_PROGRAM", example("kv"))
