@@ -143,7 +143,8 @@ impl<C> SessionCommand<C> {
         Self { mark, action }
     }
 
-    fn inner(&self) -> Option<&C> {
+    /// Your command. `None` if this opens or closes a session.
+    pub fn command(&self) -> Option<&C> {
         match &self.action {
             Action::WithoutSession(command) | Action::InSession(_, command) => Some(command),
             Action::Open { .. } | Action::Close(_) => None,
@@ -243,7 +244,7 @@ where
     }
 
     fn version_of(command: &Self::Command) -> u32 {
-        command.inner().map_or(FIRST_COMMAND_VERSION, M::version_of)
+        command.command().map_or(FIRST_COMMAND_VERSION, M::version_of)
     }
 
     fn is_skipped(&self, entry: EntryContext) -> bool {
@@ -251,7 +252,7 @@ where
     }
 
     fn priority(command: &Self::Command) -> Priority {
-        command.inner().map_or(Priority::Normal, M::priority)
+        command.command().map_or(Priority::Normal, M::priority)
     }
 
     fn before_handover(&self) -> Option<Self::Command> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::violation::{Cause, Violation, catch, check};
-use crate::machine::{EntryContext, SnapshotWriter, StateMachine};
+use crate::machine::{EntryContext, SnapshotWriter, StateMachine, encode_readable};
 use crate::node::MAX_COMMAND_BYTES;
 use crate::types::NodeId;
 
@@ -82,9 +82,17 @@ impl<M: StateMachine> Machines<M> {
 
 /// Encodes a command, and checks that a node can read it.
 pub(super) fn encode<M: StateMachine>(command: &M::Command) -> Result<Vec<u8>, Violation> {
-    let bytes = check(Cause::Command, "encoding it", || {
-        postcard::to_allocvec(command)
+    let bytes = check(Cause::Command, "`propose`", || encode_readable(command))?;
+    let version = catch(Cause::MachineFailed, "`version_of`", || {
+        M::version_of(command)
     })?;
+    if version > M::COMMAND_VERSION {
+        let message = format!(
+            "it has version {version}, but `COMMAND_VERSION` is {}",
+            M::COMMAND_VERSION
+        );
+        return Err(Violation::new(Cause::Command, message));
+    }
     if bytes.len() > MAX_COMMAND_BYTES {
         let message = format!(
             "it has {} bytes, more than {MAX_COMMAND_BYTES}",
@@ -92,7 +100,6 @@ pub(super) fn encode<M: StateMachine>(command: &M::Command) -> Result<Vec<u8>, V
         );
         return Err(Violation::new(Cause::Command, message));
     }
-    decode::<M>(&bytes)?;
     Ok(bytes)
 }
 

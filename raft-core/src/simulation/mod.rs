@@ -50,6 +50,7 @@
 // From the top: each module imports only modules of its own group and of the groups below.
 mod builder;
 mod outcome;
+mod sessions;
 mod subject;
 
 mod library_scenarios;

@@ -21,7 +21,7 @@ pub enum Cause {
     /// The machine panicked, or `apply` returned an error.
     #[display("the machine failed")]
     MachineFailed,
-    /// A command cannot be encoded, cannot be read back, or is too large.
+    /// A command cannot be encoded, cannot be read back, is too large, or has a version above the machine's.
     #[display("a command cannot be replicated")]
     Command,
     /// Your invariant failed or panicked.

@@ -8,4 +8,5 @@ mod bank;
 mod correct_machines;
 mod options;
 mod planted_bugs;
+mod sessions;
 mod store;

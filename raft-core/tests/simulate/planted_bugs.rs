@@ -182,9 +182,16 @@ fn run_finds_a_command_that_cannot_be_read_back() {
         ttl: Option<u64>,
     }
     let skipped = proposing(Put { ttl: None });
-    expect(skipped, Cause::Command, "`Put { ttl: None }`: ");
+    let failure = expect(skipped, Cause::Command, "the field `ttl`");
+    assert!(failure.message.starts_with("`Put { ttl: None }`: "));
     let json = proposing(serde_json::json!(7));
     expect(json, Cause::Command, "`Number(7)`: ");
+}
+
+#[test]
+fn run_finds_a_command_of_a_version_that_is_too_high() {
+    let simulation = simulation(Quirk::ForgetsCommandVersion);
+    expect(simulation, Cause::Command, "`Count`: it has version 2");
 }
 
 #[test]

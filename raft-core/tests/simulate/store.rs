@@ -32,6 +32,7 @@ pub enum Quirk {
     RestoreFails,
     PanicsOnMissingKey,
     FailsOnMissingKey,
+    ForgetsCommandVersion,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -39,6 +40,8 @@ pub enum Command {
     Put(u64, u64),
     Delete(u64),
     List,
+    /// Of version 2.
+    Count,
     Elected,
     HandingOver,
 }
@@ -120,8 +123,12 @@ impl StateMachine for Store {
             },
             Command::List if self.quirk == Quirk::ListsInHashOrder => Response::Keys(self.keys()),
             Command::List => Response::All(self.state.values.clone()),
-            Command::Elected | Command::HandingOver => Response::Done,
+            Command::Count | Command::Elected | Command::HandingOver => Response::Done,
         })
+    }
+
+    fn version_of(command: &Command) -> u32 {
+        1 + u32::from(*command == Command::Count)
     }
 
     fn after_election(&self) -> Option<Command> {
@@ -181,8 +188,9 @@ impl StateMachine for Store {
     }
 }
 
-pub fn random_command(random: &mut Random, _: &Store) -> Command {
+pub fn random_command(random: &mut Random, store: &Store) -> Command {
     match random.below(10) {
+        0 if store.quirk == Quirk::ForgetsCommandVersion => Command::Count,
         0 => Command::List,
         1..=3 => Command::Delete(random.below(10)),
         _ => Command::Put(random.below(10), random.below(1000)),
