@@ -88,7 +88,7 @@ async fn start_cluster(folder: &Path) -> Result<Vec<Arc<Node<Store>>>> {
     let starting = listeners.into_iter().zip(&peers).map(|(listener, own)| {
         let start = Start::InitialPeers(peers.clone());
         let config = Config::new(folder.join(own), Member::new(own, own), start);
-        Node::start(config, listener, Store::default(), ())
+        Node::open(config, listener, Store::default(), ())
     });
     let nodes = try_join_all(starting).await?;
     Ok(nodes.into_iter().map(Arc::new).collect())
@@ -170,7 +170,7 @@ async fn start_alone(folder: &Path) -> Result<Node<Store>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let member = Member::new("alone", listener.local_addr()?.to_string());
     let config = Config::new(folder.join("alone"), member, Start::Alone);
-    Ok(Node::start(config, listener, Store::default(), ()).await?)
+    Ok(Node::open(config, listener, Store::default(), ()).await?)
 }
 
 /// The values are random, so that the log cannot compress them away.

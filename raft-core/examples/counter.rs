@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let starting = listeners.into_iter().zip(&peers).map(|(listener, own)| {
         let start = Start::InitialPeers(peers.clone());
         let config = Config::new(folder.path().join(own), Member::new("node", own), start);
-        Node::start(config, listener, Counter(0), ())
+        Node::open(config, listener, Counter(0), ())
     });
     let nodes = futures::future::try_join_all(starting).await?;
     let deadline = Instant::now() + Duration::from_secs(30);

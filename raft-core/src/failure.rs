@@ -4,6 +4,7 @@
 use std::io;
 
 use crate::error::DataFault;
+use crate::machine::MachineFailure;
 use crate::membership::{MembershipError, MembershipVersion};
 use crate::runtime::spawn_blocking;
 use crate::types::{ClusterId, Member, NodeId};
@@ -178,6 +179,9 @@ pub enum NodeFailure {
          down, and then this node: the one that is wrong then stops for good"
     )]
     DiffersFromLeader(String),
+    /// The state machine cannot apply a committed entry.
+    #[error("{0}")]
+    Machine(MachineFailure),
     /// Another reason, such as a failed write to the disk, or a call of [`stop`](crate::RaftNode::stop).
     #[error("{0}")]
     Other(String),

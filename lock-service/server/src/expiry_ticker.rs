@@ -19,14 +19,12 @@ use crate::node_context::DeadlineTimer;
 const COMMIT_INTERVAL: Duration = Duration::from_millis(400);
 /// Every entry expires the leases and waits that are due. So a tick is needed only after this long without an entry.
 const QUIET_INTERVAL: Duration = Duration::from_millis(10);
-/// How often the ticker runs if this node is not the leader, or if no deadline is pending.
+/// How often the ticker runs if no deadline is pending.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a new cluster's nodes check whether to create the lock table. Until then, all requests fail.
-const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(20);
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs on every node, but only proposes on the leader.
+/// Works only while this node leads.
 pub struct Ticker {
     pub node: Arc<Node<LockMachine>>,
     pub clock: AppliedClock,
@@ -41,11 +39,23 @@ enum Action {
 
 impl Ticker {
     pub async fn run(self) {
-        let mut more_due = false;
+        // These outlast a leadership, because a node that was paused may lose it for a moment without an election.
         let (mut wall_clock, mut must_raise) = (WallClockWatch::default(), false);
         loop {
+            let mut leadership = self.node.wait_for_leadership().await;
+            tokio::select! {
+                biased;
+                () = leadership.lost() => {}
+                () = self.propose_ticks(&mut wall_clock, &mut must_raise) => {}
+            }
+        }
+    }
+
+    async fn propose_ticks(&self, wall_clock: &mut WallClockWatch, must_raise: &mut bool) {
+        let mut more_due = false;
+        loop {
             // A machine that continues from a snapshot of its memory needs no election. But its clock is then set forward.
-            must_raise = (wall_clock.has_jumped() || must_raise) && self.node.is_leader();
+            *must_raise |= wall_clock.has_jumped();
             let raise = must_raise.then(|| self.node.read(LockMachine::after_election));
             let action = match raise.flatten() {
                 Some(command) => Action::Propose(Box::new(command)),
@@ -65,7 +75,7 @@ impl Ticker {
             more_due = proposed.as_ref().is_ok_and(|it| it.response.more_due);
             match proposed {
                 Ok(_) if command == Command::Tick => counter!(TICKS).increment(1),
-                Ok(_) if matches!(command, Command::RaiseTokens { .. }) => must_raise = false,
+                Ok(_) if matches!(command, Command::RaiseTokens { .. }) => *must_raise = false,
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(%error, "cannot advance cluster time");
@@ -76,25 +86,19 @@ impl Ticker {
     }
 
     fn next_action(&self) -> Action {
-        let leads = self.node.is_leader();
         // Until the pause is computed below, every new deadline fires the timer, so that none is missed.
         self.deadline_timer.set(Timestamp(u64::MAX));
         let (version, next_deadline) = self.node.read(|machine| {
             let table = &machine.table;
             (table.model_version(), table.next_deadline())
         });
-        match (leads, version.is_some()) {
-            (true, false) => {
-                return Action::Propose(Box::new(Command::Bootstrap {
-                    cluster_id: ClusterId(self.node.cluster_id().0.to_be_bytes()),
-                    token_floor: token_floor(),
-                    settings: Settings::default(),
-                    model_version: ModelVersion::LATEST,
-                }));
-            }
-            (false, false) => return Action::Wait(BOOTSTRAP_INTERVAL),
-            (false, true) => return Action::Wait(IDLE_INTERVAL),
-            (true, true) => {}
+        if version.is_none() {
+            return Action::Propose(Box::new(Command::Bootstrap {
+                cluster_id: ClusterId(self.node.cluster_id().0.to_be_bytes()),
+                token_floor: token_floor(),
+                settings: Settings::default(),
+                model_version: ModelVersion::LATEST,
+            }));
         }
         if version >= Some(ModelVersion::V6)
             && let Some(change) = self.auth.initial_admin_change()

@@ -111,7 +111,7 @@ async fn serve(settings: Settings) -> Result<()> {
     let server = tokio::spawn(server.into_future());
     let outcome = tokio::select! {
         () = node.while_leader(|term| expiry::remove_expired_keys(&node, term)) => Ok(()),
-        why = node.failed() => Err(anyhow!("this node has failed: {why}")),
+        why = node.wait_for_failure() => Err(anyhow!("this node has failed: {why}")),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     };
@@ -144,7 +144,7 @@ async fn start_node(settings: Settings) -> Result<KvNode> {
         config.security = mutual_tls(&directory, &settings.name);
     }
     let machine = Sessions::new(Store::default());
-    Ok(Node::start(config, listener, machine, ()).await?)
+    Ok(Node::open(config, listener, machine, ()).await?)
 }
 
 fn mutual_tls(directory: &Path, name: &str) -> PeerSecurity {

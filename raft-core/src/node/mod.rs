@@ -235,7 +235,9 @@ impl RaftNode {
             return Some(failure.clone());
         }
         let of_machine = self.machine_failure.get().cloned();
-        of_machine.map(NodeFailure::Machine).or(of_raft.map(NodeFailure::Other))
+        of_machine
+            .map(NodeFailure::Machine)
+            .or(of_raft.map(NodeFailure::Other))
     }
 
     /// The highest [version](StateMachine::version_of) of commands that all members are known to understand, as far as

@@ -244,7 +244,9 @@ where
     }
 
     fn version_of(command: &Self::Command) -> u32 {
-        command.command().map_or(FIRST_COMMAND_VERSION, M::version_of)
+        command
+            .command()
+            .map_or(FIRST_COMMAND_VERSION, M::version_of)
     }
 
     fn is_skipped(&self, entry: EntryContext) -> bool {

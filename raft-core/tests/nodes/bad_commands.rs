@@ -2,7 +2,9 @@
 
 use std::sync::OnceLock;
 
-use raft_core::{EntryContext, MachineError, MachineFailure, ProposeError, Start, verify};
+use raft_core::{
+    EntryContext, MachineError, MachineFailure, NodeFailure, ProposeError, Start, verify,
+};
 use serde_json::{Value, json};
 
 use crate::support::*;
@@ -60,7 +62,9 @@ async fn failed_explains_a_panic_and_a_new_build_continues() {
     let proposed = nodes[0].propose(&13, deadline()).await;
     assert_eq!(proposed, Err(ProposeError::Unknown));
     let reason = in_time(nodes[0].failed()).await;
-    let Some(MachineFailure::Panicked { entry, message }) = nodes[0].machine_failure() else {
+    let Some(NodeFailure::Machine(MachineFailure::Panicked { entry, message })) =
+        nodes[0].failure()
+    else {
         panic!("{reason}");
     };
     assert_eq!(message, "13 is unlucky");

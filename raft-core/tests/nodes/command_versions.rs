@@ -135,7 +135,7 @@ async fn old_build_returns_until_a_new_command_is_used() {
     let places = Place::three();
     let new = upgraded(&places).await;
     new[0].propose(&New::Push(2), deadline()).await.unwrap();
-    replace_log_by_snapshot(&new[0]).await;
+    take_snapshot(&new[0]).await;
     stop_all(new).await;
     for node in &start_all::<List<Old>>(&places).await {
         assert_eq!(numbers(node).await, [1, 2]);
@@ -159,8 +159,8 @@ async fn finish_upgrade_lasts_in_log_and_snapshot() {
         }
     })
     .await;
-    replace_log_by_snapshot(&nodes[0]).await;
-    replace_log_by_snapshot(&nodes[1]).await;
+    take_snapshot(&nodes[0]).await;
+    take_snapshot(&nodes[1]).await;
     numbers(&nodes[2]).await;
     stop_all(nodes).await;
 
@@ -195,7 +195,12 @@ async fn join_refuses_an_old_build_and_hands_on_the_version() {
     let first = Place::new("n0", Start::Alone);
     let node = first.start::<List<New>>().await;
     propose_new(&node, 5).await.unwrap();
-    replace_log_by_snapshot(&node).await;
+    // The log is purged only in large batches.
+    for _ in 0..1024 {
+        node.propose(&New::Push(1), deadline()).await.unwrap();
+    }
+    take_snapshot(&node).await;
+    wait_until(|| node.status().progress.purged_index.is_some()).await;
 
     let place = Place::new("n1", Start::Join(vec![first.address()]));
     let reason = place.failure::<List<Old>>().await;
@@ -203,6 +208,6 @@ async fn join_refuses_an_old_build_and_hands_on_the_version() {
     assert_eq!(node.membership().members.len(), 1);
 
     let joined = place.start::<List<New>>().await;
-    assert_eq!(numbers(&joined).await, [10]);
+    assert_eq!(numbers(&joined).await, numbers(&node).await);
     assert_eq!(joined.command_version(), 2);
 }

@@ -28,7 +28,7 @@ async fn propose_in_session_applies_once_on_any_node() {
     let plain = nodes[1].propose_without_session(8, deadline()).await;
     assert_eq!(plain.unwrap().response, 2);
     for node in &nodes {
-        replace_log_by_snapshot(node).await;
+        take_snapshot(node).await;
     }
     stop_all(nodes).await;
 

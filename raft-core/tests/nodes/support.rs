@@ -72,7 +72,7 @@ impl Place {
         in_time(async {
             loop {
                 let listener = self.listener.try_clone().unwrap().try_into().unwrap();
-                match Node::start(self.config.clone(), listener, M::default(), ()).await {
+                match Node::open(self.config.clone(), listener, M::default(), ()).await {
                     // The tasks of the previous node end a moment after it was dropped.
                     Err(StartError::InUse(_)) => tokio::time::sleep(LONG / 1000).await,
                     started => return started,
@@ -111,12 +111,17 @@ pub async fn stop_all<M: StateMachine>(nodes: Vec<Node<M>>) {
     join_all(nodes.into_iter().map(stop)).await;
 }
 
-/// Takes a snapshot of everything that was committed, and waits until the log before it is purged.
-pub async fn replace_log_by_snapshot(node: &RaftNode) {
+/// Takes a snapshot of everything that was committed. The node's next start does not apply these entries again.
+pub async fn take_snapshot(node: &RaftNode) {
     node.read_barrier(deadline()).await.unwrap();
     let committed = node.status().progress.committed_index;
-    node.trigger_snapshot().await.unwrap();
-    wait_until(|| node.status().progress.purged_index >= committed).await;
+    in_time(async {
+        while node.status().progress.snapshot_index < committed {
+            node.trigger_snapshot().await.unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    })
+    .await;
 }
 
 /// One build of a service that keeps a list of numbers.
