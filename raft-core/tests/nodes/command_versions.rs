@@ -31,18 +31,18 @@ impl Build for New {
     type Command = Self;
     const COMMAND_VERSION: u32 = 2;
 
+    fn version_of(command: &Self::Command) -> u32 {
+        match command {
+            New::Push(_) => 1,
+            New::PushTwice(_) => 2,
+        }
+    }
+
     fn number(command: Self) -> Result<u64, MachineError> {
         Ok(match command {
             Self::Push(number) => number,
             Self::PushTwice(number) => 2 * number,
         })
-    }
-
-    fn version_of(command: &Self) -> u32 {
-        match command {
-            Self::Push(_) => 1,
-            Self::PushTwice(_) => 2,
-        }
     }
 }
 
