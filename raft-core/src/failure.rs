@@ -179,7 +179,7 @@ pub enum NodeFailure {
          down, and then this node: the one that is wrong then stops for good"
     )]
     DiffersFromLeader(String),
-    /// The state machine cannot apply a committed entry.
+    /// The state machine cannot continue, for example because `apply` has panicked.
     #[error("{0}")]
     Machine(MachineFailure),
     /// Another reason, such as a failed write to the disk, or a call of [`stop`](crate::RaftNode::stop).

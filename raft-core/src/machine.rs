@@ -94,7 +94,10 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     ///
     /// The first proposal of a higher version succeeds only if every member confirms that it understands this version.
     /// Otherwise it fails with [`NotUnderstood`](crate::ProposeError::NotUnderstood). After it, older builds can neither
-    /// start nor join. Until then, write snapshots that they can read. `before_handover` and `after_election` do not
+    /// join nor start, except that nothing stops a build on raft-core 0.1.0 from starting. Until then, write snapshots
+    /// that older builds can read.
+    ///
+    /// `before_handover` and `after_election` do not
     /// raise the version: a command of theirs that is too new is left out.
     fn version_of(_command: &Self::Command) -> u32 {
         FIRST_COMMAND_VERSION

@@ -132,13 +132,19 @@ pub struct Status {
 /// Returns the leader, as far as the node knows. Returns `None` on a leader that no quorum has answered recently,
 /// because the other nodes may have elected a new leader.
 pub(crate) fn leader<R: Runtime>(metrics: &Metrics<R>) -> Option<NodeId> {
+    metrics
+        .current_leader
+        .filter(|_| !has_lost_quorum(metrics, SILENCE))
+}
+
+/// Whether this is a leader that no quorum has answered for `max_silence`.
+pub(crate) fn has_lost_quorum<R: Runtime>(metrics: &Metrics<R>, max_silence: Duration) -> bool {
     let is_alone = || metrics.membership_config.membership().voter_ids().count() == 1;
-    let lost_quorum = metrics.state.is_leader()
+    metrics.state.is_leader()
         && metrics
             .last_quorum_acked
-            .is_some_and(|acked| acked.elapsed() > SILENCE)
-        && !is_alone();
-    metrics.current_leader.filter(|_| !lost_quorum)
+            .is_some_and(|acked| acked.elapsed() > max_silence)
+        && !is_alone()
 }
 
 /// On the leader: the last index that `node` has confirmed to be on its disk.

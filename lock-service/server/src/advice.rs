@@ -5,7 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Config, DataFault, Member, Node, NodeFailure, SecondCluster, Start, StartError};
+use raft_core::{
+    Config, DataFault, MachineFailure, Member, Node, NodeFailure, SecondCluster, Start, StartError,
+};
 use tokio::time::sleep;
 
 use crate::machine::LockMachine;
@@ -71,6 +73,10 @@ pub fn explain_failure(failure: &NodeFailure) -> String {
         }
         NodeFailure::SecondCluster(found) => explain_second_cluster(found),
         NodeFailure::Diverged(_) => format!("{failure}. {AFTER_DIVERGENCE}"),
+        NodeFailure::Machine(MachineFailure::Panicked { entry, message }) => format!(
+            "the lock table panicked at entry {}: {message}. This is a bug of Palisade; keep the data directory",
+            entry.index
+        ),
         _ => failure.to_string(),
     }
 }

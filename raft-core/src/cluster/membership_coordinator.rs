@@ -207,7 +207,7 @@ impl MembershipCoordinator {
     }
 
     /// Returns the current term if this node leads with a quorum, and has applied the first entry of this term.
-    pub fn leading_term(&self) -> Result<u64, MembershipError> {
+    pub(super) fn leading_term(&self) -> Result<u64, MembershipError> {
         let metrics = self.router.metrics.borrow_watched();
         let term = metrics.current_term;
         let leads = metrics.state.is_leader() && leader(&metrics) == Some(self.identity.node);
@@ -245,7 +245,7 @@ impl MembershipCoordinator {
         expected: Option<MembershipVersion>,
         deadline: Instant,
     ) -> Result<Membership, MembershipError> {
-        self.leading_term()?;
+        let term = self.leading_term()?;
         let changing = self.lock_for_change()?;
         let mut group = self.leader_view();
         let based_on = group.membership.version;
@@ -267,17 +267,20 @@ impl MembershipCoordinator {
             return Ok(group.membership);
         };
         self.check_reachable(&group, change).await?;
+        let mut preconditions = vec![Precondition::LastMembershipLogId {
+            last_membership_log_id: based_on
+                .map(|entry| LogId::new(entry.term.into(), entry.index)),
+        }];
         if let MembershipChange::AddLearner { node, member } = change {
             self.check_new_member(*node, member).await?;
+            // Another leader may have raised the version of commands meanwhile.
+            preconditions.push(Precondition::CommittedLeaderId {
+                committed_leader_id: term.into(),
+            });
         }
         tracing::info!(?change, "changing the membership");
         // Removed voters leave the group instead of becoming learners.
-        let request = ChangeMembershipRequest::new(step, false).with_preconditions([
-            Precondition::LastMembershipLogId {
-                last_membership_log_id: based_on
-                    .map(|entry| LogId::new(entry.term.into(), entry.index)),
-            },
-        ]);
+        let request = ChangeMembershipRequest::new(step, false).with_preconditions(preconditions);
         let (done, outcome) = oneshot::channel();
         let coordinator = self.clone();
         tokio::spawn(async move {

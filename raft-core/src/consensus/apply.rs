@@ -311,7 +311,7 @@ impl<R: Runtime> RaftStateMachine<TypeConfig<R>> for Applier<R> {
         .await?;
         self.applied_bytes.store(0, Ordering::Relaxed);
         self.membership = meta.last_membership.clone();
-        self.command_version = command_version;
+        self.command_version = self.command_version.max(command_version);
         // The snapshot may include proposals of this node. Their responses are lost.
         self.pending.fail_all_unknown();
         if let Some(last) = meta.last_log_id {

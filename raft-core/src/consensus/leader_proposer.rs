@@ -10,8 +10,8 @@
 //! whose commands were in that entry can propose again. Otherwise, half of the callers would always be too late for the
 //! next entry.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::admission::Permit;
 use crate::consensus::apply::{AppliedReceiver, Applier};
-use crate::machine::{ErasedMachine, REBASE_AFTER, Stamper};
+use crate::machine::{ErasedMachine, MachineFailure, REBASE_AFTER, Stamper};
 use crate::runtime::{InstantOf, Runtime, Tokio, timeout_at};
 use crate::storage::log::Backlog;
 use crate::trace::LeaderStep;
@@ -79,6 +79,8 @@ pub(crate) struct Proposer<R: Runtime = Tokio> {
     pub machine: Arc<dyn ErasedMachine>,
     /// The newest term that no longer needs the command of `StateMachine::after_election`.
     pub opened_term: Arc<AtomicU64>,
+    /// Why the state machine has stopped this node.
+    pub failure: Arc<OnceLock<MachineFailure>>,
 }
 
 impl<R: Runtime> Proposer<R> {
@@ -177,9 +179,13 @@ impl<R: Runtime> Proposer<R> {
             match self.machine.after_election(version) {
                 Ok(first) => commands.extend(first.map(|it| (ProposalId::default(), it.into()))),
                 Err(error) => {
-                    tracing::error!(%error, "cannot make the first command of the term");
                     batch.into_iter().for_each(|queued| (queued.not_proposed)());
-                    return true;
+                    let failure = MachineFailure::AfterElection(error.to_string());
+                    self.failure.get_or_init(|| failure);
+                    if let Err(error) = self.raft.shutdown().await {
+                        tracing::warn!(%error, "raft did not end cleanly");
+                    }
+                    return false;
                 }
             }
         }

@@ -37,7 +37,7 @@ pub enum MachineFailure {
     /// The log has a command that this build cannot decode.
     #[error(
         "entry {} of term {} holds a command that this build cannot read ({message}; its ordinal is {}); run the \
-         build that wrote it, or a newer one. If that build cannot read it either, leave it out with `is_skipped`",
+         build that wrote it, or a newer one. If that build cannot read it either, the state machine must skip it",
         entry.index, entry.term, entry.ordinal
     )]
     Unreadable {
@@ -46,6 +46,10 @@ pub enum MachineFailure {
         /// The error of the decoder.
         message: String,
     },
+    /// [`after_election`](crate::StateMachine::after_election) panicked, or its command cannot be read back. As the
+    /// leader, this node could propose nothing.
+    #[error("the first command of this leader's term cannot be made: {0}")]
+    AfterElection(String),
     /// The cluster uses a newer [`COMMAND_VERSION`](crate::StateMachine::COMMAND_VERSION) than this build has.
     #[error(
         "the cluster uses commands of version {needed}, and this build understands only version {understood}; run a \
@@ -66,7 +70,7 @@ impl MachineFailure {
             Self::Panicked { entry, .. }
             | Self::Failed { entry, .. }
             | Self::Unreadable { entry, .. } => Some(*entry),
-            Self::OldBuild { .. } => None,
+            Self::AfterElection(_) | Self::OldBuild { .. } => None,
         }
     }
 

@@ -1,14 +1,17 @@
 //! Tells the library's user when this node leads.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::Raft;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::RaftNode;
-use crate::cluster::membership_coordinator::MembershipCoordinator;
+use crate::cluster::self_membership::State;
+use crate::consensus::apply::Applier;
+use crate::status::{Metrics, has_lost_quorum};
+use crate::types::TypeConfig;
 
 /// openraft announces changes of the role. It does not announce that a leader has become ready or has lost its quorum,
 /// so a leader checks that at this interval.
@@ -42,11 +45,12 @@ impl RaftNode {
     /// Returns a channel with the term while this node leads, and `None` otherwise. It closes when the node stops.
     ///
     /// A node leads once it has applied everything that earlier leaders have committed. Its leadership ends when it
-    /// learns of a newer term, hands over, fails or stops, or when no majority has answered it for a second.
+    /// learns of a newer term, hands over, fails or stops, or when no majority has answered it for a second, or for
+    /// twice the longest election timeout if that is more.
     ///
     /// **This is no lock.** A leader that is cut off or paused learns of its successor late, so two nodes can believe
     /// that they lead. Let a leader's task act through [`propose`](crate::Node::propose), and check its conditions in
-    /// `apply`. Other systems can use the term as a fencing token.
+    /// `apply`. Other systems can reject requests that carry an older term.
     pub fn watch_leadership(&self) -> watch::Receiver<Option<u64>> {
         let mut leadership = self.leadership.clone();
         leadership.mark_unchanged();
@@ -103,16 +107,22 @@ impl Drop for Publisher {
     }
 }
 
-/// Publishes the term in which this node leads, until openraft stops.
+/// Publishes the term in which this node leads, until openraft stops. `max_silence` is how long a majority may leave the
+/// leader without an answer.
 pub(super) async fn publish_leadership(
-    coordinator: Arc<MembershipCoordinator>,
+    raft: Raft<TypeConfig, Applier>,
+    membership: watch::Receiver<State>,
+    max_silence: Duration,
     sender: watch::Sender<Option<u64>>,
 ) {
     let publisher = Publisher(sender);
-    let mut roles = coordinator.raft.server_metrics();
+    let (mut roles, metrics) = (raft.server_metrics(), raft.metrics());
     loop {
         let is_elected = roles.borrow_and_update().state.is_leader();
-        publisher.publish(coordinator.leading_term().ok().filter(|_| is_elected));
+        // openraft keeps running on a node that has found a second cluster.
+        let may_lead = is_elected && !matches!(*membership.borrow(), State::Removed(_));
+        let term = leading_term(&metrics.borrow_watched(), max_silence);
+        publisher.publish(term.filter(|_| may_lead));
         let changed = if is_elected {
             timeout(CHECK_INTERVAL, roles.changed())
                 .await
@@ -124,4 +134,10 @@ pub(super) async fn publish_leadership(
             return;
         }
     }
+}
+
+fn leading_term(metrics: &Metrics, max_silence: Duration) -> Option<u64> {
+    let term = metrics.current_term;
+    let is_ready = metrics.state.is_leader() && metrics.last_applied?.leader_id.term == term;
+    (is_ready && !has_lost_quorum(metrics, max_silence)).then_some(term)
 }

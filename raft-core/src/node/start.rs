@@ -226,6 +226,7 @@ async fn start_parts(
         stalls: 0,
         machine,
         opened_term: Arc::default(),
+        failure: machine_failure.clone(),
     };
     tasks.spawn(proposer.run());
     let (reads, read_queue) = mpsc::channel(READ_QUEUE);
@@ -276,7 +277,12 @@ async fn start_parts(
     tasks.spawn(free_space.watch_free_space(config.data_directory, config.free_space_floor_bytes));
     tasks.spawn(update_gauges(router.clone(), log.backlog()));
     let (leading_term, leadership) = watch::channel(None);
-    tasks.spawn(publish_leadership(coordinator.clone(), leading_term));
+    tasks.spawn(publish_leadership(
+        raft.clone(),
+        self_membership.clone(),
+        SILENCE.max(2 * config.election_timeout.1),
+        leading_term,
+    ));
     if is_empty && bootstrap.identity().joined.is_none() {
         tasks.spawn(coordinator.clone().raise_version_of_new_cluster());
     }

@@ -29,8 +29,8 @@ const DEFAULT_LIMIT: NonZeroU32 = NonZeroU32::new(10_000).unwrap();
 /// When the cluster has too many sessions, those that were not used for longest expire. Each session keeps one
 /// response in memory and in snapshots, so keep responses small. Their encoding is a disk format, like that of commands.
 ///
-/// The log of a cluster without sessions has other commands. To add sessions to such a cluster, make a backup, and
-/// [`restore`](crate::restore) it with this machine.
+/// Nodes without sessions would misread these commands, so never add sessions one node at a time. To add them to a
+/// cluster that has data, make a backup, and [`restore`](crate::restore) it with this machine.
 #[derive(Debug)]
 pub struct Sessions<M> {
     machine: M,

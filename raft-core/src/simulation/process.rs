@@ -91,6 +91,7 @@ impl Process {
             stalls: 0,
             machine: machine.clone(),
             opened_term: Arc::default(),
+            failure: Arc::default(),
         };
         C::spawn(proposer.run());
         let router = ProposalRouter {

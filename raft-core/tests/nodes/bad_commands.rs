@@ -2,6 +2,8 @@
 
 use std::sync::OnceLock;
 
+use futures::FutureExt;
+use futures::future::select_all;
 use raft_core::{
     EntryContext, MachineError, MachineFailure, NodeFailure, ProposeError, Start, verify,
 };
@@ -59,19 +61,30 @@ async fn failed_explains_a_panic_and_a_new_build_continues() {
     let places = Place::three();
     let nodes = start_all::<List<Superstitious>>(&places).await;
     let before = nodes[0].propose(&12, deadline()).await.unwrap().index;
-    let proposed = nodes[0].propose(&13, deadline()).await;
-    assert_eq!(proposed, Err(ProposeError::Unknown));
-    let reason = in_time(nodes[0].failed()).await;
-    let Some(NodeFailure::Machine(MachineFailure::Panicked { entry, message })) =
-        nodes[0].failure()
-    else {
+    let failures = select_all(nodes.iter().map(|node| node.failed().boxed()));
+    // A follower may never learn that the command was committed, because its leader stops.
+    let (reason, number, _) = tokio::select! {
+        failed = in_time(failures) => failed,
+        () = async {
+            let proposed = nodes[0].propose(&13, deadline()).await;
+            assert_eq!(proposed, Err(ProposeError::Unknown));
+            std::future::pending().await
+        } => unreachable!(),
+    };
+    let failure = nodes[number].failure();
+    let Some(NodeFailure::Machine(MachineFailure::Panicked { entry, message })) = failure else {
         panic!("{reason}");
     };
     assert_eq!(message, "13 is unlucky");
     assert!(entry.index > before);
     let explanation = format!("index {}, ordinal 0: 13 is unlucky", entry.index);
     assert!(reason.contains(&explanation), "{reason}");
-    assert!(nodes[0].wait_applied(before, deadline()).await.is_err());
+    assert!(
+        nodes[number]
+            .wait_applied(before, deadline())
+            .await
+            .is_err()
+    );
     stop_all(nodes).await;
 
     let nodes = start_all::<List<Plain>>(&places).await;
@@ -136,4 +149,28 @@ async fn failed_explains_a_panic_in_freeze() {
     node.trigger_snapshot().await.unwrap();
     let reason = in_time(node.failed()).await;
     assert!(reason.contains("in `freeze`: too cold"), "{reason}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_explains_a_panic_in_after_election() {
+    struct Shy;
+    impl Build for Shy {
+        type Command = u64;
+
+        fn number(number: u64) -> Result<u64, MachineError> {
+            Ok(number)
+        }
+
+        fn after_election() -> Option<u64> {
+            panic!("no speech");
+        }
+    }
+    let place = Place::new("n0", Start::Alone);
+    let node = place.start::<List<Shy>>().await;
+    let mut leadership = in_time(node.wait_for_leadership()).await;
+    let proposed = node.propose(&1, deadline()).await;
+    assert_eq!(proposed, Err(ProposeError::NotProposed));
+    let reason = in_time(node.failed()).await;
+    assert!(reason.contains("`after_election`: no speech"), "{reason}");
+    in_time(leadership.lost()).await;
 }

@@ -124,7 +124,9 @@ async fn propose_waits_for_a_silent_member_to_be_removed() {
             .change_membership(remove(), None, deadline())
             .await
             .is_err()
-        {}
+        {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
     })
     .await;
     assert_eq!(propose_new(&nodes[0], 5).await, Ok(2));

@@ -2,19 +2,12 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::select_all;
 use parking_lot::Mutex;
-use raft_core::{Leadership, Node, NodeId, Start};
+use raft_core::{NodeId, Start};
 
 use crate::support::*;
-
-async fn next_leader(nodes: &[Node<List<Plain>>]) -> (usize, Leadership) {
-    let waiting = nodes.iter().map(|node| node.wait_for_leadership().boxed());
-    let (leadership, number, _) = in_time(select_all(waiting)).await;
-    (number, leadership)
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wait_for_leadership_sees_all_earlier_commands() {
@@ -82,9 +75,22 @@ async fn while_leader_moves_the_task_with_the_leadership() {
             while *running.lock() != [next] {
                 // It may be refused while the successor catches up.
                 let _ = nodes[0].transfer_leadership(Some(next), deadline()).await;
-                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_outlasts_the_pause_between_heartbeats() {
+    let mut places = Place::three();
+    for place in &mut places {
+        place.config.heartbeat_interval = Duration::from_millis(1500);
+        place.config.election_timeout = (Duration::from_secs(5), Duration::from_secs(6));
+    }
+    let nodes = start_all::<List<Plain>>(&places).await;
+    let (_, mut leadership) = next_leader(&nodes).await;
+    let lost = tokio::time::timeout(Duration::from_secs(4), leadership.lost()).await;
+    assert!(lost.is_err());
 }

@@ -5,10 +5,11 @@ use std::marker::PhantomData;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{join_all, select_all};
 use raft_core::{
-    Config, EntryContext, MachineError, Member, Node, RaftNode, SnapshotWriter, Start, StartError,
-    StateMachine,
+    Config, EntryContext, Leadership, MachineError, Member, Node, RaftNode, SnapshotWriter, Start,
+    StartError, StateMachine,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -103,6 +104,12 @@ pub async fn start_all<M: StateMachine + Default>(places: &[Place]) -> Vec<Node<
     join_all(places.iter().map(Place::start)).await
 }
 
+pub async fn next_leader<M: StateMachine>(nodes: &[Node<M>]) -> (usize, Leadership) {
+    let waiting = nodes.iter().map(|node| node.wait_for_leadership().boxed());
+    let (leadership, number, _) = in_time(select_all(waiting)).await;
+    (number, leadership)
+}
+
 pub async fn stop<M: StateMachine>(node: Node<M>) {
     node.stop().await.unwrap();
 }
@@ -140,6 +147,10 @@ pub trait Build: Send + Sync + 'static {
     }
 
     fn before_freeze() {}
+
+    fn after_election() -> Option<Self::Command> {
+        None
+    }
 }
 
 pub struct List<B>(pub Vec<u64>, PhantomData<B>);
@@ -166,6 +177,10 @@ impl<B: Build> StateMachine for List<B> {
 
     fn is_skipped(&self, entry: EntryContext) -> bool {
         B::is_skipped(entry)
+    }
+
+    fn after_election(&self) -> Option<B::Command> {
+        B::after_election()
     }
 
     fn freeze(&self) -> SnapshotWriter {

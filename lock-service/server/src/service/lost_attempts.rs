@@ -32,12 +32,6 @@ const REPORT_PAUSE: Duration = Duration::from_millis(100);
 impl Service {
     /// Reports the attempts at lost nodes while this node leads. Never returns.
     pub async fn report_lost_nodes(self: Arc<Self>) {
-        self.node
-            .while_leader(|_| self.search_for_lost_nodes())
-            .await;
-    }
-
-    async fn search_for_lost_nodes(&self) {
         let mut silent_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         let (mut lost_before, mut searched_at) = (BTreeSet::new(), Instant::now());
         loop {
@@ -54,7 +48,7 @@ impl Service {
                 .map(|(member, _)| *member)
                 .collect();
             let has_new_loss = !lost.is_subset(&lost_before);
-            if has_new_loss || searched_at.elapsed() >= SEARCH_INTERVAL {
+            if self.node.is_leader() && (has_new_loss || searched_at.elapsed() >= SEARCH_INTERVAL) {
                 // Copy the table before reading the members. Then a node that has just joined does not look removed.
                 let table = self.table();
                 let members = self.node.membership().members;
