@@ -327,7 +327,7 @@ fn end_node(result: Result<(), ServeError>, data_dir: &Path) -> ExitCode {
         // RocksDB reports a denied permission only in the text of its error.
         Err(ServeError::Start(error)) if error.to_string().contains("ermission denied") => {
             let advice = file_owner::advice(data_dir);
-            fail(FAILED, &format_args!("{error}; {advice}"))
+            fail(FAILED, &format_args!("{}; {advice}", explain_error(&error)))
         }
         Err(error) => fail(FAILED, &error),
     }
