@@ -63,9 +63,9 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Sen
 ///
 /// **The state lives in memory.** At each start, the node gets an empty machine, restores the newest snapshot, and
 /// applies the log after it again. So a machine must not keep its state in files of its own, and `apply` must have no
-/// effect outside of the machine. A gigabyte of state needs a gigabyte on disk, and twice that while the next snapshot is
-/// written. It needs twice its memory while a node installs the leader's snapshot, or if `freeze` copies it. Each start
-/// and each snapshot takes some seconds for it.
+/// effect outside of the machine. In the example `kv`, a gigabyte costs about as much memory, twice as much disk space,
+/// seconds for each snapshot, and half a minute at each start; the example `benchmark` measures it. The state is in
+/// memory twice while a node installs the leader's snapshot, or if `freeze` copies it.
 pub trait StateMachine: Send + Sync + Sized + 'static {
     /// The replicated command. Its encoding ([postcard](https://docs.rs/postcard)) is a disk
     /// format: append variants, never reorder or change them. Give each new variant a higher
