@@ -168,8 +168,12 @@ async fn failed_explains_a_panic_in_after_election() {
     let place = Place::new("n0", Start::Alone);
     let node = place.start::<List<Shy>>().await;
     let mut leadership = in_time(node.wait_for_leadership()).await;
-    let proposed = node.propose(&1, deadline()).await;
-    assert_eq!(proposed, Err(ProposeError::NotProposed));
+    // If the node stops during a retry, the outcome is unknown.
+    let error = node.propose(&1, deadline()).await.unwrap_err();
+    assert!(matches!(
+        error,
+        ProposeError::NotProposed | ProposeError::Unknown
+    ));
     let reason = in_time(node.failed()).await;
     assert!(reason.contains("`after_election`: no speech"), "{reason}");
     in_time(leadership.lost()).await;
