@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub(crate) use self::encoding::encode_readable;
 pub(crate) use self::erased::{ErasedMachine, ErasedResponse, decode_command, for_each_command};
 pub use self::failure::MachineFailure;
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) use self::failure::catch_panic;
 use crate::types::FIRST_COMMAND_VERSION;
 
 /// A command's position in the log, and the stamp that the leader gave to its entry.

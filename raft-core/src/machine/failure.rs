@@ -96,7 +96,7 @@ fn place(entry: &EntryContext) -> String {
 
 /// Calls code of the library's user. Returns the message if it panics, because the panic would otherwise end a task of
 /// openraft, which keeps no reason.
-pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let formatted = panic.downcast_ref::<String>().map(String::as_str);
         let message = formatted.or(panic.downcast_ref::<&str>().copied());

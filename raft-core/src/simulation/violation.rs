@@ -1,9 +1,8 @@
 //! What can break in a run.
 
 use std::fmt::{Debug, Display};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::machine::EntryContext;
+use crate::machine::{EntryContext, catch_panic};
 
 /// The most characters of a command, response or state in a message.
 const MAX_SHOWN_CHARACTERS: usize = 200;
@@ -75,14 +74,8 @@ impl Violation {
 
 /// Calls the function named `what`, and turns its panic into a violation.
 pub(super) fn catch<T>(cause: Cause, what: &str, call: impl FnOnce() -> T) -> Result<T, Violation> {
-    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
-        let message = panic
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or(panic.downcast_ref::<&str>().copied())
-            .unwrap_or("no message");
-        Violation::new(cause, format_args!("{what} panicked: {message}"))
-    })
+    catch_panic(call)
+        .map_err(|message| Violation::new(cause, format_args!("{what} panicked: {message}")))
 }
 
 /// Like [`catch`], and also turns an error into a violation.
