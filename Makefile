@@ -64,7 +64,7 @@ package: set-up-package
 	scripts/build-dist '$(target_dir)'
 	scripts/package '$(target_dir)/dist'
 package-test: package
-	scripts/test-package '$(target_dir)/dist'
+	tests/deployment/test-package '$(target_dir)/dist'
 
 .PHONY: release
 release: set-up-package
@@ -77,25 +77,25 @@ test: set-up-tests
 	cargo build --release --workspace --bins --examples --locked
 	RUST_TEST_THREADS=$$((2 * $$(nproc))) cargo test --release --workspace --locked --no-fail-fast
 	'$(target_dir)/release/examples/counter'
-	scripts/test-clients installed '$(target_dir)/release'
-	scripts/test-console '$(target_dir)/release'
-	scripts/interfaces '$(target_dir)/release'
+	tests/clients/test-clients installed '$(target_dir)/release'
+	tests/console/test-console '$(target_dir)/release'
+	tests/compatibility/check-interfaces '$(target_dir)/release'
 
 .PHONY: interfaces
 interfaces: set-up
 	cargo build --release --workspace --bins --locked
-	scripts/interfaces '$(target_dir)/release' --write
+	tests/compatibility/check-interfaces '$(target_dir)/release' --write
 
 # The clients of all languages, each by itself and against each other. Installs the languages.
 .PHONY: test-clients
 test-clients:
 	@scripts/set-up clients
 	cargo build --release --workspace --bins --examples --locked
-	scripts/test-clients all '$(target_dir)/release'
+	tests/clients/test-clients all '$(target_dir)/release'
 
 .PHONY: test-library
 test-library: set-up
-	scripts/test-library '$(target_dir)'
+	tests/compatibility/test-library '$(target_dir)'
 
 # Quickest to fail first.
 .PHONY: check
@@ -147,25 +147,25 @@ attack: set-up-tests
 test-upgrade: set-up-tests
 	@test -n '$(FROM)' || { echo 'name the build to upgrade from: make test-upgrade FROM=COMMIT' >&2; exit 2; }
 	cargo build --release --workspace --bins --examples --locked
-	scripts/test-upgrade '$(FROM)'
+	tests/compatibility/test-upgrade '$(FROM)'
 
 # For a commit that is released.
 .PHONY: stored-data
 stored-data: set-up-tests
 	cargo build --release --locked --package lock-service --package palisade-cli
-	PATH="$(target_dir)/release:$$PATH" scripts/stored-data make "tests/stored/$$(git rev-parse --short HEAD).tar.gz"
+	PATH="$(target_dir)/release:$$PATH" tests/compatibility/stored-data make "tests/compatibility/stored/$$(git rev-parse --short HEAD).tar.gz"
 
 # Hours: every workload under every group of faults, and everything together. Prints a table.
 .PHONY: jepsen
 jepsen: set-up-tests
 	cargo build --release --workspace --bins --locked
-	JEPSEN_BIN='$(target_dir)/release' scripts/jepsen
+	JEPSEN_BIN='$(target_dir)/release' tests/campaigns/jepsen
 
 # Builds the released commit first. SEED=N repeats.
 .PHONY: find-old-bugs
 find-old-bugs: set-up-tests
 	cargo build --release --workspace --bins --locked
-	JEPSEN_BIN='$(target_dir)/release' $(if $(SEED),JEPSEN_SEED=$(SEED)) scripts/find-old-bugs
+	JEPSEN_BIN='$(target_dir)/release' $(if $(SEED),JEPSEN_SEED=$(SEED)) tests/campaigns/find-old-bugs
 
 .PHONY: fix
 fix: set-up

@@ -62,7 +62,7 @@ def test_a_lock_survives_the_death_of_the_leader(fresh_palisade):
 
 
 def test_a_client_whose_node_dies_goes_on_at_the_next_address_of_its_url(fresh_palisade):
-    # The name `palisade` has the addresses of all nodes; see scripts/test-redis-clients.
+    # The name `palisade` has the addresses of all nodes; see tests/redis-clients/test-redis-clients.
     cluster = fresh_palisade
     locks = redis.Redis.from_url(f"redis://palisade:{cluster.port}")
     with locks.lock("job", timeout=30) as lock:

@@ -176,7 +176,7 @@ fn campaign_fails_if_a_rare_state_is_never_reached() {
     let (programs, out) = (temporary_folder(), temporary_folder());
     let harness = programs.path().join("palisade-jepsen");
     std::os::unix::fs::symlink(jepsen().get_program(), harness).unwrap();
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/jepsen"))
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/campaigns/jepsen"))
         .env("JEPSEN_BIN", programs.path())
         .env("PALISADE_BIN_DIR", palisaded().parent().unwrap())
         .env("JEPSEN_OUT", out.path())

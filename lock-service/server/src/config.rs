@@ -732,7 +732,7 @@ mod tests {
 
     #[test]
     fn packaged_file_has_an_example_of_three_nodes() {
-        let packaged = include_str!("../../../docs/deploy/systemd/palisaded.toml");
+        let packaged = include_str!("../../../lock-service/deploy/systemd/palisaded.toml");
         let alone = from_file(packaged).unwrap();
         let data_dir = PathBuf::from("/var/lib/palisade");
         assert_eq!(alone.node.data_directory, data_dir);

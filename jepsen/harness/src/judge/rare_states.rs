@@ -1,5 +1,5 @@
 //! Counts how often a run of Palisade reached the states in which bugs hide. A valid run says nothing about a state
-//! that it never reached. No single run must reach them all, but a campaign must: `scripts/jepsen` adds up the counts.
+//! that it never reached. No single run must reach them all, but a campaign must: `tests/campaigns/jepsen` adds up the counts.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

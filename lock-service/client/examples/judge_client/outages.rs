@@ -1,4 +1,4 @@
-//! Runs the workloads of `scripts/test-clients outages`: many concurrent calls through one client, while nodes fail. An
+//! Runs the workloads of `tests/clients/test-clients outages`: many concurrent calls through one client, while nodes fail. An
 //! error does not end a workload. The answer reports the number of errors and the duration of the longest call.
 
 use std::collections::BTreeSet;

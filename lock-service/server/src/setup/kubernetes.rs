@@ -1,4 +1,4 @@
-//! Makes and renews the certificates for `docs/deploy/kubernetes/make-secrets`, with the CAs of `palisaded setup`.
+//! Makes and renews the certificates for `lock-service/deploy/kubernetes/make-secrets`, with the CAs of `palisaded setup`.
 //!
 //! All pods share one certificate for peers and one for clients. For each of the two, the folder has the CA's key
 //! (`peer-ca.key`), and the files of a Kubernetes secret (`peer/ca.crt`, `peer/tls.crt` and `peer/tls.key`).

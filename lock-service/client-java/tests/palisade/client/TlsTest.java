@@ -138,7 +138,7 @@ class TlsTest {
 
     @Test
     void a_wrong_name_is_refused_through_a_proxy() throws Exception {
-        // scripts/test-java tells the JDK's HTTP client not to check names. That must not apply to this client.
+        // tests/clients/test-java tells the JDK's HTTP client not to check names. That must not apply to this client.
         try (var proxy = new RawServer((head, connection) -> RawServer.tunnel(connection, port))) {
             var client = trusting("b.test").certificate(file("both.pem")).proxy(proxy.url).build();
             String message = assertThrows(UnavailableException.class, () -> client.holders("a")).getMessage();

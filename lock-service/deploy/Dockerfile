@@ -1,0 +1,26 @@
+# syntax=docker/dockerfile:1
+# From the repository's root:
+#   docker build -f lock-service/deploy/Dockerfile --build-arg PALISADE_COMMIT=$(git rev-parse --short=12 HEAD) -t palisade:0.1.0 .
+
+FROM rust:1.95-bookworm AS build
+WORKDIR /src
+COPY . .
+ARG PALISADE_COMMIT
+RUN make package
+
+FROM debian:bookworm-slim
+# The number lets Kubernetes see that the user is not root. The package would choose one itself. No
+# versions are pinned: the distribution keeps only its newest. The CA certificates are for clients of HTTPS.
+# hadolint ignore=DL3008
+RUN --mount=from=build,source=/src/target/dist/palisade.deb,target=/tmp/palisade.deb \
+    groupadd --system --gid 65532 palisade \
+    && useradd --system --uid 65532 --gid 65532 --home-dir /var/lib/palisade palisade \
+    && apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates /tmp/palisade.deb \
+    && rm -rf /var/lib/apt/lists/*
+USER 65532:65532
+ENV PALISADE_DATA_DIR=/var/lib/palisade
+VOLUME /var/lib/palisade
+EXPOSE 7101 7201
+ENTRYPOINT ["palisaded"]
+CMD ["serve"]

@@ -1,0 +1,25 @@
+//! Reads files, text, paths, lists, durations and certificates as people type and save them: with quotes, with byte-order
+//! marks, in UTF-16, or with line ends of another system. [`printable`] makes text from users safe to show on a
+//! terminal. `tests/inputs/README.md` says which forms all programs and clients accept.
+//!
+//! Error messages never quote a file, because the file could contain a secret.
+
+#[path = "../../../raft-core/src/shared/certificates.rs"]
+mod certificates;
+mod duration;
+mod files;
+#[path = "../../../raft-core/src/shared/input_file.rs"]
+mod input_file;
+mod number;
+mod pem;
+mod printable;
+mod text;
+
+pub use certificates::{InvalidCertificates, certificates, is_der, tidy_pem};
+pub use duration::duration;
+pub use files::read_file;
+pub use input_file::InputFile;
+pub use number::{AmbiguousNumber, check_unambiguous};
+pub use pem::to_pem;
+pub use printable::{is_hidden, printable, printable_except};
+pub use text::{NotText, decode_text, path, split_list, unquote};

@@ -1,0 +1,337 @@
+//! Tests the alerts and the dashboard in `lock-service/deploy`. The tests record the metrics of a real cluster during outages.
+//! Then promtool evaluates the alert rules as if each outage lasted for half an hour.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use lock_api::path;
+use serde_json::{Value, json};
+use tests::{Acquire, Authority, Cluster, Scrape, eventually, free_in_a_row, run_to_end, until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::process::Command;
+
+use crate::backup::back_up;
+
+const RULES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../lock-service/deploy/prometheus/alerts.yaml"
+);
+const DASHBOARD: &str = include_str!("../../lock-service/deploy/grafana/palisade.json");
+/// Only nodes that serve HTTPS export this metric, and the nodes of these tests do not.
+const HTTPS_ONLY: &str = "palisade_certificate_expiry_timestamp_seconds";
+const DAY: f64 = 86_400.0;
+
+#[derive(Clone)]
+struct Recording {
+    /// The value of each series that the alert rules or the dashboard use. The key includes `job` and `instance`.
+    series: BTreeMap<String, f64>,
+    /// The speed of the nodes' clocks, relative to the clock of Prometheus. 1.0 is the same speed.
+    clock_rate: f64,
+}
+
+impl Recording {
+    /// Records the current metrics of all running nodes, and the metric `up` that Prometheus adds for each node.
+    async fn of(cluster: &Cluster) -> Self {
+        let rules = std::fs::read_to_string(RULES).unwrap();
+        let used = metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD));
+        let used: BTreeSet<&str> = used.collect();
+        let mut series = BTreeMap::new();
+        for node in 0..cluster.len() {
+            let target = format!("job=\"palisade\",instance=\"n{}\"", node + 1);
+            let runs = cluster.running().contains(&node);
+            series.insert(format!("up{{{target}}}"), f64::from(runs));
+            if !runs {
+                continue;
+            }
+            for (name, value) in Scrape::of(&cluster.http(node)).await.series {
+                let (name, labels) = name.split_once('{').unwrap_or((&name, "}"));
+                if used.contains(name) && !value.is_nan() {
+                    series.insert(format!("{name}{{{target},{labels}"), value);
+                }
+            }
+        }
+        let clock_rate = 1.0;
+        Self { series, clock_rate }
+    }
+
+    /// Records the metrics repeatedly, and returns the first recording for which `shows` is true.
+    async fn when(what: &str, cluster: &Cluster, shows: impl Fn(&Self) -> bool) -> Self {
+        eventually(what, async || Some(Self::of(cluster).await).filter(&shows)).await
+    }
+
+    fn values(&self, metric: &str) -> impl Iterator<Item = f64> {
+        let series = self.series.iter();
+        let series = series.filter(move |(name, _)| metric_of(name) == metric);
+        series.map(|(_, value)| *value)
+    }
+
+    /// Returns a copy in which `change` is applied to every series of `metric`.
+    fn with(&self, metric: &str, change: impl Fn(f64) -> f64) -> Self {
+        assert!(self.values(metric).count() > 0, "no node exports {metric}");
+        let mut changed = self.clone();
+        for (name, value) in &mut changed.series {
+            if metric_of(name) == metric {
+                *value = change(*value);
+            }
+        }
+        changed
+    }
+
+    fn with_first(&self, metric: &str, value: f64) -> Self {
+        let mut changed = self.clone();
+        let mut series = changed.series.iter_mut();
+        let one = series.find(|(name, _)| metric_of(name) == metric);
+        *one.expect("a node exports it").1 = value;
+        changed
+    }
+
+    /// Returns the series of two clusters in one Prometheus, which differ in `label`.
+    fn beside(&self, other: &Self, label: &str) -> Self {
+        let series = [("one", self), ("other", other)].map(|(value, recording)| {
+            let labelled = format!("{{{label}=\"{value}\",");
+            let series = recording.series.iter();
+            series.map(move |(name, value)| (name.replacen('{', &labelled, 1), *value))
+        });
+        Self {
+            series: series.into_iter().flatten().collect(),
+            clock_rate: self.clock_rate,
+        }
+    }
+
+    fn with_clock_rate(&self, clock_rate: f64) -> Self {
+        let series = self.series.clone();
+        Self { series, clock_rate }
+    }
+
+    /// Builds a promtool test case with the name `what`: after half an hour, exactly the `alerts` must fire. `alerts`
+    /// is a list of names, separated by spaces and without their prefix `Palisade`.
+    fn test(&self, what: &str, alerts: &str) -> Value {
+        // In promtool's tests, time begins at 0. So `now` is subtracted from the timestamps below.
+        #[expect(clippy::disallowed_methods, reason = "Prometheus uses the wall clock")]
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let series = self.series.iter().map(|(name, value)| {
+            let (start, step) = match metric_of(name) {
+                "palisade_uptime_seconds" => (*value, 60.0 * self.clock_rate),
+                // 0 means that the node knows of no backup, for example after a restart. It must stay 0.
+                "palisade_backup_timestamp_seconds" if *value == 0.0 => (0.0, 0.0),
+                name if name.ends_with("_timestamp_seconds") => (value - now.as_secs_f64(), 0.0),
+                _ => (*value, 0.0),
+            };
+            json!({"series": name, "values": format!("{start}+{step}x30")})
+        });
+        let fires = |name: &str| {
+            let labels = format!("{{alertname=\"Palisade{name}\"}}");
+            json!({"labels": labels, "value": 1})
+        };
+        json!({
+            "name": what,
+            "interval": "1m",
+            "input_series": series.collect::<Vec<_>>(),
+            "promql_expr_test": [{
+                "expr": "group by (alertname) (ALERTS{alertstate=\"firing\"})",
+                "eval_time": "30m",
+                "exp_samples": alerts.split_whitespace().map(fires).collect::<Vec<_>>(),
+            }],
+        })
+    }
+}
+
+fn metric_of(series: &str) -> &str {
+    series.split('{').next().unwrap()
+}
+
+async fn evaluate(tests: &[Value], folder: &Path) {
+    let file = folder.join("alerts-test.yaml");
+    let content = json!({
+        "rule_files": [RULES],
+        "evaluation_interval": "1m",
+        "tests": tests,
+    });
+    // promtool expects YAML, and JSON is valid YAML.
+    std::fs::write(&file, content.to_string()).unwrap();
+    promtool("test rules", &file).await;
+}
+
+/// Runs promtool, which `scripts/set-up test` installs.
+async fn promtool(line: &str, file: &Path) {
+    let mut promtool = Command::new("promtool");
+    run_to_end(promtool.args(line.split(' ')).arg(file), 0).await;
+}
+
+#[tokio::test]
+async fn alerts_fire_only_for_their_outage() {
+    let authority = Authority::create();
+    let certificate = authority.issue("all", "IP:127.0.0.1");
+    let arguments = certificate.arguments().map(|it| it.into_string().unwrap());
+    let redis = format!("127.0.0.1:{}", free_in_a_row(1));
+    let listen_redis = redis.clone();
+    let mut cluster = Cluster::builder(3)
+        .customise(move |files, command| {
+            if files.number == 0 {
+                command.args(["--listen-redis", &listen_redis]);
+            }
+        })
+        .arguments(arguments)
+        // With a shorter timeout, a busy machine would change leaders before a leader reports a lost peer.
+        .arguments(["--election-timeout-ms", "3000"])
+        .start()
+        .await;
+    let connect = async || TcpStream::connect(&redis).await.ok();
+    let mut redis = eventually("the port for Redis is open", connect).await;
+    redis.write_all(b"*1\r\n$4\r\nPING\r\n").await.unwrap();
+    redis.read_exact(&mut [0; 7]).await.unwrap();
+    let http = cluster.http(0);
+    let job = Acquire::new("job").ttl_ms(3_600_000);
+    let held = job.granted(&http).await;
+    let waits = Acquire::new("job").wait_ms(3_600_000);
+    let waiting = waits.spawn(&http);
+    waits.seen_queued(&http).await;
+    until("the lock and the wait have an age", async || {
+        let scrape = Scrape::of(&http).await;
+        let is_positive = |metric| scrape.get(metric, &[]) > Some(0.0);
+        is_positive("palisade_oldest_lock_seconds")
+            && is_positive("palisade_longest_wait_seconds")
+            && is_positive("raft_has_quorum")
+    })
+    .await;
+
+    back_up(&http, cluster.folder()).await;
+    let backup = "palisade_backup_timestamp_seconds";
+    let is_known = async || Scrape::of(&http).await.get(backup, &[]) > Some(0.0);
+    until("the node knows of the backup", is_known).await;
+
+    let has_spare = |it: &Recording| it.values("raft_spare_voters").eq([1.0]);
+    let healthy = Recording::when("one node may fail", &cluster, has_spare).await;
+    let rules = std::fs::read_to_string(RULES).unwrap();
+    for metric in metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD)) {
+        let exists = healthy.values(metric).next().is_some();
+        assert!(exists || metric == HTTPS_ONLY, "no node exports {metric}");
+    }
+    let aged = |metric, days: f64| healthy.with(metric, |value| value + days * DAY);
+    let clocks = |rate| healthy.with_clock_rate(rate);
+    let all = |metric, value: f64| healthy.with(metric, |_| value);
+    let certificate = "raft_certificate_expiry_timestamp_seconds";
+    let mut tests = vec![
+        healthy.test("healthy", ""),
+        clocks(1.008).test("a fast clock", "ClockRate"),
+        clocks(0.992).test("a slow clock", "ClockRate"),
+        clocks(1.002).test("clocks within the rules", ""),
+        healthy
+            .with_first("palisade_auth_file_hash", 1.0)
+            .test("an old file of tokens", "TokensDiffer"),
+        aged("palisade_oldest_lock_seconds", 8.0).test("an old lock", "OldLock"),
+        aged("palisade_longest_wait_seconds", 0.1).test("a wait", "LongWait"),
+        aged(backup, -1.0).test("a backup of yesterday", ""),
+        aged(backup, -2.0).test("no backup today", "BackupMissing"),
+        aged(certificate, -340.0).test("25 days before a certificate ends", ""),
+        aged(certificate, -355.0).test("10 days before", "PeerCertificateExpires"),
+        all("raft_free_space_bytes", 400e6).test("a disk nearly full", "DiskNearlyFull"),
+        all("palisade_restore_hold_seconds", 600.0).test("after a restore", "RestoreHold"),
+        all("raft_oldest_write_seconds", 20.0).test("a disk hangs", "DiskHangs"),
+        all("raft_commit_stall_seconds", 20.0).test("no commits", "NothingCommitted"),
+        all("raft_apply_stall_seconds", 20.0).test("nothing is applied", "NodeStuck"),
+        all("raft_small_packet_links", 1.0).test("a small MTU", "LargePacketsDropped"),
+        all("raft_diverged_members", 1.0).test("a node differs", "NodeDiverged"),
+        all("raft_spare_voters", 0.0).test("a sick node", "NoSpareNode"),
+        all("raft_spare_voters", 0.0)
+            .with("raft_voters", |_| 1.0)
+            .test("a cluster of one node", ""),
+        all("raft_needed_election_timeout_seconds", 0.6).test("far", "ElectionTimeoutTooShort"),
+    ];
+
+    let body = json!({"lock": "job", "token": held.token, "lease_id": job.lease_id()});
+    http.post(path::FORCE_RELEASE, &body).await.expect(200);
+    let held_back = Recording::of(&cluster).await;
+    tests.push(held_back.test("a hold-back", "LocksHeldBack"));
+
+    cluster.kill9(cluster.leader().await);
+    let is_silent = |recording: &Recording| {
+        let mut silences = recording.values("raft_peer_acknowledged_seconds");
+        silences.any(|silence| silence > 10.0)
+    };
+    let one_lost = Recording::when("the old leader is long silent", &cluster, is_silent).await;
+    tests.push(one_lost.test("one node lost", "LocksHeldBack NodeLost"));
+
+    // Kill all nodes except the leader. For a moment, the leader believes that it still leads.
+    cluster.kill9_others(cluster.leader().await);
+    let is_zero = |recording: &Recording, metric| recording.values(metric).all(|it| it == 0.0);
+    let is_lost = |it: &Recording| is_zero(it, "raft_has_quorum") && is_zero(it, "raft_is_leader");
+    let mut no_quorum = Recording::when("the survivor has no quorum", &cluster, is_lost).await;
+    // The old leader exports `raft_peer_` metrics until it gives up its term, so remove them from the recording.
+    let series = &mut no_quorum.series;
+    series.retain(|name, _| !name.starts_with("raft_peer_"));
+    let expected = "LocksHeldBack NoQuorum";
+    tests.push(no_quorum.test("no quorum", expected));
+    for label in ["cluster", "namespace", "service"] {
+        let both = no_quorum.beside(&healthy, label);
+        tests.push(both.test(&format!("no quorum in one {label}"), expected));
+        // Clusters with different access tokens are normal.
+        let both = all("palisade_auth_file_hash", 1.0).beside(&healthy, label);
+        tests.push(both.test(&format!("other tokens in one {label}"), ""));
+    }
+
+    cluster.restart_all_and_wait().await;
+    let follower = cluster.follower().await;
+    cluster.kill9_others(follower);
+    let is_lost = |recording: &Recording| is_zero(recording, "raft_has_quorum");
+    let follower_is_left = Recording::when("a follower has no quorum", &cluster, is_lost).await;
+    tests.push(follower_is_left.test("only a follower is left", expected));
+
+    cluster.kill9_all();
+    let all_lost = Recording::of(&cluster).await;
+    tests.push(all_lost.test("all nodes lost", "Down"));
+    let both = all_lost.beside(&healthy, "namespace");
+    tests.push(both.test("one of two clusters lost", "Down"));
+    waiting.abort();
+    evaluate(&tests, cluster.folder()).await;
+}
+
+#[tokio::test]
+async fn alert_fires_for_nodes_that_wait_for_peers() {
+    let mut cluster = Cluster::builder(3).prepare();
+    cluster.restart(0);
+    let http = cluster.http(0);
+    eventually("it listens", async || http.try_get("/healthz").await.ok()).await;
+    let waiting = Recording::of(&cluster).await;
+    let test = waiting.test("a node alone", "NoQuorum");
+    evaluate(&[test], cluster.folder()).await;
+    cluster.kill9(0);
+}
+
+/// Returns the names of all Palisade and Raft metrics that occur in `text`.
+fn metrics_in(text: &str) -> Vec<&str> {
+    let is_name = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    let words = text.split(|letter| !is_name(letter));
+    let is_metric = |word: &&str| word.starts_with("raft_") || word.starts_with("palisade_");
+    words.filter(is_metric).collect()
+}
+
+#[tokio::test]
+async fn prometheus_can_evaluate_every_panel_of_the_dashboard() {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap().iter();
+    let targets = panels.filter_map(|panel| panel["targets"].as_array());
+    let rule = |target: &Value| {
+        let expression = target["expr"].as_str().unwrap();
+        json!({"record": "panel", "expr": expression.replace("$__rate_interval", "5m")})
+    };
+    let rules: Vec<Value> = targets.flatten().map(rule).collect();
+    assert!(rules.len() > 15);
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("panels.yaml");
+    let groups = json!({"groups": [{"name": "panels", "rules": rules}]});
+    std::fs::write(&file, groups.to_string()).unwrap();
+    promtool("check rules --lint=none", &file).await;
+}
+
+#[test]
+fn handbook_describes_all_alerts() {
+    let page = include_str!("../../docs/reference/metrics.md");
+    let rules = std::fs::read_to_string(RULES).unwrap();
+    let lines = rules.lines().map(str::trim);
+    for alert in lines.filter_map(|line| line.strip_prefix("- alert: ")) {
+        assert!(page.contains(&format!("`{alert}`")), "{alert}");
+    }
+}

@@ -1,0 +1,391 @@
+//! Tests the Redis port with a minimal client. `tests/redis-clients/test-redis-clients` tests real Redis clients.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tests::{
+    Acquire, Cluster, ClusterBuilder, PATIENCE, Scrape, eventually, free_in_a_row, holder,
+    make_token, others, until,
+};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::backup::{back_up, restore};
+
+/// Starts three nodes with consecutive Redis ports. Returns the cluster and the first of these ports.
+async fn start(builder: ClusterBuilder) -> (Cluster, u16) {
+    let first = free_in_a_row(3);
+    let builder = builder.customise(move |files, command| {
+        let address = address(first, files.number).to_string();
+        command.args(["--listen-redis", &address]);
+    });
+    (builder.start().await, first)
+}
+
+fn address(first: u16, node: usize) -> SocketAddr {
+    let port = first + u16::try_from(node).unwrap();
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    async fn connect(first: u16, node: usize) -> Self {
+        let connect = async || TcpStream::connect(address(first, node)).await.ok();
+        let stream = eventually("the port is open", connect).await;
+        Self(BufReader::new(stream))
+    }
+
+    async fn send(&mut self, bytes: &[u8]) {
+        self.0.get_mut().write_all(bytes).await.unwrap();
+    }
+
+    /// Runs the command in this line. Returns the reply, without the lengths of strings.
+    async fn run(&mut self, line: &str) -> String {
+        self.send(&encode(line.split(' '))).await;
+        self.reply().await
+    }
+
+    /// Runs a script with one key and perhaps an argument.
+    async fn eval(&mut self, script: &str, words: &[&str]) -> String {
+        let eval = [&["EVAL", script, "1"], words].concat();
+        self.send(&encode(eval.into_iter())).await;
+        self.reply().await
+    }
+
+    async fn reply(&mut self) -> String {
+        let read = async {
+            let mut line = String::new();
+            self.0.read_line(&mut line).await.unwrap();
+            let line = line.trim_end().to_owned();
+            let length = line.strip_prefix('$').map(str::parse::<usize>);
+            let Some(Ok(length)) = length else {
+                return line;
+            };
+            let mut text = vec![0; length + 2];
+            self.0.read_exact(&mut text).await.unwrap();
+            String::from_utf8(text[..length].to_vec()).unwrap()
+        };
+        timeout(PATIENCE, read).await.expect("a reply")
+    }
+
+    /// Reads until the node closes the connection, and returns what the node sent.
+    async fn rest(&mut self) -> String {
+        let mut rest = String::new();
+        let end = timeout(PATIENCE, self.0.read_to_string(&mut rest)).await;
+        // The connection may be reset.
+        let _ = end.expect("the node closes the connection");
+        rest
+    }
+}
+
+fn encode<'a>(words: impl Iterator<Item = &'a str>) -> Vec<u8> {
+    let words = words.map(|word| format!("${}\r\n{word}\r\n", word.len()));
+    let words: Vec<String> = words.collect();
+    format!("*{}\r\n{}", words.len(), words.concat()).into_bytes()
+}
+
+const RELEASE: &str =
+    "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
+
+#[tokio::test]
+async fn redis_and_http_clients_exclude_each_other() {
+    let (cluster, port) = start(Cluster::builder(3)).await;
+    let mut one = Client::connect(port, 0).await;
+    let mut other = Client::connect(port, 1).await;
+    assert_eq!(one.run("SET job me NX PX 60000").await, "+OK");
+    assert_eq!(other.run("SET job you NX PX 60000").await, "$-1");
+    assert_eq!(other.eval(RELEASE, &["job", "you"]).await, ":0");
+    let refused = Acquire::new("job").send(&cluster.http(2)).await;
+    refused.expect_problem(409, "lock_held");
+    let lock = cluster.http(2).lock("job").await;
+    let seen = holder(&lock);
+    assert_eq!(seen["value"], "me");
+    assert_eq!(seen["owner"], "redis client");
+    let token = seen["token"].to_string();
+    assert_eq!(other.run("PALISADE.TOKEN job").await, format!(":{token}"));
+    assert_eq!(other.eval(RELEASE, &["job", "me"]).await, ":1");
+
+    let held = Acquire::new("job").granted(&cluster.http(0)).await;
+    assert_eq!(one.run("SET job me NX").await, "$-1");
+    let said = one.run("DEL job").await;
+    assert!(said.contains("not acquired through this port"), "{said}");
+    assert!(held.token > token.parse().unwrap());
+}
+
+#[tokio::test]
+async fn watch_lets_only_one_of_two_transactions_run() {
+    let (cluster, port) = start(Cluster::builder(3)).await;
+    let mut one = Client::connect(port, 0).await;
+    let mut other = Client::connect(port, 1).await;
+    assert_eq!(one.run("SET a me NX PX 60000").await, "+OK");
+    for client in [&mut one, &mut other] {
+        assert_eq!(client.run("WATCH a").await, "+OK");
+        assert_eq!(client.run("GET a").await, "me");
+        assert_eq!(client.run("MULTI").await, "+OK");
+        assert_eq!(client.run("DEL a").await, "+QUEUED");
+        assert_eq!(client.run("SET b me NX PX 60000").await, "+QUEUED");
+    }
+    assert_eq!(other.run("EXEC").await, "*2");
+    assert_eq!(other.reply().await, ":1");
+    assert_eq!(other.reply().await, "+OK");
+    let token = holder(&cluster.http(2).lock("b").await)["token"].clone();
+    assert_eq!(one.run("EXEC").await, "*-1");
+    assert_eq!(one.run("PALISADE.TOKEN b").await, format!(":{token}"));
+}
+
+#[tokio::test]
+async fn set_gets_the_lock_again_after_a_timeout() {
+    let (mut cluster, port) = start(Cluster::builder(3)).await;
+    let mut witness = Client::connect(port, 0).await;
+    assert_eq!(witness.run("DEL a").await, ":0");
+    let take = "SET a me NX PX 60000";
+    cluster.stop_others(0);
+    // Jedis gives up after 2 s.
+    let mut impatient = Client::connect(port, 0).await;
+    impatient.send(&encode(take.split(' '))).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    drop(impatient);
+    let mut again = Client::connect(port, 0).await;
+    again.send(&encode(take.split(' '))).await;
+    tokio::time::sleep(Duration::from_millis(800)).await;
+    cluster.cont_others(0);
+    assert_eq!(again.reply().await, "+OK");
+    // The `SET` was answered, so the same `SET` from another client does not get the lock.
+    for node in 0..3 {
+        let mut other = Client::connect(port, node).await;
+        assert_eq!(other.run(take).await, "$-1");
+    }
+    assert_eq!(again.run("DEL a").await, ":1");
+}
+
+#[tokio::test]
+async fn set_without_timeout_lasts_until_a_force_release() {
+    let (cluster, port) = start(Cluster::builder(3)).await;
+    let mut client = Client::connect(port, 0).await;
+    assert_eq!(client.run("SET job me NX").await, "+OK");
+    assert_eq!(client.run("TTL job").await, ":-1");
+    let http = cluster.http(1);
+    let lock = http.lock("job").await;
+    let seen = holder(&lock);
+    assert_eq!(seen["remaining_ms"], json!(lock_api::NEVER_MS));
+    let (listed, _) = cluster.run_palisade("locks", 0).await;
+    assert!(listed.contains("never expires"), "{listed}");
+    let page = http.get("/console/locks?text=job&show=all").await;
+    assert_eq!(page.expect(200)["rows"][0]["never_expires"], true);
+    let body = json!({"lock": "job", "token": seen["token"], "lease_id": seen["lease_id"]});
+    let forced = http.post("/v1/locks/force-release", &body).await;
+    assert_eq!(forced.expect(200)["held_back_ms"], 0);
+    assert_eq!(client.run("SET job next NX PX 1").await, "+OK");
+    // Redis clients often let locks expire on purpose, so the alert for expired locks does not count their locks.
+    until("it expires", async || {
+        let scrape = Scrape::of(&http).await;
+        let expired = |labels| scrape.get("palisade_lost_locks_total", labels);
+        let of_redis = expired(&[("reason", "expired"), ("port", "redis")]);
+        assert_eq!(expired(&[("reason", "expired")]), Some(0.0));
+        of_redis == Some(1.0)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn auth_applies_the_role_of_the_access_token() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("tokens.toml");
+    let (token, entry) = make_token("billing --role lock --prefixes jobs/").await;
+    std::fs::write(&file, entry).unwrap();
+    let arguments = ["--auth-file".to_owned(), file.to_str().unwrap().to_owned()];
+    let (_cluster, port) = start(Cluster::builder(3).arguments(arguments)).await;
+    let mut client = Client::connect(port, 0).await;
+    for (command, reply) in [
+        ("SET jobs/a me NX", "-NOAUTH"),
+        ("HELLO 3", "-NOAUTH"),
+        ("AUTH guess", "-WRONGPASS"),
+        (&format!("AUTH default {token}"), "+OK"),
+        ("SET jobs/a me NX PX 60000", "+OK"),
+        ("SET other me NX", "-NOPERM"),
+        ("EVAL return 1 other", "-NOPERM"),
+        ("GET jobs/a", "me"),
+    ] {
+        let answer = client.run(command).await;
+        assert!(answer.starts_with(reply), "{command:?}: {answer}");
+    }
+}
+
+#[tokio::test]
+async fn bad_input_is_rejected_while_others_are_served() {
+    let (_cluster, port) = start(Cluster::builder(3)).await;
+    let mut witness = Client::connect(port, 0).await;
+
+    // More commands than fit into any buffer, from a client that reads no reply yet.
+    let flood = Client::connect(port, 0).await;
+    let flooding = tokio::spawn(async move {
+        let command = encode(["PING"].into_iter());
+        let (mut replies, mut commands) = flood.0.into_inner().into_split();
+        let sent = tokio::spawn(async move {
+            for _ in 0..1_000 {
+                commands.write_all(&command.repeat(100)).await.unwrap();
+            }
+            commands
+        });
+        let mut all = vec![0; 100_000 * "+PONG\r\n".len()];
+        replies.read_exact(&mut all).await.unwrap();
+        drop(sent.await);
+        assert!(all.chunks(7).all(|reply| reply == b"+PONG\r\n"));
+    });
+
+    // A node that waits for the rest of a command serves other clients meanwhile.
+    let mut half = Client::connect(port, 0).await;
+    half.send(b"*2\r\n$3\r\nGET\r\n$100\r\nabc").await;
+    for (sent, problem) in [
+        (&b"*1000000000\r\n"[..], "too long"),
+        (b"*1\r\n$1000000000\r\n", "too long"),
+        (b"*1\r\n:1\r\n", "expected the length"),
+        (&[b'x'; 10_000], "line is too long"),
+        (b"POST / HTTP/1.1\r\nHost: a\r\n\r\nDEL a\r\n", "not HTTP"),
+        (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\n\n", ""),
+    ] {
+        let mut bad = Client::connect(port, 0).await;
+        bad.send(sent).await;
+        if problem.is_empty() {
+            assert!(bad.reply().await.starts_with("-ERR"));
+        } else {
+            let said = bad.rest().await;
+            assert!(said.contains(problem), "{said}");
+        }
+    }
+    for script in [
+        "while true do end",
+        "local s = 'x' while true do s = s .. s end",
+        "while true do redis.call('get', KEYS[1]) end",
+    ] {
+        let said = witness.eval(script, &["a"]).await;
+        assert!(said.contains("too long"), "{said}");
+    }
+    let deep = format!("return 1{}", "+1".repeat(8_000));
+    let said = witness.eval(&deep, &["a"]).await;
+    assert!(said.contains("words and symbols"), "{said}");
+    assert!(witness.run("LPUSH a 1").await.contains("lock service"));
+    for _ in 0..20 {
+        assert_eq!(witness.run("SET a me NX").await, "+OK");
+        assert_eq!(witness.run("DEL a").await, ":1");
+    }
+    half.send(&[b'x'; 97]).await;
+    half.send(b"\r\n").await;
+    assert_eq!(half.reply().await, "$-1");
+    flooding.await.unwrap();
+}
+
+#[tokio::test]
+async fn late_command_ends_no_later_hold() {
+    let (mut cluster, port) = start(Cluster::builder(3)).await;
+    let leader = cluster.leader().await;
+    let [paused, _] = others(leader);
+    let mut client = Client::connect(port, leader).await;
+    for (late, next, is_pooled) in [
+        ("DEL job", "SET job other NX PX 600000", true),
+        ("DELIFEQ job me", "SET job me NX PX 600000", false),
+        ("PEXPIRE job 60000", "PEXPIRE job 600000", true),
+    ] {
+        let mut pooled = Client::connect(port, paused).await;
+        assert_eq!(pooled.run("SET job me NX PX 600000").await, "+OK");
+        cluster.stop(paused);
+        let mut impatient = if is_pooled {
+            pooled
+        } else {
+            Client::connect(port, paused).await
+        };
+        impatient.send(&encode(late.split(' '))).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        // For the node, this is the same as closing the connection. But the test can see when the command is over.
+        impatient.0.get_mut().shutdown().await.unwrap();
+        assert_eq!(client.run(late).await, ":1");
+        assert!(matches!(&*client.run(next).await, "+OK" | ":1"));
+        cluster.cont(paused);
+        impatient.rest().await;
+        let left: i64 = client.run("PTTL job").await[1..].parse().unwrap();
+        assert!(left > 60_000, "{late}: {left} ms are left");
+        assert_eq!(client.run("DEL job").await, ":1");
+    }
+}
+
+#[tokio::test]
+async fn del_of_an_own_lock_needs_no_open_connection() {
+    let (mut cluster, port) = start(Cluster::builder(3)).await;
+    let node = cluster.follower().await;
+    let mut client = Client::connect(port, node).await;
+    assert_eq!(client.run("SET job me NX PX 600000").await, "+OK");
+    cluster.stop(node);
+    client.send(&encode("DEL job".split(' '))).await;
+    drop(client);
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    cluster.cont(node);
+    let mut next = Client::connect(port, node).await;
+    until("it is free", async || next.run("EXISTS job").await == ":0").await;
+}
+
+#[tokio::test]
+async fn del_runs_for_a_client_that_closes_at_once() {
+    let (_cluster, port) = start(Cluster::builder(3)).await;
+    let mut holder = Client::connect(port, 0).await;
+    assert_eq!(holder.run("SET job me NX PX 600000").await, "+OK");
+    // On a busy machine, the command can be too late. It is refused then.
+    until("it is deleted", async || {
+        let mut script = Client::connect(port, 0).await;
+        script.send(&encode("DEL job".split(' '))).await;
+        script.0.get_mut().shutdown().await.unwrap();
+        script.rest().await;
+        holder.run("EXISTS job").await == ":0"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn pttl_counts_the_time_since_the_last_entry() {
+    let (_cluster, port) = start(Cluster::builder(3)).await;
+    let mut client = Client::connect(port, 0).await;
+    // A failover or a stall rightly extends a lock, so one exact answer is enough.
+    let mut too_much = Vec::new();
+    while too_much.len() < 5 {
+        assert_eq!(client.run("SET job me PX 60000").await, "+OK");
+        let set = Instant::now();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let most = 60_001 - set.elapsed().as_millis();
+        let left: u128 = client.run("PTTL job").await[1..].parse().unwrap();
+        if left <= most {
+            return;
+        }
+        too_much.push(left - most);
+    }
+    panic!("PTTL promises {too_much:?} ms too much");
+}
+
+#[tokio::test]
+async fn redis_limit_ttl_applies_the_clusters_limit() {
+    let (cluster, port) = start(Cluster::builder(3).arguments(["--redis-limit-ttl"])).await;
+    let mut client = Client::connect(port, 0).await;
+    let day = "SET job me NX PX 86400000";
+    let said = client.run(day).await;
+    assert!(said.contains("within 3600000 ms"), "{said}");
+    let raise = json!({"ttl_max_ms": 86_400_000});
+    cluster
+        .http(0)
+        .post(lock_api::path::SETTINGS, &raise)
+        .await
+        .expect(200);
+    assert_eq!(client.run(day).await, "+OK");
+}
+
+#[tokio::test]
+async fn restore_waits_for_the_longest_recent_redis_lock() {
+    let (cluster, port) = start(Cluster::builder(3)).await;
+    let mut client = Client::connect(port, 0).await;
+    assert_eq!(client.run("SET job me NX PX 86400000").await, "+OK");
+    assert_eq!(client.run("DEL job").await, ":1");
+    let backup = back_up(&cluster.http(0), cluster.folder()).await;
+    let said = restore(&backup, &cluster.folder().join("new"), "", 0).await;
+    assert!(said.contains("no lock in its first 1day,"), "{said}");
+    assert!(said.contains("without --redis-limit-ttl"), "{said}");
+}

@@ -1,0 +1,74 @@
+"""Starts a program that uses a client library, and controls it with lines of JSON: see
+jepsen/harness/src/clients/README.md."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shlex
+import signal
+import subprocess
+import threading
+from pathlib import Path
+from typing import Any
+
+# How many seconds a program may take to answer. Only a faulty program takes longer.
+PATIENCE = 60.0
+ROOT = Path(__file__).resolve().parent.parent.parent
+
+
+class Program:
+    def __init__(self, command: str, **variables: str) -> None:
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("PALISADE_", "XDG_"))}
+        self.process = subprocess.Popen(
+            shlex.split(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+            text=True, cwd=ROOT, env={**inherited, **variables}, start_new_session=True,
+        )  # fmt: skip
+
+    def ask(self, function: str, **fields: Any) -> dict[str, Any]:
+        self.send(function, **fields)
+        return self.read_answer()
+
+    def send(self, function: str, **fields: Any) -> None:
+        assert self.process.stdin is not None
+        print(json.dumps({"id": 1, "f": function, **fields}), file=self.process.stdin, flush=True)
+
+    def read_answer(self) -> dict[str, Any]:
+        """Reads the next answer, and skips events. Kills a program that does not answer in time."""
+        assert self.process.stdout is not None
+        timer = threading.Timer(PATIENCE, self.end)
+        timer.start()
+        try:
+            while line := self.process.stdout.readline():
+                answer: dict[str, Any] = json.loads(line)
+                if "id" in answer:
+                    return answer
+        finally:
+            timer.cancel()
+        return {"error": "ended", "message": f"the program has ended without an answer: {self.close()[-300:]}"}
+
+    def end(self, by: signal.Signals = signal.SIGKILL) -> None:
+        """Sends a signal to the program and to its child processes."""
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, by)
+
+    def cpu_time(self) -> float:
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    def count_connections(self) -> int:
+        """How many TCP connections are open."""
+        tables = (Path(f"/proc/{self.process.pid}/net/{name}").read_text() for name in ("tcp", "tcp6"))
+        open_state = "01"
+        rows = [line.split() for table in tables for line in table.splitlines()]
+        open_sockets = {f"socket:[{row[9]}]" for row in rows if row[3] == open_state}
+        count = 0
+        for file in Path(f"/proc/{self.process.pid}/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):  # The program has just closed it.
+                count += os.readlink(file) in open_sockets
+        return count
+
+    def close(self) -> str:
+        """Closes the program's input and waits for its end. Returns what it wrote to standard error."""
+        return self.process.communicate()[1]

@@ -1,0 +1,102 @@
+"""Real proxies on loopback, in front of a cluster: HAProxy as a load balancer and a gateway, and tinyproxy."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from client_program import ROOT
+from cluster import free_ports, serving
+
+# The address from which the egress proxy connects. Some ports of HAProxy accept no other.
+EGRESS_SOURCE = "127.0.0.2"
+API_KEY = "open-sesame"
+
+
+class Proxies(NamedTuple):
+    # lock-service/deploy/haproxy.cfg.
+    balancer: str
+    # Sends two interim responses before each response, and compresses it, although the client has not asked for that.
+    talkative: str
+    # Wants a client certificate, the header `x-api-key`, and the path prefix /team/locks.
+    gateway: str
+    # Accept only connections from the egress proxy.
+    inner_http: str
+    inner_https: str
+    egress: str
+
+
+def make_certificates(folder: Path) -> None:
+    """Writes ca.crt, and NAME.crt, NAME.key and NAME.pem, which has both, for `server` and `client`."""
+    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
+    commands = [f"{new} -subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign"]
+    commands += [
+        f"{new} -subj /CN={name} -keyout {name}.key -out {name}.crt -CA ca.crt -CAkey ca.key "
+        "-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1"
+        for name in ("server", "client")
+    ]
+    for command in commands:
+        subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+    for name in ("server", "client"):
+        parts = ((folder / f"{name}.{kind}").read_text() for kind in ("crt", "key"))
+        (folder / f"{name}.pem").write_text("".join(parts))
+
+
+def configure_haproxy(folder: Path, nodes: list[str], ports: list[int]) -> str:
+    """Adapts the handbook's file to this cluster, whose nodes have no TLS, and adds the other ports."""
+    balancer, talkative, gateway, inner_http, inner_https = ports
+    tls = f"ssl crt {folder}/server.pem"
+    addresses = [url.removeprefix("http://") for url in nodes]
+    text = (ROOT / "lock-service/deploy/haproxy.cfg").read_text()
+    for old, new in [
+        (":443 ssl crt /etc/haproxy/locks.pem", f"127.0.0.1:{balancer} {tls}"),
+        ("default-server ssl verify required ca-file /etc/haproxy/palisade-ca.crt", ""),
+        *((f"10.0.0.{number}:7101", address) for number, address in enumerate(addresses, 1)),
+    ]:
+        assert old in text, old
+        text = text.replace(old, new)
+    return f"""{text}
+frontend talkative
+    bind 127.0.0.1:{talkative}
+    http-request early-hint link "</first>"
+    http-request set-header accept-encoding gzip
+    http-request early-hint link "</second>"
+    default_backend compressing
+backend compressing
+    compression algo gzip
+    server a {addresses[0]}
+frontend gateway
+    bind 127.0.0.1:{gateway} {tls} ca-file {folder}/ca.crt verify required
+    http-request deny unless {{ req.hdr(x-api-key) -m str {API_KEY} }} {{ path_beg /team/locks/ }}
+    http-request replace-path /team/locks(/.*) \\1
+    default_backend palisade
+frontend inner
+    bind 127.0.0.1:{inner_http}
+    bind 127.0.0.1:{inner_https} {tls}
+    http-request deny unless {{ src {EGRESS_SOURCE} }}
+    # The password of the proxy must not get this far.
+    http-request deny if {{ req.hdr(proxy-authorization) -m found }}
+    default_backend palisade
+global
+    maxconn 1000
+"""
+
+
+@contextlib.contextmanager
+def start_proxies(folder: Path, nodes: list[str]) -> Iterator[Proxies]:
+    make_certificates(folder)
+    egress, *ports = free_ports(6)
+    (folder / "haproxy.cfg").write_text(configure_haproxy(folder, nodes, ports))
+    (folder / "tinyproxy.conf").write_text(
+        f"Listen 127.0.0.1\nPort {egress}\nBind {EGRESS_SOURCE}\nBasicAuth me secret\nMaxClients 500\nLogLevel Error\n"
+    )
+    schemes = ["https", "http", "https", "http", "https"]
+    with (
+        serving(["haproxy", "-db", "-f", f"{folder}/haproxy.cfg"], folder / "haproxy.log", ports[-1]),
+        serving(["tinyproxy", "-d", "-c", f"{folder}/tinyproxy.conf"], folder / "tinyproxy.log", egress),
+    ):
+        urls = (f"{scheme}://127.0.0.1:{port}" for scheme, port in zip(schemes, ports))
+        yield Proxies(*urls, egress=f"http://me:secret@127.0.0.1:{egress}")
