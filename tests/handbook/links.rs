@@ -53,7 +53,8 @@ fn problem(root: &Path, book: &[PathBuf], page: &Path, link: &str) -> Option<&'s
     let in_book = |path: &Path| book.iter().any(|page| page == path);
     if in_docs(page) && in_book(page) {
         // The book has the files of this folder too, through the link `docs/deploy`.
-        let is_deployment_file = target.starts_with("lock-service/deploy") && !file.contains("lock-service/");
+        let is_deployment_file =
+            target.starts_with("lock-service/deploy") && !file.contains("lock-service/");
         if !in_docs(target) && !is_deployment_file {
             return Some("leads out of the book, where it is dead; name the file without a link");
         }

@@ -35,7 +35,9 @@ pub fn bin_dir() -> PathBuf {
 pub fn old_bin_dir() -> PathBuf {
     let folder = std::env::var_os("PALISADE_OLD_BIN_DIR");
     folder
-        .expect("PALISADE_OLD_BIN_DIR is not set; run tests/compatibility/test-upgrade, which sets it")
+        .expect(
+            "PALISADE_OLD_BIN_DIR is not set; run tests/compatibility/test-upgrade, which sets it",
+        )
         .into()
 }
 

@@ -21,8 +21,8 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use crate::metrics::auth_file_loaded;
-use crate::toml_file;
+use crate::files::toml_file;
+use crate::telemetry::metrics::auth_file_loaded;
 
 /// The name of a new cluster's first access token.
 const ADMIN: &str = "admin";

@@ -6,31 +6,28 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use crate::COMMIT;
-use crate::advice::explain_error;
 use crate::auth::{self, FileRole};
-use crate::config::ServeArgs;
-use crate::dev::{self, DevArgs};
-use crate::file_owner::{self, FileOwner};
-use crate::log_queue::{ALWAYS, LogQueue, count_dropped_lines};
-use crate::metrics::Exposition;
-use crate::new_files::write_file;
-use crate::offline::{self, VerifyArgs};
+use crate::files::file_owner::{self, FileOwner};
+use crate::files::new_files::write_file;
+use crate::offline::restore::{RestoreArgs, restore};
+use crate::offline::survivor::{BackUpArgs, back_up};
+use crate::offline::verify::{self, VerifyArgs};
 use crate::planted_bugs;
-use crate::restore::{RestoreArgs, restore};
-use crate::server::{self, ServeError};
-use crate::setting_values::{self, without_empty_variables};
+use crate::replica::advice::explain_error;
+use crate::settings::config::ServeArgs;
+use crate::settings::setting_values::{self, without_empty_variables};
 use crate::setup::{self, KubernetesArgs, RenewArgs, RotateCaArgs, SetupArgs};
-use crate::signals::{HeldHangup, ignore_user_signals};
-use crate::survivor::{BackUpArgs, back_up};
-use crate::traces::{self, SpanRecorder};
+use crate::start::dev::{self, DevArgs};
+use crate::start::server::{self, ServeError};
+use crate::start::signals::{HeldHangup, ignore_user_signals};
+use crate::telemetry::log_queue::{ALWAYS, LogQueue, count_dropped_lines};
+use crate::telemetry::logging::{init_logging, log_output};
+use crate::telemetry::metrics::Exposition;
+use crate::telemetry::traces::SpanRecorder;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing::level_filters::LevelFilter;
 use tracing_appender::non_blocking::ErrorCounter;
-use tracing_subscriber::filter::{FilterExt, Targets, filter_fn};
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
-use tracing_subscriber::prelude::*;
-use user_input::{printable_except, unquote};
+use user_input::unquote;
 
 /// Exit status for invalid settings.
 const USAGE: u8 = 2;
@@ -38,9 +35,6 @@ const USAGE: u8 = 2;
 const FAILED: u8 = 1;
 /// Tasks that still run after the node has stopped have this long to end.
 const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-/// openraft warns about every failed heartbeat, and logs errors during a clean stop. The node itself logs openraft's
-/// real failures.
-const DEFAULT_LOG: &str = "info,openraft=off";
 
 /// The version of this build, and its commit if it is a release.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -188,7 +182,7 @@ fn run(
             ended.map_or_else(fail_io, |()| ExitCode::SUCCESS)
         }),
         Command::Verify(args) => {
-            let verdict = offline::verify(&args, &mut Output);
+            let verdict = verify::verify(&args, &mut Output);
             verdict.map_or_else(fail_io, |verdict| ExitCode::from(verdict as u8))
         }
         Command::Backup(args) => exit_with_advice(back_up(&args, &mut Output)),
@@ -354,105 +348,6 @@ fn fail_io(error: io::Error) -> ExitCode {
     fail(if is_usage { USAGE } else { FAILED }, &error)
 }
 
-/// Starts logging to standard error: as text on a terminal, as JSON otherwise. `PALISADE_LOG` sets the filter. Returns
-/// the recorder for the spans of traces.
-fn init_logging(queue: Option<&LogQueue>) -> SpanRecorder {
-    let wanted = std::env::var("PALISADE_LOG").unwrap_or_default();
-    let (filter, problem) = log_filter(&wanted);
-    let writer = match queue {
-        Some(queue) => BoxMakeWriter::new(queue.writer.clone()),
-        None => BoxMakeWriter::new(log_output),
-    };
-    let output = tracing_subscriber::fmt::layer().with_writer(writer);
-    let output = if std::io::stderr().is_terminal() {
-        output.boxed()
-    } else {
-        output.json().flatten_event(true).boxed()
-    };
-    let recorder = SpanRecorder::default();
-    let is_logged = filter_fn(|metadata| !traces::is_our_span(metadata));
-    tracing_subscriber::registry()
-        .with(output.with_filter(filter.and(is_logged)))
-        .with(recorder.layer())
-        .init();
-    if let Some(problem) = problem {
-        tracing::warn!(target: ALWAYS, "PALISADE_LOG: {problem}");
-    }
-    recorder
-}
-
-fn log_output() -> Box<dyn Write + Send> {
-    if io::stderr().is_terminal() {
-        Box::new(TerminalLog)
-    } else {
-        Box::new(io::stderr())
-    }
-}
-
-/// Writes log lines to a terminal, without the invisible characters that names from users may contain. Escape
-/// characters stay, because only the log's own colours use them: `tracing_subscriber` replaces them in values.
-struct TerminalLog;
-
-impl Write for TerminalLog {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = String::from_utf8_lossy(line);
-        let shown = printable_except(&text, |c| c == '\u{1b}');
-        io::stderr().write_all(shown.as_bytes())?;
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
-    }
-}
-
-/// Parses a log filter. Also returns a warning if the filter probably has a mistake.
-fn log_filter(wanted: &str) -> (Targets, Option<String>) {
-    let wanted = match unquote(wanted) {
-        "" => DEFAULT_LOG,
-        wanted => wanted,
-    };
-    let mut only_modules = Vec::new();
-    let directives = wanted.split(',').map(str::trim).filter(|it| !it.is_empty());
-    let directives = directives.map(|directive| match directive.split_once('=') {
-        Some((module, level)) => format!("{}={}", module.trim(), level_name(level.trim())),
-        None => {
-            let level = level_name(directive);
-            if level.parse::<LevelFilter>().is_err() {
-                only_modules.push(directive);
-            }
-            level.to_owned()
-        }
-    });
-    let directives = directives.collect::<Vec<_>>().join(",");
-    let (filter, problem) = match directives.parse::<Targets>() {
-        Ok(filter) if only_modules.is_empty() || filter.default_level().is_some() => (filter, None),
-        Ok(filter) => {
-            let problem = format!(
-                "`{}` is not a log level, so only modules of this name are logged. Levels are off, error, warn, info, \
-                 debug and trace",
-                only_modules.join(",")
-            );
-            (filter, Some(problem))
-        }
-        Err(error) => {
-            let default = DEFAULT_LOG.parse::<Targets>().unwrap_or_default();
-            (default, Some(format!("ignored: {error}")))
-        }
-    };
-    (filter.with_target(ALWAYS, LevelFilter::WARN), problem)
-}
-
-/// Translates the names that other programs use for log levels.
-fn level_name(level: &str) -> &str {
-    match level.to_ascii_lowercase().as_str() {
-        "warning" => "warn",
-        "err" | "critical" | "fatal" => "error",
-        "information" => "info",
-        _ => level,
-    }
-}
-
 async fn told_to_stop(stop_with_stdin: bool) {
     tokio::select! {
         () = terminated() => {}
@@ -502,28 +397,5 @@ mod tests {
         assert_eq!(parse("a/, b/").unwrap(), ["a/", "b/"]);
         assert_eq!(parse("a/, "), None);
         assert_eq!(parse("billing/*,*").unwrap(), ["billing/", ""]);
-    }
-
-    #[test]
-    fn log_filter_takes_the_usual_names_of_levels() {
-        use tracing::Level;
-        for (wanted, logs_warnings, logs_info, is_doubtful) in [
-            ("", true, true, false),
-            ("warning", true, false, false),
-            ("\"WARN\"", true, false, false),
-            ("err", false, false, false),
-            ("off", false, false, false),
-            ("error, lock_service = info", true, true, false),
-            ("lock_service", true, true, true),
-            ("verbose", false, false, true),
-            ("a=b", true, true, true),
-        ] {
-            let (filter, problem) = log_filter(wanted);
-            let logs = |level| filter.would_enable("lock_service::server", &level);
-            assert_eq!(logs(Level::WARN), logs_warnings, "{wanted}");
-            assert_eq!(logs(Level::INFO), logs_info, "{wanted}");
-            assert_eq!(problem.is_some(), is_doubtful, "{wanted}: {problem:?}");
-            assert!(filter.would_enable(ALWAYS, &Level::ERROR), "{wanted}");
-        }
     }
 }

@@ -21,7 +21,10 @@ fn certificates_reads_ca_files_as_in_the_shared_table() {
 
 #[test]
 fn duration_reads_options_as_in_the_shared_table() {
-    for row in rows::rows(include_str!("../../../tests/inputs/durations.json"), "option") {
+    for row in rows::rows(
+        include_str!("../../../tests/inputs/durations.json"),
+        "option",
+    ) {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap();
         let read = user_input::duration(row.text()).map(ms);
         row.check(read.map_err(str::to_owned));

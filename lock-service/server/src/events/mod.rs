@@ -25,8 +25,8 @@ use tokio::time::{sleep, timeout};
 
 use self::turns::Turns;
 pub use self::watch::{Update, Watch};
-use crate::bodies;
-use crate::machine::LockMachine;
+use crate::http::bodies;
+use crate::replica::machine::LockMachine;
 
 /// The maximum number of events that are read while the mutex of the lock table is held.
 const BATCH: usize = 256;

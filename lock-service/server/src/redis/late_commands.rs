@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use lock_model::{LockChange, LockName, NEVER_MS, SeenHolder};
 
+use crate::connections::tcp_state::ConnectionState;
 use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::service::SeenLock;
-use crate::tcp_state::ConnectionState;
 
 /// Programs such as `nc -N` connect, send, close their sending side, and then read the reply. A node cannot tell this
 /// from a client that has given up. It assumes that no client gives up this soon after it has connected.

@@ -35,8 +35,8 @@ pub use self::session::TtlPolicy;
 use self::session::{Session, Shared};
 use self::unanswered::UnansweredLeases;
 use crate::auth::Auth;
-use crate::client_connections::{Accepted, Listener, Stream};
-use crate::refused_callers::RefusedCallers;
+use crate::connections::client_connections::{Accepted, Listener, Stream};
+use crate::connections::refused_callers::RefusedCallers;
 use crate::service::Service;
 
 /// A command must arrive completely within this time. There is no such limit for the pause between commands.
@@ -196,7 +196,7 @@ mod tests {
 
     use super::*;
     use crate::auth::{Role, make_token};
-    use crate::client_connections::ClientListener;
+    use crate::connections::client_connections::ClientListener;
     use crate::service::tests::cluster;
 
     /// Starts a cluster of one node in a temporary folder, and serves on a free port.

@@ -15,11 +15,11 @@ use super::subscriptions::Subscriptions;
 use super::transaction::{Queued, Transaction, Watched, are_unchanged};
 use super::unanswered::UnansweredLeases;
 use crate::auth::{Auth, Caller, Role};
-use crate::client_connections::Activity;
-use crate::metrics::measure_redis;
-use crate::problem::Failure;
-use crate::refused_callers::RefusedCallers;
+use crate::connections::client_connections::Activity;
+use crate::connections::refused_callers::RefusedCallers;
+use crate::http::problem::Failure;
 use crate::service::{Decision, SeenLock, Service, Taker};
+use crate::telemetry::metrics::measure_redis;
 
 /// The Redis version that this port reports, and whose lock commands it supports. Some clients adapt to the version.
 const REDIS_VERSION: &str = "7.4.0";

@@ -11,8 +11,8 @@ use lock_api::ErrorCode;
 
 use super::{App, Shared};
 use crate::auth::{Caller, Role};
-use crate::client_connections::Activity;
-use crate::problem::{Failure, unavailable};
+use crate::connections::client_connections::Activity;
+use crate::http::problem::{Failure, unavailable};
 
 impl Shared {
     /// Finds the sender of a request by its access token.

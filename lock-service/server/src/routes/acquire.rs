@@ -14,8 +14,8 @@ use super::Reply;
 use super::extract::Call;
 use super::locks::obstacle_to;
 use crate::auth::{Caller, Role};
-use crate::json::Json;
-use crate::problem::{Failure, blocked, invalid_field};
+use crate::http::json::Json;
+use crate::http::problem::{Failure, blocked, invalid_field};
 use crate::service::{Denial, Service, cancel_command, unexpected};
 
 pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {

@@ -19,8 +19,8 @@ use super::App;
 use super::extract::RequestOptions;
 use crate::auth::{Caller, Role};
 use crate::cluster_clock::unix_ms;
-use crate::metrics::BACKUP_TIME;
-use crate::problem::{Failure, unavailable};
+use crate::http::problem::{Failure, unavailable};
+use crate::telemetry::metrics::BACKUP_TIME;
 
 /// How many chunks are buffered for the client. A chunk is at most as large as the writer's buffer (64 KiB).
 const MAX_BUFFERED_CHUNKS: usize = 4;

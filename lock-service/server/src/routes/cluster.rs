@@ -15,11 +15,11 @@ use super::{App, Reply, membership, service_for_read};
 use crate::COMMIT;
 use crate::auth::{Caller, Role};
 use crate::cluster_clock::whole_ms;
-use crate::commit_check::Checked;
-use crate::json::Json;
-use crate::member_reports::{Report, leaders_health};
-use crate::problem::{Failure, unavailable};
+use crate::http::json::Json;
+use crate::http::problem::{Failure, unavailable};
 use crate::service::Service;
+use crate::status::commit_check::Checked;
+use crate::status::member_reports::{Report, leaders_health};
 
 pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;

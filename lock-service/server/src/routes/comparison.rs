@@ -5,8 +5,8 @@ use lock_model::ModelVersion;
 
 use super::Reply;
 use super::extract::Call;
-use crate::json::Json;
-use crate::problem::unavailable;
+use crate::http::json::Json;
+use crate::http::problem::unavailable;
 
 pub async fn compare(call: Call<CompareRequest>) -> Reply<CompareResponse> {
     call.require_version(ModelVersion::V8).await?;

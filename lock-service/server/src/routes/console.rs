@@ -17,7 +17,7 @@ use super::extract::{Call, UrlQuery};
 use super::locks::delay_reason;
 use super::{App, build_listing, not_found};
 use crate::auth::{Caller, Role};
-use crate::problem::Failure;
+use crate::http::problem::Failure;
 
 const PAGE: &str = include_str!("../console/index.html");
 const SCRIPT: &str = include_str!("../console/console.js");

@@ -16,8 +16,8 @@ use super::extract::{Call, parse_header};
 use super::{App, check_cluster, position_gone, service_for_read};
 use crate::auth::{Caller, Role};
 use crate::events::{Filter, Update, Watch, encode};
-use crate::json::set_position;
-use crate::problem::{Failure, invalid_field};
+use crate::http::json::set_position;
+use crate::http::problem::{Failure, invalid_field};
 
 pub async fn events(headers: HeaderMap, call: Call<EventsQuery>) -> Result<Response, Failure> {
     let (app, caller, options, query) = (call.app, call.caller, call.options, call.request);

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 
 use super::App;
 use crate::auth::Caller;
-use crate::problem::{Failure, invalid, invalid_field};
+use crate::http::problem::{Failure, invalid, invalid_field};
 use crate::service::Service;
 
 /// A body that is too large is read and discarded up to this size, so that the connection stays usable.

@@ -11,8 +11,8 @@ use lock_model::Fence;
 use super::extract::Call;
 use super::{Reply, service_for_read};
 use crate::auth::Role;
-use crate::json::Json;
-use crate::problem::{Failure, invalid_field};
+use crate::http::json::Json;
+use crate::http::problem::{Failure, invalid_field};
 
 /// `GET /v1/fence`
 pub async fn fence(call: Call<FenceQuery>) -> Result<impl IntoResponse, Failure> {

@@ -14,9 +14,9 @@ use super::extract::Call;
 use super::schema::Renewed;
 use super::{Reply, service_for_read};
 use crate::auth::{Caller, Role};
-use crate::bodies;
-use crate::json::Json;
-use crate::problem::{Failure, invalid_field, refused};
+use crate::http::bodies;
+use crate::http::json::Json;
+use crate::http::problem::{Failure, invalid_field, refused};
 use crate::service::{ttl_warning, unexpected};
 
 /// The limit for the holders and waiters in a page of locks, and for the holds and waits in a page of leases. The first

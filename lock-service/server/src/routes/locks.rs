@@ -14,8 +14,8 @@ use super::leases::{PAGE_BYTES, end_by_id, fill_page, page_size};
 use super::schema::Locks;
 use super::{Reply, build_listing, service_for_read};
 use crate::auth::{Caller, Role};
-use crate::json::Json;
-use crate::problem::{self, invalid_field};
+use crate::http::json::Json;
+use crate::http::problem::{self, invalid_field};
 use crate::service::unexpected;
 
 /// How many holders, and how many waiters, are shown for a lock. Fewer holders are shown if their values are long.

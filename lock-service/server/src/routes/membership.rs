@@ -9,9 +9,9 @@ use raft_core::{MemberField, Membership, MembershipChange, MembershipError};
 
 use super::Reply;
 use super::extract::Call;
-use crate::json::Json;
-use crate::problem::{Failure, invalid, invalid_field, unavailable};
-use crate::setting_values::host_port;
+use crate::http::json::Json;
+use crate::http::problem::{Failure, invalid, invalid_field, unavailable};
+use crate::settings::setting_values::host_port;
 
 fn node(id: NodeId) -> raft_core::NodeId {
     raft_core::NodeId(id.0)

@@ -7,8 +7,8 @@ use axum::response::IntoResponse;
 use super::App;
 use super::settings::quota_usage;
 use crate::auth::{Caller, Role};
-use crate::metrics::{set_request_gauges, set_table_gauges};
-use crate::problem::Failure;
+use crate::http::problem::Failure;
+use crate::telemetry::metrics::{set_request_gauges, set_table_gauges};
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 

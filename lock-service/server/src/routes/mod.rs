@@ -46,16 +46,16 @@ use self::extract::RequestOptions;
 use self::openapi::{fence_check, file, public, public_file, read};
 use self::schema::{Document, LastEventId, Locks, PathOfLease};
 use crate::auth::{Auth, Caller};
-use crate::commit_check::CommitCheck;
-use crate::json::Json;
-use crate::last_hour::LastHour;
-use crate::member_reports::MemberReports;
-use crate::metrics::{Exposition, measure_response};
-use crate::node_details::NodeDetails;
-use crate::oldest_lock::OldestLock;
-use crate::problem::{Failure, unavailable};
+use crate::http::json::Json;
+use crate::http::problem::{Failure, unavailable};
 use crate::service::Service;
-use crate::traces::{record_response, request_span};
+use crate::status::commit_check::CommitCheck;
+use crate::status::last_hour::LastHour;
+use crate::status::member_reports::MemberReports;
+use crate::status::node_details::NodeDetails;
+use crate::status::oldest_lock::OldestLock;
+use crate::telemetry::metrics::{Exposition, measure_response};
+use crate::telemetry::traces::{record_response, request_span};
 
 pub type App = Arc<Shared>;
 

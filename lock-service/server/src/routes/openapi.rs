@@ -12,7 +12,7 @@ use utoipa::openapi::{Content, Ref, RefOr, Required, ResponseBuilder, Schema};
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
 use super::schema::OptionHeaders;
-use crate::json::encoded;
+use crate::http::json::encoded;
 
 /// The error statuses that a read can return.
 const READ_ERRORS: &[u16] = &[400, 401, 403, 404, 410, 500, 503];

@@ -9,9 +9,9 @@ use lock_model::{Command, LockTable, ModelVersion, Response};
 
 use super::extract::{Call, RequestOptions};
 use super::{App, Reply, service_for_read};
-use crate::bodies;
-use crate::json::Json;
-use crate::problem::invalid_field;
+use crate::http::bodies;
+use crate::http::json::Json;
+use crate::http::problem::invalid_field;
 use crate::service::unexpected;
 
 pub async fn settings(State(app): State<App>, options: RequestOptions) -> Reply<SettingsResponse> {

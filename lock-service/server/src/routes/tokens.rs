@@ -13,10 +13,10 @@ use tokio::time::{sleep, timeout};
 
 use super::extract::{Call, RequestOptions};
 use super::{App, Reply, build_listing, service_for_read};
-use crate::bodies;
-use crate::json::Json;
-use crate::machine::LockMachine;
-use crate::problem::{Failure, invalid_field};
+use crate::http::bodies;
+use crate::http::json::Json;
+use crate::http::problem::{Failure, invalid_field};
+use crate::replica::machine::LockMachine;
 use crate::service::unexpected;
 
 /// How long to wait until all members have applied a change.

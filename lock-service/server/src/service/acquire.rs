@@ -18,10 +18,10 @@ use tracing::{Instrument, info_span};
 use super::leader_loss::must_wait_elsewhere;
 use super::open_attempt::{Ending, OpenAttempt};
 use super::{Service, ttl_warning, unexpected};
-use crate::bodies;
+use crate::http::bodies;
+use crate::http::problem::{Failure, refused, unavailable};
 use crate::planted_bugs::{ServiceBug, is_planted};
-use crate::problem::{Failure, refused, unavailable};
-use crate::waiters::WaitOutcome;
+use crate::replica::waiters::WaitOutcome;
 
 /// How often the leases of waiting requests are renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(WAIT_WITHOUT_CLIENT_MS / 3);

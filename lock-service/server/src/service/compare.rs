@@ -12,7 +12,7 @@ use raft_core::ReadError;
 use tokio::time::timeout_at;
 
 use super::{Service, unexpected};
-use crate::problem::{Failure, refused};
+use crate::http::problem::{Failure, refused};
 
 /// A lock as it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use lock_api::{ErrorCode, Outcome, Problem};
 use tokio::time::sleep;
 
 use super::Service;
-use crate::problem::Failure;
+use crate::http::problem::Failure;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Clients stay on a node without a leader for this long. Most elections end sooner, and then no client has to move.

@@ -31,11 +31,11 @@ pub use self::compare::Holder;
 pub use self::compare::{Decision, SeenLock, Taker};
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
-use crate::machine::LockMachine;
+use crate::http::problem::{Failure, refused};
 use crate::planted_bugs::{ServiceBug, is_planted};
-use crate::problem::{Failure, refused};
-use crate::traces::current_context;
-use crate::waiters::Waiters;
+use crate::replica::machine::LockMachine;
+use crate::replica::waiters::Waiters;
+use crate::telemetry::traces::current_context;
 
 /// How many backups a node can write at the same time. Each backup keeps a frozen state in memory.
 const MAX_BACKUPS: usize = 2;
@@ -214,7 +214,7 @@ pub mod tests {
 
     use super::*;
     use crate::cluster_clock::ClusterClock;
-    use crate::node_context::NodeContext;
+    use crate::replica::node_context::NodeContext;
 
     pub const PATIENCE: Duration = Duration::from_secs(30);
 

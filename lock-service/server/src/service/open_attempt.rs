@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::Service;
 use super::attempts::{REPORT_TIMEOUT, TIME_TO_RETURN};
-use crate::problem::Failure;
+use crate::http::problem::Failure;
 
 /// What happens to a request whose attempt ends without a final answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

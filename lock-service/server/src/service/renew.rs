@@ -9,9 +9,9 @@ use raft_core::ProposeError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Service, unexpected};
+use crate::http::problem::Failure;
 use crate::planted_bugs::{ServiceBug, is_planted};
-use crate::problem::Failure;
-use crate::traces::current_context;
+use crate::telemetry::traces::current_context;
 
 /// Renewals that are not confirmed within this time are proposed again, so that one lost message causes no longer
 /// delay. The time doubles after every timeout.

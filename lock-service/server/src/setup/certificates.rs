@@ -20,7 +20,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use user_input::{tidy_pem, to_pem};
 
 use crate::cluster_clock::unix_ms;
-use crate::new_files::{read_file, write_file};
+use crate::files::new_files::{read_file, write_file};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const CA_LIFETIME: Duration = DAY.saturating_mul(3650);

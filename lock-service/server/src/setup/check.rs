@@ -19,12 +19,12 @@ use rustix::process::geteuid;
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::grant_read::grant_read;
-use crate::advice::{AGAINST_NEW_CLUSTER, explain_error};
 use crate::auth::Auth;
-use crate::certificate::{Certificate, check_host};
 use crate::cluster_clock::unix_ms;
-use crate::config::{ServeArgs, ServeConfig};
-use crate::file_owner::existing_part;
+use crate::connections::certificate::{Certificate, check_host};
+use crate::files::file_owner::existing_part;
+use crate::replica::advice::{AGAINST_NEW_CLUSTER, explain_error};
+use crate::settings::config::{ServeArgs, ServeConfig};
 
 /// How long a peer's machine may take to answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

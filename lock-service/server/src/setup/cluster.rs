@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::OPERATOR;
 use super::certificates::{Purpose, address};
-use crate::new_files::{read_file, replace_file, write_file};
+use crate::files::new_files::{read_file, replace_file, write_file};
 
 const FILE: &str = "cluster.toml";
 const HEADER: &str =

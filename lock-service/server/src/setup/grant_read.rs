@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use raft_core::{PeerSecurity, Pem};
 
-use crate::config::{ServeArgs, ServeConfig};
-use crate::file_owner::open_unless_link;
+use crate::files::file_owner::open_unless_link;
+use crate::settings::config::{ServeArgs, ServeConfig};
 
 fn named_files(settings: &ServeConfig) -> BTreeSet<PathBuf> {
     let mut files: BTreeSet<PathBuf> = settings.auth_file.iter().cloned().collect();

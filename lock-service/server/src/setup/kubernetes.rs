@@ -19,7 +19,7 @@ use sha1::{Digest, Sha1};
 use super::certificates::{Ca, Purpose, cannot_make};
 use super::cluster::parse_host;
 use crate::cluster_clock::unix_ms;
-use crate::new_files::{NewFolder, create_folder, read_file, replace_file, write_file};
+use crate::files::new_files::{NewFolder, create_folder, read_file, replace_file, write_file};
 
 /// How the extension `keyUsage` begins in a certificate: with its object identifier, 2.5.29.15.
 const KEY_USAGE: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x0f];

@@ -27,7 +27,7 @@ use lock_api::TokenHash;
 
 use crate::auth::{self, FileRole, Role};
 use crate::cluster_clock::unix_ms;
-use crate::new_files::{NewFolder, create_folder, read_file, write_file};
+use crate::files::new_files::{NewFolder, create_folder, read_file, write_file};
 use certificates::{Ca, Purpose};
 pub use check::check;
 use cluster::{Cluster, NodeHosts, parse_node};

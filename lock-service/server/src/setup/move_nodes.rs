@@ -8,7 +8,7 @@ use super::certificates::{Ca, Purpose};
 use super::cluster::{Cluster, NodeHosts};
 use super::settings::settings_after_move;
 use super::{OPERATOR, SETTINGS, finish_folders, login_command, scp_target};
-use crate::new_files::NewFolder;
+use crate::files::new_files::NewFolder;
 
 /// Writes a folder with certificates for each node, and returns what to do. If it fails, it leaves no files. Blocking.
 pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> Result<String, String> {

@@ -15,7 +15,7 @@ use super::running_node::{
 };
 use super::trust::{check_nodes_accept, other_ca_error};
 use super::{ADMIN_TOKEN, OPERATOR, SETTINGS, out_option, scp_target};
-use crate::new_files::{NewFolder, read_file};
+use crate::files::new_files::{NewFolder, read_file};
 
 #[derive(Args, Clone, Debug)]
 pub struct RenewArgs {

@@ -14,7 +14,7 @@ use super::running_node::{
     PeerCertificate, ProbeError, http_certificate, peer_certificate, read_with_key,
 };
 use super::{OPERATOR, out_option, scp_target};
-use crate::new_files::{NewFolder, replace_file};
+use crate::files::new_files::{NewFolder, replace_file};
 
 #[derive(Args, Clone, Debug)]
 pub struct RotateCaArgs {

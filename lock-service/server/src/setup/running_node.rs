@@ -15,7 +15,7 @@ use rustls::{
 
 use super::certificates::{Purpose, address};
 use super::cluster::port;
-use crate::new_files::read_file;
+use crate::files::new_files::read_file;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use clap::Parser;
 
 use super::*;
-use crate::config::ServeArgs;
+use crate::settings::config::ServeArgs;
 
 #[derive(Parser)]
 struct Cli<A: Args> {
@@ -61,7 +61,7 @@ fn setup_writes_settings_that_a_node_accepts() {
     assert_eq!(settings.node.member.name, "b");
     assert_eq!(settings.node.member.peer_address, "db2.example:7201");
     let (chain, key) = settings.http_certificate.unwrap();
-    crate::certificate::Certificate::open(&chain, &key, "db2.example:7101").unwrap();
+    crate::connections::certificate::Certificate::open(&chain, &key, "db2.example:7101").unwrap();
     auth::Auth::open(settings.auth_file.as_deref(), settings.initial_admin).unwrap();
     for (path, (mode, text)) in files(&out) {
         let is_private = text.contains("PRIVATE KEY") || path.ends_with(ADMIN_TOKEN);
@@ -235,7 +235,7 @@ fn move_issues_certificates_for_the_new_host_from_then_on() {
     renew(&parse(&out, "b --offline").unwrap()).unwrap();
     for file in ["b.moved/peer.crt", "b.moved/http.crt", "b.renewed/peer.crt"] {
         let issued = certificates::read_certificates(&out.join(file)).unwrap();
-        crate::certificate::check_host(&issued[0], "db2.example:1").unwrap();
+        crate::connections::certificate::check_host(&issued[0], "db2.example:1").unwrap();
     }
 }
 

@@ -19,7 +19,7 @@ use tracing_subscriber::prelude::*;
 use super::run::{Outcome, run};
 use super::system_calls::now;
 use super::world::RareState;
-use crate::metrics::Exposition;
+use crate::telemetry::metrics::Exposition;
 
 const FIRST_SEED: &str = "PALISADE_SIMULATION_SEED";
 const SEEDS: &str = "PALISADE_SIMULATION_SEEDS";

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::random;
 use super::system_calls::now;
-use crate::tcp_state::ConnectionState;
+use crate::connections::tcp_state::ConnectionState;
 
 /// How often a host tries to connect over a link that holds everything back.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);

@@ -18,19 +18,19 @@ use super::network::{Host, Port, SocketListener};
 use super::process::Process;
 use super::random;
 use super::world::{ADMIN_TOKEN, NODES, Wanted, World, note};
-use crate::advice::explain_failure;
 use crate::auth::Auth;
-use crate::client_connections::{Accepted, Activity, Listener};
 use crate::cluster_clock::ClusterClock;
-use crate::http_server;
-use crate::machine::LockMachine;
-use crate::metrics::Exposition;
-use crate::node_context::NodeContext;
-use crate::node_details::NodeDetails;
+use crate::connections::client_connections::{Accepted, Activity, Listener};
+use crate::http::http_server;
 use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::redis::{self, TtlPolicy};
+use crate::replica::advice::explain_failure;
+use crate::replica::machine::LockMachine;
+use crate::replica::node_context::NodeContext;
 use crate::routes::{Shared, router};
-use crate::server::{ServeError, Serving};
+use crate::start::server::{ServeError, Serving};
+use crate::status::node_details::NodeDetails;
+use crate::telemetry::metrics::Exposition;
 
 /// Starts, pauses and ends the process of one node, as the faults want it.
 pub struct Supervisor {

@@ -1,7 +1,7 @@
 //! Represents the values of a script, and converts them from and to replies.
 
 use super::super::protocol::Reply;
-use crate::setting_values::MAX_EXACT;
+use crate::settings::setting_values::MAX_EXACT;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {

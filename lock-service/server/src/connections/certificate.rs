@@ -1,0 +1,173 @@
+//! Loads the certificate of the HTTP API. SIGHUP reloads it. If the reload fails, the old certificate stays in use.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::gauge;
+use parking_lot::RwLock;
+use raft_core::{certificate_validity, certificates_with_key, read_certificate_file, server_name};
+use rustls::ServerConfig;
+use rustls::client::verify_server_name;
+use rustls::pki_types::CertificateDer;
+use rustls::server::ParsedCertificate;
+use tokio_rustls::TlsAcceptor;
+
+use crate::cluster_clock::unix_ms;
+use crate::telemetry::metrics::CERTIFICATE_EXPIRY;
+
+const HTTP_1_1: &[u8] = b"http/1.1";
+
+pub struct Certificate {
+    chain: PathBuf,
+    key: PathBuf,
+    /// The address that this node advertises to clients.
+    pub address: String,
+    current: RwLock<Loaded>,
+}
+
+impl Certificate {
+    /// Reads the certificate and its key. Logs a warning if the certificate is not for the host in `address`. Blocking.
+    pub fn open(chain: &Path, key: &Path, address: &str) -> Result<Self, String> {
+        let loaded = load_certificate(chain, key, address)?;
+        if let Some(why) = &loaded.wrong_host {
+            tracing::warn!("{why}");
+        }
+        if let Err(why) = check_validity(chain, &loaded.validity) {
+            // The node starts nevertheless, because its peers need it.
+            tracing::error!("{why}, so clients reject it; replace it and send SIGHUP");
+        }
+        gauge!(CERTIFICATE_EXPIRY).set(loaded.validity.end);
+        Ok(Self {
+            current: RwLock::new(loaded),
+            chain: chain.to_owned(),
+            key: key.to_owned(),
+            address: address.to_owned(),
+        })
+    }
+
+    /// Fails if a node cannot start with these files. Returns a reason if clients would reject the certificate.
+    /// Blocking.
+    pub fn verify(chain: &Path, key: &Path, address: &str) -> Result<Option<String>, String> {
+        let loaded = load_certificate(chain, key, address)?;
+        let not_valid_now = check_validity(chain, &loaded.validity).err();
+        Ok(not_valid_now
+            .map(|why| format!("{why}: clients reject it"))
+            .or(loaded.wrong_host))
+    }
+
+    /// Reloads the certificate and its key for new connections. If the reload fails, or the new certificate is not
+    /// valid now, the old certificate stays in use. Blocking.
+    pub fn reload(&self) -> Result<(), String> {
+        let new = load_certificate(&self.chain, &self.key, &self.address)?;
+        if let Some(why) = &new.wrong_host {
+            tracing::warn!("{why}");
+        }
+        check_validity(&self.chain, &new.validity)?;
+        gauge!(CERTIFICATE_EXPIRY).set(new.validity.end);
+        *self.current.write() = new;
+        Ok(())
+    }
+
+    pub fn acceptor(&self) -> TlsAcceptor {
+        self.current.read().acceptor.clone()
+    }
+
+    /// When the current certificate expires, in Unix time.
+    pub fn expires_at(&self) -> Duration {
+        self.current.read().validity.end
+    }
+}
+
+/// Fails if a certificate is not valid now.
+fn check_validity(chain: &Path, validity: &Range<Duration>) -> Result<(), String> {
+    let now = Duration::from_millis(unix_ms());
+    let why = match (now < validity.start, now < validity.end) {
+        (true, _) => "is not valid yet",
+        (_, false) => "has expired",
+        _ => return Ok(()),
+    };
+    Err(format!("--http-cert {} {why}", chain.display()))
+}
+
+/// Fails if clients and peers that connect to `address` reject the certificate.
+pub fn check_host(own: &CertificateDer<'_>, address: &str) -> Result<(), String> {
+    let name = server_name(address).map_err(|error| error.to_string())?;
+    ParsedCertificate::try_from(own)
+        .and_then(|own| verify_server_name(&own, &name))
+        .map_err(|error| error.to_string())
+}
+
+struct Loaded {
+    acceptor: TlsAcceptor,
+    /// When the certificate is valid, in Unix time.
+    validity: Range<Duration>,
+    /// A warning if the certificate is not for the advertised host. This is no error: clients may use other host names.
+    wrong_host: Option<String>,
+}
+
+fn load_certificate(chain: &Path, key: &Path, address: &str) -> Result<Loaded, String> {
+    let certificate = format!("--http-cert {}", chain.display());
+    let private = format!("--http-key {}", key.display());
+    let (certificates, private) = certificates_with_key(
+        (&certificate, &read_certificate_file(&certificate, chain)?),
+        (&private, &read_certificate_file(&private, key)?),
+    )?;
+    // The chain has at least the certificate that belongs to the key.
+    let own = &certificates[0];
+    let validity = certificate_validity(own).unwrap_or(Duration::ZERO..Duration::MAX);
+    let wrong_host = check_host(own, address).err().map(|why| {
+        format!(
+            "clients that connect to {address} (--advertise-http) reject --http-cert {}: {why}",
+            chain.display()
+        )
+    });
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_no_client_auth()
+        .with_single_cert(certificates, private)
+        .map_err(|error| format!("{certificate} cannot be used: {error}"))?;
+    config.alpn_protocols = vec![HTTP_1_1.to_vec()];
+    Ok(Loaded {
+        acceptor: TlsAcceptor::from(Arc::new(config)),
+        validity,
+        wrong_host,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reload_keeps_the_certificate_if_the_new_one_is_invalid() {
+        let folder = tempfile::tempdir().unwrap();
+        let (chain, key) = (folder.path().join("crt"), folder.path().join("key"));
+        let key_pair = rcgen::KeyPair::generate().unwrap();
+        std::fs::write(&key, key_pair.serialize_pem()).unwrap();
+        let issue = |first_year: i32, last_year: i32| {
+            let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+            params.not_before = rcgen::date_time_ymd(first_year, 1, 1);
+            params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+            let certificate = params.self_signed(&key_pair).unwrap();
+            std::fs::write(&chain, certificate.pem()).unwrap();
+        };
+        issue(1975, 4000);
+        let certificate = Certificate::open(&chain, &key, "localhost:7101").unwrap();
+        for (first_year, last_year, why) in [
+            (1975, 2001, "has expired"),
+            (3000, 4000, "is not valid yet"),
+        ] {
+            issue(first_year, last_year);
+            let error = certificate.reload().unwrap_err();
+            assert!(error.contains(why), "{error}");
+            // A node must start with it, because its peers need its vote.
+            Certificate::open(&chain, &key, "localhost:7101").unwrap();
+        }
+        issue(2001, 3000);
+        certificate.reload().unwrap();
+    }
+}

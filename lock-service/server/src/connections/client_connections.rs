@@ -1,0 +1,397 @@
+//! Accepts the connections of clients, and limits their number. Connections use TLS if the node has a certificate.
+//!
+//! The limit keeps clients from using up the file descriptors that storage and peers need. At the limit, the node
+//! closes a connection of the user who has the most connections, so that no user can keep other clients out. The node
+//! prefers the connection that has been idle for the longest time. If no connection is idle, the node closes a
+//! connection with a long request: a wait, a stream of events, or a slowly read response. Clients can repeat these.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{AbortHandle, Id, JoinSet};
+use tokio::time::{interval, sleep, timeout};
+use tokio_io_timeout::TimeoutWriter;
+use tokio_util::sync::CancellationToken;
+
+use crate::connections::certificate::Certificate;
+use crate::connections::plain_request::answer_without_tls;
+use crate::connections::tcp_state::{ConnectionState, TcpState};
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection that is silent for this long gets keepalive probes. So vanished clients lose their places in queues,
+/// and load balancers and NAT keep the connections of waiting clients open.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(3);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// A connection is closed if this many probes get no answer.
+const KEEPALIVE_PROBES: u32 = 3;
+/// A connection is closed if the client reads none of its pending data for this long. The kernel's `TCP_USER_TIMEOUT`
+/// is not used, because it also closes the connections of clients that are only paused.
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(600);
+const ACCEPT_FAILED_PAUSE: Duration = Duration::from_millis(100);
+/// How many times the listener checks for idle connections during one idle timeout.
+const IDLE_CHECKS: u32 = 6;
+/// A new connection is closed if it sends no request within this time. The idle timeout can be longer, because a client
+/// that has sent a request is likely to send more. Listeners without an idle timeout do not use this limit.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// At the limit, up to one in this many connections is closed at once, because each search visits all connections.
+const CLOSED_ONE_IN: usize = 64;
+/// To make room for a new connection, only requests that have taken longer than this are aborted.
+const LONG_REQUEST: Duration = Duration::from_millis(200);
+/// Failures to accept connections are logged this often at most.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A new connection of a client.
+pub struct Accepted {
+    pub stream: Box<dyn Stream>,
+    pub activity: Arc<Activity>,
+    pub state: Arc<dyn ConnectionState>,
+}
+
+/// Accepts the connections of clients: from a TCP port, or in the simulation.
+pub trait Listener {
+    /// Serves each connection until `stop` is cancelled, then waits for the connections to end.
+    fn run<F: Future<Output = io::Result<()>> + Send + 'static>(
+        self,
+        stop: CancellationToken,
+        serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
+    ) -> impl Future<Output = ()> + Send;
+}
+
+pub struct ClientListener {
+    pub listener: TcpListener,
+    pub certificate: Option<Arc<Certificate>>,
+    pub max_connections: usize,
+    /// Connections are closed if they are without a request for this long.
+    pub idle_timeout: Option<Duration>,
+}
+
+/// Raises the process's limit of open files as far as allowed. Returns half of it, as the limit of client connections.
+pub fn max_connections() -> usize {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
+    let files = match setrlimit(Resource::Nofile, raised) {
+        Ok(()) => limit.maximum,
+        Err(error) => {
+            tracing::warn!(%error, "cannot raise the limit of open files");
+            limit.current
+        }
+    };
+    files.map_or(usize::MAX, |files| {
+        usize::try_from(files / 2).unwrap_or(usize::MAX)
+    })
+}
+
+impl Listener for ClientListener {
+    async fn run<F: Future<Output = io::Result<()>> + Send + 'static>(
+        self,
+        stop: CancellationToken,
+        serve: impl Fn(Accepted) -> F + Clone + Send + 'static,
+    ) {
+        let mut connections = Connections::default();
+        let shortest = self.idle_timeout.unwrap_or(FIRST_REQUEST_TIMEOUT);
+        let mut idle_check = interval(shortest.min(FIRST_REQUEST_TIMEOUT) / IDLE_CHECKS);
+        let mut last_logged = None;
+        let mut log = |what: &str, error: &dyn std::fmt::Display| {
+            if last_logged.is_none_or(|at: Instant| at.elapsed() > LOG_INTERVAL) {
+                last_logged = Some(Instant::now());
+                tracing::warn!(%error, "{what}");
+            }
+        };
+        loop {
+            let accepted = tokio::select! {
+                accepted = self.listener.accept() => accepted,
+                true = connections.join_next() => continue,
+                _ = idle_check.tick() => {
+                    if let Some(limit) = self.idle_timeout {
+                        connections.close_idle(limit);
+                    }
+                    continue;
+                }
+                () = stop.cancelled() => break,
+            };
+            let (stream, source) = match accepted {
+                Ok((stream, address)) => (stream, address.ip().to_canonical()),
+                Err(error) => {
+                    log("cannot accept connections of clients", &error);
+                    sleep(ACCEPT_FAILED_PAUSE).await;
+                    continue;
+                }
+            };
+            // At the limit, close other connections. If none can be closed, reject the new connection.
+            if connections.open.len() >= self.max_connections && !connections.make_room() {
+                let why = format!("all {} are in use", self.max_connections);
+                log("rejected a client's connection", &why);
+                continue;
+            }
+            // Do the TLS handshake and serve the connection in a separate task.
+            let activity = Arc::new(Activity::new(source));
+            let certificate = self.certificate.clone();
+            let (serve, active) = (serve.clone(), activity.clone());
+            let task = connections.tasks.spawn(async move {
+                let served = async move {
+                    let state = Arc::new(TcpState::of(&stream)?);
+                    let stream = open(stream, certificate).await?;
+                    let accepted = Accepted {
+                        stream,
+                        activity: active,
+                        state,
+                    };
+                    serve(accepted).await
+                };
+                if let Err(error) = served.await {
+                    tracing::debug!(%error, "a client's connection failed");
+                }
+            });
+            connections.open.insert(task.id(), (activity, task));
+        }
+        // Stop accepting connections, and let the requests in progress finish.
+        drop(self.listener);
+        while connections.join_next().await {}
+    }
+}
+
+#[derive(Default)]
+struct Connections {
+    tasks: JoinSet<()>,
+    open: HashMap<Id, (Arc<Activity>, AbortHandle)>,
+}
+
+impl Connections {
+    /// Waits until a connection ends. Returns `false` if there are no connections. Cancellation safe.
+    async fn join_next(&mut self) -> bool {
+        let Some(ended) = self.tasks.join_next_with_id().await else {
+            return false;
+        };
+        let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
+        self.open.remove(&id);
+        true
+    }
+
+    fn close_idle(&mut self, limit: Duration) {
+        self.open.retain(|_, (activity, task)| {
+            let ends = activity.is_idle_for(limit) && activity.close();
+            if ends {
+                task.abort();
+            }
+            !ends
+        });
+    }
+
+    /// Closes some connections, and returns whether it closed any. It prefers the user with the most connections, and
+    /// spares users with at most half as many. It closes the connections that have been idle for the longest time. If
+    /// the user has no idle connection, it closes the connections with the longest requests.
+    fn make_room(&mut self) -> bool {
+        let mut of_user: HashMap<u64, usize> = HashMap::new();
+        let users = self.open.values().map(|(activity, _)| activity.user());
+        users.for_each(|user| *of_user.entry(user).or_default() += 1);
+        let most = of_user.values().copied().max().unwrap_or_default();
+        let closable = |(id, (activity, _)): (&Id, &(Arc<Activity>, _))| {
+            let (is_idle, time) = activity.state();
+            let count = of_user[&activity.user()];
+            let is_closable = 2 * count > most && (is_idle || time > LONG_REQUEST);
+            is_closable.then_some(((count, is_idle), time, *id))
+        };
+        let mut closing: Vec<_> = self.open.iter().filter_map(closable).collect();
+        closing.sort_unstable_by_key(|(group, time, _)| Reverse((*group, *time)));
+        let Some(&(first, ..)) = closing.first() else {
+            return false;
+        };
+        closing.retain(|(group, ..)| *group == first);
+        closing.truncate((self.open.len() / CLOSED_ONE_IN).max(1));
+        let closed = closing.into_iter().filter(|((_, is_idle), _, id)| {
+            // A request may have begun meanwhile.
+            let ends = !is_idle || self.open[id].0.close();
+            if ends && let Some((_, task)) = self.open.remove(id) {
+                task.abort();
+            }
+            ends
+        });
+        closed.count() > 0
+    }
+}
+
+/// A TCP or TLS stream. It is boxed, so that the code of each protocol is compiled only once.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Sets the options of a connection and performs the TLS handshake.
+async fn open(
+    mut stream: TcpStream,
+    certificate: Option<Arc<Certificate>>,
+) -> io::Result<Box<dyn Stream>> {
+    set_options(&stream)?;
+    let with_timeout = |stream| {
+        let mut stream = TimeoutWriter::new(stream);
+        stream.set_timeout(Some(UNREAD_TIMEOUT));
+        Box::pin(stream)
+    };
+    let Some(certificate) = certificate else {
+        return Ok(Box::new(with_timeout(stream)));
+    };
+    let handshake = async {
+        if answer_without_tls(&mut stream, &certificate.address).await? {
+            return Err(io::Error::other("the client does not use TLS"));
+        }
+        certificate.acceptor().accept(with_timeout(stream)).await
+    };
+    Ok(Box::new(timeout(HANDSHAKE_TIMEOUT, handshake).await??))
+}
+
+fn set_options(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_TIME)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}
+
+/// The state and the user of one connection. The connection's task and the listener share this.
+pub struct Activity {
+    state: Mutex<State>,
+    /// A hash of the user's name; 0 while nobody has authenticated.
+    user: AtomicU64,
+    /// The client's address.
+    pub source: IpAddr,
+}
+
+/// What a connection does, and since when.
+#[derive(Clone, Copy)]
+enum State {
+    /// The connection has had no request yet.
+    New(Instant),
+    /// The connection is between two requests.
+    Idle(Instant),
+    Busy(Instant),
+    /// No request may begin.
+    Closed,
+}
+
+impl Activity {
+    pub fn new(source: IpAddr) -> Self {
+        Self {
+            state: Mutex::new(State::New(Instant::now())),
+            user: AtomicU64::new(0),
+            source,
+        }
+    }
+
+    /// Returns whether the connection is idle, and for how long it has been in its current state.
+    fn state(&self) -> (bool, Duration) {
+        match *self.state.lock() {
+            State::New(since) | State::Idle(since) => (true, since.elapsed()),
+            State::Busy(since) => (false, since.elapsed()),
+            State::Closed => (false, Duration::ZERO),
+        }
+    }
+
+    fn is_idle_for(&self, limit: Duration) -> bool {
+        match *self.state.lock() {
+            State::New(since) => since.elapsed() > limit.min(FIRST_REQUEST_TIMEOUT),
+            State::Idle(since) => since.elapsed() > limit,
+            State::Busy(_) | State::Closed => false,
+        }
+    }
+
+    pub fn user(&self) -> u64 {
+        self.user.load(Ordering::Relaxed)
+    }
+
+    /// Records who has authenticated, so that the listener can count the connections of each user.
+    pub fn set_user(&self, user: &str) {
+        let mut hash = DefaultHasher::new();
+        user.hash(&mut hash);
+        self.user.store(hash.finish().max(1), Ordering::Relaxed);
+    }
+
+    /// Restarts the idle time after data was sent. An idle connection still sends data if its client reads slowly.
+    pub fn sent(&self) {
+        if let State::Idle(since) = &mut *self.state.lock() {
+            *since = Instant::now();
+        }
+    }
+
+    /// Marks an idle connection as closed, so that no request can begin. Returns `false` if the connection is not idle.
+    fn close(&self) -> bool {
+        let mut state = self.state.lock();
+        let is_idle = matches!(*state, State::New(_) | State::Idle(_));
+        if is_idle {
+            *state = State::Closed;
+        }
+        is_idle
+    }
+
+    /// Marks the connection as busy until the result is dropped. Returns `None` if the connection is being closed.
+    pub fn begin_request(self: &Arc<Self>) -> Option<InProgress> {
+        let mut state = self.state.lock();
+        if matches!(*state, State::Closed) {
+            return None;
+        }
+        *state = State::Busy(Instant::now());
+        Some(InProgress(self.clone()))
+    }
+}
+
+pub struct InProgress(Arc<Activity>);
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        *self.0.state.lock() = State::Idle(Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn close_idle_closes_new_and_forgotten_connections() {
+        let mut connections = Connections::default();
+        let mut open = |age: Duration, state: fn(Instant) -> State| {
+            let opened = Instant::now().checked_sub(age).unwrap();
+            let activity = Activity::new([127, 0, 0, 1].into());
+            *activity.state.lock() = state(opened);
+            let task = connections.tasks.spawn(std::future::pending());
+            let id = task.id();
+            connections.open.insert(id, (Arc::new(activity), task));
+            id
+        };
+        let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3_600));
+        let _silent = open(minute, State::New);
+        let kept = open(minute, State::Idle);
+        let new = open(Duration::ZERO, State::New);
+        let _forgotten = open(hour, State::Idle);
+        connections.close_idle(10 * minute);
+        let mut left: Vec<_> = connections.open.keys().copied().collect();
+        left.sort_by_key(|id| *id != kept);
+        assert_eq!(left, [kept, new]);
+    }
+
+    #[tokio::test]
+    async fn set_options_has_the_kernel_probe_silent_clients() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
+        let (server, _client) = (accepted.unwrap().0, client.unwrap());
+        set_options(&server).unwrap();
+        let socket = SockRef::from(&server);
+        assert!(socket.keepalive().unwrap() && socket.tcp_nodelay().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE_TIME);
+        assert_eq!(socket.tcp_user_timeout().unwrap(), None);
+    }
+}

@@ -1,0 +1,7 @@
+//! Accepts the connections of clients, for HTTP and for the Redis port.
+
+pub mod certificate;
+pub mod client_connections;
+pub mod plain_request;
+pub mod refused_callers;
+pub mod tcp_state;

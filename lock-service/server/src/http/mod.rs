@@ -1,0 +1,6 @@
+//! Serves HTTP, and encodes responses and errors. The handlers are in `routes`.
+
+pub mod bodies;
+pub mod http_server;
+pub mod json;
+pub mod problem;

@@ -1,0 +1,122 @@
+//! Proposes ticks, which are entries that only advance cluster time, so that leases and waits end on time. Also creates
+//! the lock table and the first access token of a new cluster.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lock_model::{ClusterId, Command, ModelVersion, Settings, Timestamp};
+use metrics::counter;
+use raft_core::{Node, StateMachine};
+
+use crate::auth::Auth;
+use crate::cluster_clock::{AppliedClock, WallClockWatch, token_floor};
+use crate::replica::machine::LockMachine;
+use crate::replica::node_context::DeadlineTimer;
+use crate::telemetry::metrics::TICKS;
+
+/// While a deadline is pending, the leader commits at least this often. A failover extends leases by at
+/// most this time plus the time without a leader.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(400);
+/// Every entry expires the leases and waits that are due. So a tick is needed only after this long without an entry.
+const QUIET_INTERVAL: Duration = Duration::from_millis(10);
+/// How often the ticker runs if no deadline is pending.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const FAILED_PAUSE: Duration = Duration::from_millis(50);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Works only while this node leads.
+pub struct Ticker {
+    pub node: Arc<Node<LockMachine>>,
+    pub clock: AppliedClock,
+    pub deadline_timer: DeadlineTimer,
+    pub auth: Arc<Auth>,
+}
+
+enum Action {
+    Propose(Box<Command>),
+    Wait(Duration),
+}
+
+impl Ticker {
+    pub async fn run(self) {
+        // These outlast a leadership, because a node that was paused may lose it for a moment without an election.
+        let (mut wall_clock, mut must_raise) = (WallClockWatch::default(), false);
+        loop {
+            let mut leadership = self.node.wait_for_leadership().await;
+            tokio::select! {
+                biased;
+                () = leadership.lost() => {}
+                () = self.propose_ticks(&mut wall_clock, &mut must_raise) => {}
+            }
+        }
+    }
+
+    async fn propose_ticks(&self, wall_clock: &mut WallClockWatch, must_raise: &mut bool) {
+        let mut more_due = false;
+        loop {
+            // A machine that continues from a snapshot of its memory needs no election. But its clock is then set forward.
+            *must_raise |= wall_clock.has_jumped();
+            let raise = must_raise.then(|| self.node.read(LockMachine::after_election));
+            let action = match raise.flatten() {
+                Some(command) => Action::Propose(Box::new(command)),
+                None => self.next_action(),
+            };
+            let command = match action {
+                _ if more_due => Command::Tick,
+                Action::Propose(command) => *command,
+                Action::Wait(pause) => {
+                    // After the pause, or when an earlier deadline appears, decide again.
+                    let _ = tokio::time::timeout(pause, self.deadline_timer.fired()).await;
+                    continue;
+                }
+            };
+            let deadline = Instant::now() + PROPOSE_TIMEOUT;
+            let proposed = self.node.propose(&command, deadline).await;
+            more_due = proposed.as_ref().is_ok_and(|it| it.response.more_due);
+            match proposed {
+                Ok(_) if command == Command::Tick => counter!(TICKS).increment(1),
+                Ok(_) if matches!(command, Command::RaiseTokens { .. }) => *must_raise = false,
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::debug!(%error, "cannot advance cluster time");
+                    tokio::time::sleep(FAILED_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn next_action(&self) -> Action {
+        // Until the pause is computed below, every new deadline fires the timer, so that none is missed.
+        self.deadline_timer.set(Timestamp(u64::MAX));
+        let (version, next_deadline) = self.node.read(|machine| {
+            let table = &machine.table;
+            (table.model_version(), table.next_deadline())
+        });
+        if version.is_none() {
+            return Action::Propose(Box::new(Command::Bootstrap {
+                cluster_id: ClusterId(self.node.cluster_id().0.to_be_bytes()),
+                token_floor: token_floor(),
+                settings: Settings::default(),
+                model_version: ModelVersion::LATEST,
+            }));
+        }
+        if version >= Some(ModelVersion::V6)
+            && let Some(change) = self.auth.initial_admin_change()
+        {
+            return Action::Propose(Box::new(Command::ChangeTokens(change)));
+        }
+        let Some(next_deadline) = next_deadline else {
+            return Action::Wait(IDLE_INTERVAL);
+        };
+        let due_in = Duration::from_millis(self.clock.estimate().ms_until(next_deadline));
+        let silent = self.clock.last_applied_at().elapsed();
+        let pause = due_in
+            .max(QUIET_INTERVAL.saturating_sub(silent))
+            .min(COMMIT_INTERVAL.saturating_sub(silent));
+        if pause.is_zero() {
+            return Action::Propose(Box::new(Command::Tick));
+        }
+        self.deadline_timer.set(next_deadline);
+        Action::Wait(pause)
+    }
+}

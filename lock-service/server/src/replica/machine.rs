@@ -1,0 +1,197 @@
+//! The lock table as a replicated state machine: applies entries, writes and reads snapshots, and
+//! notifies the tasks and requests that wait on this node.
+
+use std::io::{self, BufReader, BufWriter, Read, Write};
+
+use lock_model::{
+    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, ModelVersion, Refusal,
+    Response, Timestamp,
+};
+use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
+
+use crate::cluster_clock::{token_floor, unix_ms};
+use crate::planted_bugs::{self, ServiceBug, is_planted};
+use crate::replica::node_context::NodeContext;
+use crate::telemetry::metrics::EventCounters;
+
+#[derive(Debug)]
+pub struct LockMachine {
+    pub table: LockTable,
+    context: NodeContext,
+    counters: EventCounters,
+    /// Whether the table comes from a snapshot, and no entry was applied to it yet.
+    is_restored: bool,
+}
+
+impl LockMachine {
+    pub fn new(context: NodeContext) -> Self {
+        Self {
+            table: LockTable::new(),
+            context,
+            counters: EventCounters::new(),
+            is_restored: false,
+        }
+    }
+}
+
+/// Returns the cluster time of an entry. This is the entry's stamp, unless a bug is planted.
+fn now(stamp: u64) -> Timestamp {
+    if is_planted(ServiceBug::WallClockInApply) {
+        Timestamp(stamp.max(unix_ms()))
+    } else {
+        Timestamp(stamp)
+    }
+}
+
+impl StateMachine for LockMachine {
+    type Command = Command;
+    type Response = EntryOutcome;
+
+    fn apply(
+        &mut self,
+        entry: EntryContext,
+        command: Command,
+    ) -> Result<EntryOutcome, MachineError> {
+        let at = Entry {
+            index: entry.index,
+            now: now(entry.stamp),
+        };
+        let outcome = planted_bugs::apply(&mut self.table, at, &command);
+        if let Response::Refused(refusal @ Refusal::EntryOutOfOrder { .. }) = &outcome.response {
+            return Err(MachineError(refusal.to_string()));
+        }
+        if self.context.check_invariants {
+            self.table.check().map_err(MachineError)?;
+        }
+        if let Some(record) = &self.context.record {
+            record.add(&entry, &command, &outcome).map_err(|error| {
+                MachineError(format!("cannot record an applied entry: {error}"))
+            })?;
+        }
+        self.context.clock.record_applied(self.table.clock());
+        self.context
+            .deadline_timer
+            .update(self.table.next_deadline());
+        // Update the access tokens now, before any client learns that they have changed.
+        self.context.auth.update_from(&self.table);
+        if std::mem::take(&mut self.is_restored) {
+            // `restore` is too early for this: waiters would propose before the new table is in use, and get no
+            // response.
+            self.context.waiters.notify_state_replaced();
+        }
+        self.context.waiters.notify(&outcome.events);
+        if let Command::ReportAttempts { attempts, .. } = &command {
+            // If the lock table believes that a client is away while it still waits on this node, propose its request
+            // again. The client may have an earlier attempt here, or this node was wrongly reported as lost.
+            for attempt in attempts {
+                if self.table.is_client_away(attempt.lease, attempt.request) {
+                    let waiters = &self.context.waiters;
+                    waiters.propose_again(attempt.lease, attempt.request);
+                }
+            }
+        }
+        if !outcome.events.is_empty() {
+            self.context.new_events.notify_one();
+        }
+        for event in &outcome.events {
+            self.counters.count(&event.kind);
+        }
+        Ok(outcome)
+    }
+
+    fn priority(command: &Command) -> Priority {
+        match command {
+            // Even under overload, leases must be renewed and time must pass.
+            Command::Bootstrap { .. }
+            | Command::Restore { .. }
+            | Command::Tick
+            | Command::Renew { .. } => Priority::Critical,
+            Command::Release { .. }
+            | Command::Cancel { .. }
+            | Command::CancelFor { .. }
+            | Command::ReportAttempts { .. }
+            | Command::Revoke { .. } => Priority::High,
+            Command::CompareAndChange { locks, .. } => {
+                let grants =
+                    |lock: &ComparedLock| matches!(lock.change, Some(LockChange::Grant { .. }));
+                if locks.iter().any(grants) {
+                    Priority::Normal
+                } else {
+                    Priority::High
+                }
+            }
+            _ => Priority::Normal,
+        }
+    }
+
+    /// Advances cluster time before a handover. Otherwise, leases would be extended by more than the handover takes.
+    fn before_handover(&self) -> Option<Command> {
+        self.table.next_deadline().map(|_| Command::Tick)
+    }
+
+    /// If disks were rolled back, the lock table lacks grants that clients have got. The clock keeps the next fencing
+    /// tokens above theirs.
+    fn after_election(&self) -> Option<Command> {
+        let command = Command::RaiseTokens {
+            floor: token_floor(),
+        };
+        (self.table.model_version() >= Some(command.since())).then_some(command)
+    }
+
+    /// Before model version 8, members may run builds that cannot compare. A planted bug must not stop its node, because
+    /// the harness must find it.
+    fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
+        let can_compare = self.table.model_version() >= Some(ModelVersion::V8);
+        (can_compare && !planted_bugs::is_any_planted()).then(|| self.freeze())
+    }
+
+    fn freeze(&self) -> SnapshotWriter {
+        let frozen = planted_bugs::freeze(&self.table);
+        Box::new(move |out| {
+            let mut out = BufWriter::new(out);
+            frozen.write(&mut out)?;
+            out.flush()
+        })
+    }
+
+    fn restore(&self, snapshot: &mut dyn Read) -> io::Result<Self> {
+        let table = LockTable::read(&mut BufReader::new(snapshot)).map_err(io::Error::other)?;
+        self.context.clock.record_applied(table.clock());
+        self.context.deadline_timer.update(table.next_deadline());
+        self.context.auth.update_from(&table);
+        self.context.new_events.notify_one();
+        Ok(Self {
+            table,
+            context: self.context.clone(),
+            counters: self.counters.clone(),
+            is_restored: true,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lock_model::{LeaseId, RequestId};
+
+    use super::*;
+
+    #[test]
+    fn requests_wait_until_a_restored_table_is_in_use() {
+        let context = NodeContext::default();
+        let machine = LockMachine::new(context.clone());
+        let (lease, request) = (LeaseId([1; 16]), RequestId::new("r").unwrap());
+        let _waiter = context.waiters.register(lease, request);
+        let mut snapshot = Vec::new();
+        machine.freeze()(&mut snapshot).unwrap();
+        let mut restored = machine.restore(&mut &snapshot[..]).unwrap();
+        assert!(context.waiters.contains(lease, request));
+        let entry = EntryContext {
+            index: 1,
+            ordinal: 0,
+            term: 1,
+            stamp: 0,
+        };
+        restored.apply(entry, Command::Tick).unwrap();
+        assert!(!context.waiters.contains(lease, request));
+    }
+}

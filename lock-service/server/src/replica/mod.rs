@@ -1,0 +1,8 @@
+//! This node's copy of the lock table, and what waits for its changes.
+
+pub mod advice;
+pub mod applied_record;
+pub mod expiry_ticker;
+pub mod machine;
+pub mod node_context;
+pub mod waiters;

@@ -1,0 +1,57 @@
+//! Holds what the state machine shares with the node's tasks. The context survives when a snapshot replaces the table.
+
+use std::sync::Arc;
+
+use lock_model::Timestamp;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::auth::Auth;
+use crate::cluster_clock::AppliedClock;
+use crate::replica::applied_record::AppliedRecord;
+use crate::replica::waiters::Waiters;
+
+#[derive(Clone, Debug, Default)]
+pub struct NodeContext {
+    pub waiters: Waiters,
+    pub clock: AppliedClock,
+    pub deadline_timer: DeadlineTimer,
+    pub auth: Arc<Auth>,
+    /// Notified when the table has new events.
+    pub new_events: Arc<Notify>,
+    /// Whether to check the model's invariants after every entry, and to stop if one is broken. Slow, only for tests.
+    pub check_invariants: bool,
+    /// Where to record each entry and its outcome, before anybody sees the outcome.
+    pub record: Option<AppliedRecord>,
+}
+
+/// Wakes the ticker if a new deadline is earlier than the deadline that the ticker waits for.
+#[derive(Clone, Debug, Default)]
+pub struct DeadlineTimer {
+    waits_for: Arc<Mutex<Option<Timestamp>>>,
+    earlier: Arc<Notify>,
+}
+
+impl DeadlineTimer {
+    /// Records that the ticker will wake up at `at` by itself.
+    pub fn set(&self, at: Timestamp) {
+        *self.waits_for.lock() = Some(at);
+    }
+
+    /// Waits until a deadline appears that is earlier than the time given to [`Self::set`]. Cancellation safe.
+    pub async fn fired(&self) {
+        self.earlier.notified().await;
+    }
+
+    /// Reports the next deadline of the table.
+    pub fn update(&self, next_deadline: Option<Timestamp>) {
+        let Some(deadline) = next_deadline else {
+            return;
+        };
+        let mut waits_for = self.waits_for.lock();
+        if waits_for.is_none_or(|waits_for| deadline < waits_for) {
+            *waits_for = Some(deadline);
+            self.earlier.notify_one();
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Starts and stops a node, or a cluster for development.
+
+pub mod dev;
+pub mod server;
+pub mod signals;

@@ -1,0 +1,382 @@
+//! Runs one node until it is stopped or fails.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lock_api::END_EARLIER;
+use raft_core::{Node, Start, StartError};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::signal::unix::Signal;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::auth::Auth;
+use crate::cluster_clock::ClusterClock;
+use crate::connections::certificate::Certificate;
+use crate::connections::client_connections::{ClientListener, max_connections};
+use crate::events::EventBroadcaster;
+use crate::http::http_server;
+use crate::planted_bugs;
+use crate::redis::{self, TtlPolicy};
+use crate::replica::advice::{explain_error, explain_failure, log_advice, warn_of_new_cluster};
+use crate::replica::applied_record::AppliedRecord;
+use crate::replica::expiry_ticker::Ticker;
+use crate::replica::machine::LockMachine;
+use crate::replica::node_context::NodeContext;
+use crate::routes::{Shared, router};
+use crate::service::Service;
+use crate::settings::config::ServeConfig;
+use crate::status::node_details::NodeDetails;
+use crate::telemetry::metrics::Exposition;
+use crate::telemetry::traces::{Exporter, SpanRecorder};
+
+/// How many connections to the Redis port can wait to be accepted.
+const BACKLOG: u32 = 1_024;
+/// How long a node tries to catch up with the cluster before it serves requests.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// When the server stops, open requests have this long to finish.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// HTTP connections are closed after this long without a request. A load balancer that keeps idle connections for
+/// longer sometimes answers with 502. nginx and AWS keep them for one minute, Google Cloud for ten minutes.
+const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(620);
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ServeError {
+    #[error("cannot listen on {address}: {error}; is another process using it?")]
+    Listen {
+        address: SocketAddr,
+        error: io::Error,
+    },
+    /// The settings, or a file that they name, cannot be used.
+    #[error("{0}")]
+    Settings(String),
+    #[error("{}", explain_error(.0))]
+    Start(#[from] StartError),
+    /// The node failed while it was running. It must stop, because its data may not be durable.
+    #[error("this node has failed and stops: {0}")]
+    Failed(String),
+    /// The HTTP server failed, or the log could not be closed.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
+
+async fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
+    let listener = TcpListener::bind(address).await;
+    listener.map_err(|error| ServeError::Listen { address, error })
+}
+
+/// Binds an address without listening on it. Connections are refused until the caller listens.
+fn bind(address: SocketAddr) -> Result<TcpSocket, ServeError> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    };
+    let bound = socket.and_then(|socket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        Ok(socket)
+    });
+    bound.map_err(|error| ServeError::Listen { address, error })
+}
+
+/// Serves until `shutdown` resolves or the node fails. Until this node is a member of a cluster, requests
+/// are answered with 503.
+pub async fn run(
+    config: ServeConfig,
+    exposition: Exposition,
+    recorder: &SpanRecorder,
+    hangups: Signal,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), ServeError> {
+    let http_listener = listen(config.listen_http).await?;
+    let peer_listener = listen(config.listen_peer).await?;
+    // Do not listen on the Redis port yet, so that its clients try another node until this node can serve them.
+    let redis_socket = config.listen_redis.map(bind).transpose()?;
+    let protection = Protection::open(&config)?;
+    // Start the tasks that need no cluster. They end when this function returns.
+    let mut background = JoinSet::new();
+    background.spawn(protection.clone().reload_on_hangup(hangups));
+    background.spawn(exposition.clone().upkeep());
+    let traces = config.traces.clone();
+    let trace_ratio = traces.as_ref().map(|traces| traces.ratio);
+    let exporter = traces.map(|traces| Exporter::start(traces, &config.node.member.name, recorder));
+    let details = NodeDetails::new(&config, protection.certificate.clone());
+    let auth = protection.auth.clone();
+    let app = Arc::new(Shared::new(exposition.clone(), auth, details));
+    // Accept clients from now on. Until the node has started, they get 503.
+    let stopping = CancellationToken::new();
+    // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
+    let max_connections = max_connections() / if redis_socket.is_some() { 2 } else { 1 };
+    let accept = |listener, idle_timeout| ClientListener {
+        listener,
+        certificate: protection.certificate.clone(),
+        max_connections,
+        idle_timeout,
+    };
+    let router = router(app.clone(), trace_ratio);
+    let listener = accept(http_listener, Some(HTTP_IDLE_TIMEOUT));
+    let mut clients = JoinSet::new();
+    clients.spawn(http_server::run(listener, router, stopping.clone()));
+
+    tokio::pin!(shutdown);
+    // Start the node. This waits until the peers that it needs are available.
+    let started = tokio::select! {
+        started = start_node(&config, peer_listener, &protection.auth) => Some(started?),
+        () = &mut shutdown => None,
+    };
+    let mut failure = None;
+    if let Some((node, context)) = started {
+        let serving = Serving::start(
+            node.clone(),
+            context,
+            &app,
+            exposition,
+            &mut background,
+            &stopping,
+        )
+        .await;
+        background.spawn(log_advice(node.clone()));
+        let service = serving.service.clone();
+        if let Some(socket) = redis_socket {
+            // No idle timeout, because Redis clients keep their connections open.
+            let listener = accept(socket.listen(BACKLOG)?, None);
+            let (service, auth) = (service.clone(), protection.auth.clone());
+            let policy = TtlPolicy {
+                must_expire: config.redis_must_expire,
+                is_limited: config.redis_limit_ttl,
+            };
+            clients.spawn(redis::run(
+                listener,
+                service,
+                auth,
+                policy,
+                stopping.clone(),
+            ));
+        }
+        tracing::info!(
+            name = config.node.member.name,
+            node = %node.id(),
+            cluster = %node.cluster_id(),
+            http = config.node.member.service_address,
+            "serving"
+        );
+        if let Some(held_back_ms) = service.restore_hold_ms() {
+            tracing::warn!(
+                "this cluster was restored from a backup and grants no lock for another {}, because locks \
+                 granted after the backup may still be held. {END_EARLIER}",
+                humantime::format_duration(Duration::from_millis(held_back_ms))
+            );
+        }
+        tokio::select! {
+            () = &mut shutdown => tracing::info!("stopping"),
+            why = node.wait_for_failure() => failure = Some(explain_failure(&why)),
+        }
+        serving.stop(clients, failure.is_some()).await?;
+    } else {
+        stopping.cancel();
+        drain_clients(clients).await?;
+    }
+    if let Some(exporter) = exporter {
+        exporter.finish().await;
+    }
+    failure.map_or(Ok(()), |why| Err(ServeError::Failed(why)))
+}
+
+/// The lock service on a node that has started. The simulation uses it, too.
+pub(crate) struct Serving {
+    pub service: Arc<Service>,
+    ticker: AbortHandle,
+    stopping: CancellationToken,
+}
+
+impl Serving {
+    /// Starts the lock service and its tasks, and lets the routes of `app` use it.
+    pub async fn start(
+        node: Arc<Node<LockMachine>>,
+        context: NodeContext,
+        app: &Shared,
+        exposition: Exposition,
+        background: &mut JoinSet<()>,
+        stopping: &CancellationToken,
+    ) -> Self {
+        let events = EventBroadcaster::new(context.new_events, &node.cluster_id().to_string());
+        let (waiters, stop) = (context.waiters, stopping.clone());
+        let service = Arc::new(Service::new(node.clone(), waiters, events.clone(), stop));
+        background.spawn(events.run(node.clone()));
+        background.spawn(app.member_reports.clone().run(node.clone()));
+        background.spawn(app.last_hour.clone().record(node.clone(), exposition));
+        background.spawn(service.clone().renew_waiting_leases());
+        background.spawn(service.clone().report_ended_attempts());
+        background.spawn(service.clone().report_lost_nodes());
+        background.spawn(service.clone().report_leftover_attempts());
+        background.spawn(service.clone().watch_leader());
+        let ticker = Ticker {
+            node: node.clone(),
+            clock: context.clock,
+            deadline_timer: context.deadline_timer,
+            auth: context.auth,
+        };
+        let ticker = background.spawn(ticker.run());
+        // Catch up first, because access tokens may have ended while this node was down. Serve even if catching up
+        // fails: without a majority, nobody can change anything, and people want to see why.
+        let _ = node.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
+        app.serve(service.clone());
+        Self {
+            service,
+            ticker,
+            stopping: stopping.clone(),
+        }
+    }
+
+    /// Stops the node. `clients` are the servers of its ports. They may finish their requests, unless the node has
+    /// failed.
+    pub async fn stop(self, clients: JoinSet<()>, has_failed: bool) -> Result<(), ServeError> {
+        let node = self.service.node();
+        // Hand the leadership over first, so that the other nodes can serve new requests immediately.
+        node.resign().await;
+        self.ticker.abort();
+        self.stopping.cancel();
+        if !has_failed {
+            drain_clients(clients).await?;
+        }
+        match stop_node(node).await {
+            Err(error) if has_failed => {
+                tracing::debug!(%error, "a failed node does not stop cleanly");
+                Ok(())
+            }
+            stopped => stopped,
+        }
+    }
+}
+
+/// Access tokens and certificate of the API. SIGHUP reloads both.
+#[derive(Clone)]
+struct Protection {
+    auth: Arc<Auth>,
+    certificate: Option<Arc<Certificate>>,
+}
+
+impl Protection {
+    fn open(config: &ServeConfig) -> Result<Self, ServeError> {
+        let auth = Auth::open(config.auth_file.as_deref(), config.initial_admin);
+        let auth = auth.map_err(ServeError::Settings)?;
+        let address = &config.node.member.service_address;
+        let files = config.http_certificate.as_ref();
+        let certificate = files.map(|(chain, key)| Certificate::open(chain, key, address));
+        let certificate = certificate.transpose().map_err(ServeError::Settings)?;
+        Ok(Self {
+            auth: Arc::new(auth),
+            certificate: certificate.map(Arc::new),
+        })
+    }
+
+    async fn reload_on_hangup(self, mut hangups: Signal) {
+        while hangups.recv().await.is_some() {
+            let protection = self.clone();
+            let reloaded = tokio::task::spawn_blocking(move || protection.reload()).await;
+            if let Err(error) = reloaded {
+                tracing::error!(%error, "cannot reload access tokens and certificate");
+            }
+        }
+    }
+
+    fn reload(&self) {
+        match self.auth.reload() {
+            Ok(None) => {}
+            Ok(Some(entries)) => tracing::info!(entries, "reloaded the access tokens"),
+            Err(error) => {
+                tracing::error!(
+                    "cannot reload the access tokens, the old ones stay valid: {error}"
+                );
+            }
+        }
+        if let Some(certificate) = &self.certificate {
+            match certificate.reload() {
+                Ok(()) => tracing::info!("reloaded the certificate for clients"),
+                Err(error) => tracing::error!(
+                    "cannot reload the certificate, the old one stays in use: {error}"
+                ),
+            }
+        }
+    }
+}
+
+/// Waits until the HTTP server and the Redis server have finished their requests. Both must have been told to stop.
+async fn drain_clients(mut clients: JoinSet<()>) -> Result<(), ServeError> {
+    let ended = async {
+        while let Some(ended) = clients.join_next().await {
+            ended.map_err(io::Error::other)?;
+        }
+        Ok(())
+    };
+    timeout(DRAIN_TIMEOUT, ended).await.unwrap_or_else(|_| {
+        tracing::info!("some requests did not finish in time and are aborted");
+        Ok(())
+    })
+}
+
+async fn stop_node(node: &Node<LockMachine>) -> Result<(), ServeError> {
+    node.stop().await.map_err(|error| {
+        ServeError::Failed(format!("the log could not be closed cleanly: {error}"))
+    })
+}
+
+/// Bootstraps a cluster of one node in an empty data directory; `run` then serves it.
+pub async fn init(config: &ServeConfig) -> Result<(), ServeError> {
+    if let Start::InitialPeers(_) | Start::Join(_) = config.node.start {
+        // Otherwise, each machine would create its own cluster, and each cluster could grant the same lock.
+        return Err(ServeError::Settings(
+            "`init` makes a cluster of this node alone, but its settings name other nodes in `initial_peers` or `join`. \
+             To make or join a cluster of several nodes, start `palisaded serve` on each of them, without `init`"
+                .to_owned(),
+        ));
+    }
+    let (data_dir, member) = (&config.node.data_directory, config.node.member.clone());
+    let founded = raft_core::bootstrap_alone(data_dir, member).await?;
+    tracing::info!(
+        node = %founded.node,
+        cluster = %founded.cluster,
+        data_dir = %data_dir.display(),
+        "bootstrapped a cluster of one node; start it with `palisaded serve` and the same settings, and \
+         other nodes with --join {}",
+        config.node.member.peer_address
+    );
+    Ok(())
+}
+
+async fn start_node(
+    config: &ServeConfig,
+    listener: TcpListener,
+    auth: &Arc<Auth>,
+) -> Result<(Arc<Node<LockMachine>>, NodeContext), StartError> {
+    let mut settings = config.node.clone();
+    if let Some(planted) = planted_bugs::sync_policy() {
+        settings.sync = planted;
+    }
+    let record = config.record_applied.as_deref().map(AppliedRecord::open);
+    let record = record.transpose().map_err(StartError::Storage)?;
+    let context = NodeContext {
+        check_invariants: config.check_invariants,
+        record,
+        auth: auth.clone(),
+        ..NodeContext::default()
+    };
+    let listener = listener.into_std()?;
+    loop {
+        let listener = TcpListener::from_std(listener.try_clone()?)?;
+        let machine = LockMachine::new(context.clone());
+        let clock = ClusterClock::new(context.clock.clone());
+        let start = Node::open(settings.clone(), listener, machine, clock);
+        match warn_of_new_cluster(&settings, start).await {
+            Err(StartError::ClusterReplaced) => {
+                tracing::info!("the peers have a new cluster; starting again")
+            }
+            started => return Ok((Arc::new(started?), context)),
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Collects what `palisade status` and the console show of this node and of the other members.
+
+pub mod commit_check;
+pub mod last_hour;
+pub mod member_reports;
+pub mod node_details;
+pub mod oldest_lock;
