@@ -156,8 +156,7 @@ pub(crate) fn inspect(
         // Before the bootstrap there is no log.
         Examined::default()
     };
-    let problems = examined.problems.iter();
-    let mut problems: Vec<String> = problems.map(ToString::to_string).collect();
+    let mut problems: Vec<String> = examined.problems.iter().map(ToString::to_string).collect();
     if identity.log_made && !log.exists() {
         problems.push("its log is missing".to_owned());
     }

@@ -35,14 +35,14 @@ impl FromStr for MembershipVersion {
     type Err = ParseVersionError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parts = text.split_once('-');
-        let parsed = parts.and_then(|(term, index)| {
-            Some(Self {
-                term: term.parse().ok()?,
-                index: index.parse().ok()?,
+        text.split_once('-')
+            .and_then(|(term, index)| {
+                Some(Self {
+                    term: term.parse().ok()?,
+                    index: index.parse().ok()?,
+                })
             })
-        });
-        parsed.ok_or_else(|| ParseVersionError(text.to_owned()))
+            .ok_or_else(|| ParseVersionError(text.to_owned()))
     }
 }
 

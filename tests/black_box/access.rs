@@ -461,8 +461,11 @@ async fn streams_and_waits_end_with_their_access_token() {
     let guarded = Guarded::start(1, &[&kept_entry, &removed_entry, &reduced_entry]).await;
     let mut streams = Vec::new();
     for token in [&kept, &removed, &reduced] {
-        let stream = guarded.http(token).watch("prefix=jobs/", None).await;
-        let mut stream = stream.unwrap();
+        let mut stream = guarded
+            .http(token)
+            .watch("prefix=jobs/", None)
+            .await
+            .unwrap();
         assert_eq!(stream.next().await.unwrap().name, "heartbeat");
         streams.push(stream);
     }

@@ -35,8 +35,10 @@ impl Recording {
     /// Records the current metrics of all running nodes, and the metric `up` that Prometheus adds for each node.
     async fn of(cluster: &Cluster) -> Self {
         let rules = std::fs::read_to_string(RULES).unwrap();
-        let used = metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD));
-        let used: BTreeSet<&str> = used.collect();
+        let used: BTreeSet<&str> = metrics_in(&rules)
+            .into_iter()
+            .chain(metrics_in(DASHBOARD))
+            .collect();
         let mut series = BTreeMap::new();
         for node in 0..cluster.len() {
             let target = format!("job=\"palisade\",instance=\"n{}\"", node + 1);
@@ -62,9 +64,10 @@ impl Recording {
     }
 
     fn values(&self, metric: &str) -> impl Iterator<Item = f64> {
-        let series = self.series.iter();
-        let series = series.filter(move |(name, _)| metric_of(name) == metric);
-        series.map(|(_, value)| *value)
+        self.series
+            .iter()
+            .filter(move |(name, _)| metric_of(name) == metric)
+            .map(|(_, value)| *value)
     }
 
     /// Returns a copy in which `change` is applied to every series of `metric`.
@@ -81,8 +84,10 @@ impl Recording {
 
     fn with_first(&self, metric: &str, value: f64) -> Self {
         let mut changed = self.clone();
-        let mut series = changed.series.iter_mut();
-        let one = series.find(|(name, _)| metric_of(name) == metric);
+        let one = changed
+            .series
+            .iter_mut()
+            .find(|(name, _)| metric_of(name) == metric);
         *one.expect("a node exports it").1 = value;
         changed
     }
@@ -91,8 +96,10 @@ impl Recording {
     fn beside(&self, other: &Self, label: &str) -> Self {
         let series = [("one", self), ("other", other)].map(|(value, recording)| {
             let labelled = format!("{{{label}=\"{value}\",");
-            let series = recording.series.iter();
-            series.map(move |(name, value)| (name.replacen('{', &labelled, 1), *value))
+            recording
+                .series
+                .iter()
+                .map(move |(name, value)| (name.replacen('{', &labelled, 1), *value))
         });
         Self {
             series: series.into_iter().flatten().collect(),
@@ -248,8 +255,9 @@ async fn alerts_fire_only_for_their_outage() {
 
     cluster.kill9(cluster.leader().await);
     let is_silent = |recording: &Recording| {
-        let mut silences = recording.values("raft_peer_acknowledged_seconds");
-        silences.any(|silence| silence > 10.0)
+        recording
+            .values("raft_peer_acknowledged_seconds")
+            .any(|silence| silence > 10.0)
     };
     let one_lost = Recording::when("the old leader is long silent", &cluster, is_silent).await;
     tests.push(one_lost.test("one node lost", "LocksHeldBack NodeLost"));
@@ -311,8 +319,11 @@ fn metrics_in(text: &str) -> Vec<&str> {
 #[tokio::test]
 async fn prometheus_can_evaluate_every_panel_of_the_dashboard() {
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
-    let panels = dashboard["panels"].as_array().unwrap().iter();
-    let targets = panels.filter_map(|panel| panel["targets"].as_array());
+    let targets = dashboard["panels"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|panel| panel["targets"].as_array());
     let rule = |target: &Value| {
         let expression = target["expr"].as_str().unwrap();
         json!({"record": "panel", "expr": expression.replace("$__rate_interval", "5m")})

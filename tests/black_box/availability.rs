@@ -92,14 +92,19 @@ async fn leader_without_a_quorum_answers_unknown() {
     until("it shows that it is alone", async || {
         let view = get(&http, "/v1/cluster").await.expect(200);
         let members = view["members"].as_array().unwrap();
-        let reachable = members.iter().filter(|member| member["reachable"] == true);
-        reachable.count() == 1 && view["leader"].is_null()
+        members
+            .iter()
+            .filter(|member| member["reachable"] == true)
+            .count()
+            == 1
+            && view["leader"].is_null()
     })
     .await;
     let refused = post(&http, "/v1/cluster/transfer", &json!({})).await;
     refused.expect_problem(503, "no_leader");
-    let stale = get(&http, &format!("{path}&consistency=stale")).await;
-    let stale = stale.expect(200);
+    let stale = get(&http, &format!("{path}&consistency=stale"))
+        .await
+        .expect(200);
     assert_eq!(holder(&stale)["token"], acknowledged[2].token);
     assert!(stale["stale_by_ms"].as_u64().is_some(), "{stale}");
 

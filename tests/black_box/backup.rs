@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 use tests::{Acquire, Cluster, Http, run_palisaded};
 
 pub async fn back_up(http: &Http, folder: &Path) -> PathBuf {
-    let backup = http.open(Method::GET, path::BACKUP, None).await;
-    let backup = backup.unwrap();
+    let backup = http.open(Method::GET, path::BACKUP, None).await.unwrap();
     assert_eq!(backup.status(), 200);
     let file = folder.join("palisade.backup");
     std::fs::write(&file, backup.bytes().await.unwrap()).unwrap();

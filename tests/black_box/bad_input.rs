@@ -62,8 +62,11 @@ impl Fixture {
     }
 
     async fn call(&mut self, request: &[u8], shown: &str) -> RawReply {
-        let reply = self.connection.call(request).await;
-        let reply = reply.unwrap_or_else(|error| panic!("{error}, for {shown}"));
+        let reply = self
+            .connection
+            .call(request)
+            .await
+            .unwrap_or_else(|error| panic!("{error}, for {shown}"));
         assert!(!reply.closes, "the connection ends after {shown}");
         reply
     }
@@ -135,8 +138,10 @@ async fn fields_are_refused_by_name() {
     let mut tried = Fixture::start().await;
     let (long, many) = ("v".repeat(4097), ["1"; 1025].join(","));
     for (route, body, field) in WRONG_FIELDS {
-        let body = body.replace("LEASE", &tried.lease);
-        let body = body.replace("LONG", &long).replace("MANY", &many);
+        let body = body
+            .replace("LEASE", &tried.lease)
+            .replace("LONG", &long)
+            .replace("MANY", &many);
         let request = post_json(&format!("/v1/{route}"), body.as_bytes());
         tried.refused(&request, 400, INVALID, Some(field)).await;
     }
@@ -300,8 +305,9 @@ async fn unknown_paths_and_methods_are_refused() {
     let code = "method_not_allowed";
     for path in ROUTES {
         for method in ["PUT", "DELETE", "BREW"] {
-            let request = String::from_utf8(post_json(path, body)).unwrap();
-            let request = request.replacen("POST", method, 1);
+            let request = String::from_utf8(post_json(path, body))
+                .unwrap()
+                .replacen("POST", method, 1);
             tried.refused(request.as_bytes(), 405, code, None).await;
         }
     }

@@ -52,8 +52,10 @@ async fn bench_prints_its_results_after_ctrl_c() {
     // Give the clients time for some reads, so that the results count them.
     sleep(Duration::from_millis(200)).await;
     tests::send_signal(bench.id().unwrap(), Signal::SIGINT);
-    let output = timeout(PATIENCE, bench.wait_with_output()).await;
-    let output = output.expect("it ends").unwrap();
+    let output = timeout(PATIENCE, bench.wait_with_output())
+        .await
+        .expect("it ends")
+        .unwrap();
     assert_eq!(output.status.code(), Some(130), "{output:?}");
     let results: Value = serde_json::from_slice(&output.stdout).unwrap();
     let count = &results["runs"][0]["operations"][0]["count"];

@@ -100,8 +100,14 @@ async fn bootstrap_waits_until_the_peer_lists_agree() {
             return;
         }
         let mut variables = command.get_envs();
-        let peers = variables.find(|(name, _)| *name == "PALISADE_INITIAL_PEERS");
-        let peers = peers.unwrap().1.unwrap().to_str().unwrap().rsplit(',');
+        let peers = variables
+            .find(|(name, _)| *name == "PALISADE_INITIAL_PEERS")
+            .unwrap()
+            .1
+            .unwrap()
+            .to_str()
+            .unwrap()
+            .rsplit(',');
         let reversed = peers.collect::<Vec<_>>().join(",");
         command.env("PALISADE_INITIAL_PEERS", reversed);
     });

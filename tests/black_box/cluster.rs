@@ -58,8 +58,8 @@ async fn cluster_names_all_members_on_each_node() {
             ] {
                 assert_eq!(shown[field], expected, "{field}: {view}");
             }
-            let indexes = ["applied_index", "committed_index", "last_log_index"];
-            let indexes = indexes.map(|field| shown[field].as_u64().unwrap());
+            let indexes = ["applied_index", "committed_index", "last_log_index"]
+                .map(|field| shown[field].as_u64().unwrap());
             assert!(indexes[0] > 0 && indexes.is_sorted(), "{view}");
             let [node_id, cluster_id] = [&shown["node_id"], &view["cluster_id"]];
             told.insert((node_id.to_string(), member, cluster_id.to_string()));
@@ -156,8 +156,9 @@ async fn version_names_program_api_and_commit() {
 }
 
 async fn stale_at(http: &Http, name: &str, min_position: &str, timeout_ms: u64) -> tests::Reply {
-    let http = http.with_timeout_ms(timeout_ms);
-    let http = http.with_header(lock_api::MIN_POSITION_HEADER, min_position);
+    let http = http
+        .with_timeout_ms(timeout_ms)
+        .with_header(lock_api::MIN_POSITION_HEADER, min_position);
     http.get(&format!("/v1/locks?name={name}&consistency=stale"))
         .await
 }

@@ -23,12 +23,17 @@ async fn status_of(mut palisade: Child) -> Option<i32> {
 #[tokio::test]
 async fn held_locks_are_listed_checked_watched_and_released_by_force() {
     let cluster = Cluster::pooled().await;
-    let mut watch = cluster.palisade("--json watch --prefix jobs/");
-    let mut watch = watch.spawn().unwrap();
+    let mut watch = cluster
+        .palisade("--json watch --prefix jobs/")
+        .spawn()
+        .unwrap();
     let mut events = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut said = BufReader::new(watch.stderr.take().unwrap()).lines();
-    let begun = timeout(PATIENCE, said.next_line()).await;
-    let begun = begun.expect("the watch begins").unwrap().expect("a line");
+    let begun = timeout(PATIENCE, said.next_line())
+        .await
+        .expect("the watch begins")
+        .unwrap()
+        .expect("a line");
     assert!(begun.contains("watching from"), "{begun}");
 
     let lock = "lock jobs/a --and jobs/b --owner me --grace 100ms --ttl 5s -- sleep 600";
@@ -65,8 +70,11 @@ async fn held_locks_are_listed_checked_watched_and_released_by_force() {
     // The watch had reported its start before the lock was acquired, so it misses no event.
     let mut types = Vec::new();
     while types.last().is_none_or(|last| last != "forced") {
-        let line = timeout(PATIENCE, events.next_line()).await;
-        let line = line.expect("an event").unwrap().expect("a line");
+        let line = timeout(PATIENCE, events.next_line())
+            .await
+            .expect("an event")
+            .unwrap()
+            .expect("a line");
         let event: Value = serde_json::from_str(&line).unwrap();
         if event["lock"] == "jobs/a" {
             assert_eq!(event["token"].to_string(), token);
@@ -169,8 +177,10 @@ async fn lock_command_ends_in_time_if_it_is_cut_off() {
     let pids = eventually("the group runs", written).await;
     let group = pids.split_whitespace().map(|pid| pid.parse().unwrap());
     let alive = || group.clone().filter(|pid| is_alive(*pid)).count();
-    let next = Acquire::new("job").wait_ms(60_000);
-    let next = next.queue_up(&cluster.http(1)).await;
+    let next = Acquire::new("job")
+        .wait_ms(60_000)
+        .queue_up(&cluster.http(1))
+        .await;
     wait_until_renewed(&cluster.http(0)).await;
     assert_eq!(alive(), 2);
     links.cut();

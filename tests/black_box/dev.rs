@@ -73,8 +73,15 @@ impl Dev {
         for _ in 0..3 {
             let line = dev.says("http://").await;
             let url = line.split_whitespace().nth(1).unwrap().to_owned();
-            let pid = line.split("pid ").nth(1).unwrap().split_whitespace().next();
-            let pid = pid.unwrap().parse().unwrap();
+            let pid = line
+                .split("pid ")
+                .nth(1)
+                .unwrap()
+                .split_whitespace()
+                .next()
+                .unwrap()
+                .parse()
+                .unwrap();
             dev.nodes.push(DevNode {
                 http: Http::new(url.clone()),
                 url,
@@ -87,8 +94,12 @@ impl Dev {
     /// Reads until a line contains these words.
     async fn says(&mut self, words: &str) -> String {
         eventually(&format!("dev says {words:?}"), async || {
-            let line = self.output.next_line().await.unwrap();
-            let line = line.unwrap_or_else(|| panic!("it ended before it said {words:?}"));
+            let line = self
+                .output
+                .next_line()
+                .await
+                .unwrap()
+                .unwrap_or_else(|| panic!("it ended before it said {words:?}"));
             line.contains(words).then_some(line)
         })
         .await

@@ -100,8 +100,9 @@ async fn everything_is_as_it_was_after_kill9_of_all_nodes() {
     }
     let held = Acquire::new("job")
         .with("value", "10.0.0.1:80")
-        .with("owner", "billing");
-    let held = held.granted(&cluster.http(2)).await;
+        .with("owner", "billing")
+        .granted(&cluster.http(2))
+        .await;
     let mut waiting = Vec::new();
     for waiter in 0..4 {
         let request = Acquire::new("job").wait_ms(120_000);
@@ -200,8 +201,10 @@ async fn time_during_which_nothing_can_be_written_does_not_count() {
         ("all hang", 1_000),
     ] {
         println!("{outage}");
-        let held = Acquire::new("job").ttl_ms(OUTAGE_TTL_MS);
-        let held = held.granted(&clients[0]).await;
+        let held = Acquire::new("job")
+            .ttl_ms(OUTAGE_TTL_MS)
+            .granted(&clients[0])
+            .await;
         let leader = cluster.leader().await;
         let before = Remaining::of("job", &clients).await;
         match outage {

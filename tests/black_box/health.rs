@@ -47,8 +47,11 @@ fn name(node: usize) -> String {
 async fn until_sick(cluster: &Cluster, asked: usize, sick: usize, sickness: &str) -> Value {
     eventually(sickness, async || {
         let health = cluster.http(asked).get(path::HEALTH).await.expect(200);
-        let mut members = health["members"].as_array().unwrap().iter();
-        let is_sick = members.any(|it| it["name"] == name(sick) && it["sickness"] == sickness);
+        let is_sick = health["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|it| it["name"] == name(sick) && it["sickness"] == sickness);
         (is_sick && health["commits"] == true).then_some(health)
     })
     .await

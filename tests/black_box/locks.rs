@@ -48,8 +48,10 @@ async fn locks_names_the_holder_on_each_node() {
     assert_fields(&refused.expect_problem(409, "lock_held"), &expected);
 
     let of_same_lease = Acquire::new("job").on_lease(request.lease());
-    let problem = of_same_lease.send(&three).await;
-    let problem = problem.expect_problem(409, "already_held");
+    let problem = of_same_lease
+        .send(&three)
+        .await
+        .expect_problem(409, "already_held");
     assert_eq!(problem["token"], held.token);
     let other_ttl = Acquire::new("other").with("lease", request.lease());
     for (wrong, field) in [
@@ -138,16 +140,20 @@ async fn waiting_request_keeps_its_place_on_any_node() {
     // The node chooses lease and request id, and the answer names them.
     let body = json!({"lock": "job", "wait_ms": 120_000, "ttl_ms": 60_000});
     let impatient = one.with_timeout_ms(1_000);
-    let queued = impatient.post(path::ACQUIRE, &body).await;
-    let queued = queued.expect_problem(409, "still_waiting");
+    let queued = impatient
+        .post(path::ACQUIRE, &body)
+        .await
+        .expect_problem(409, "still_waiting");
     let first = Acquire::new("job")
         .wait_ms(120_000)
         .ttl_ms(60_000)
         .with("lease", queued["lease"].clone())
         .with("request_id", queued["request_id"].clone());
     let behind = Acquire::new("job").wait_ms(120_000).queue_up(&two).await;
-    let again = first.send(&three.with_timeout_ms(300)).await;
-    let again = again.expect_problem(409, "still_waiting");
+    let again = first
+        .send(&three.with_timeout_ms(300))
+        .await
+        .expect_problem(409, "still_waiting");
     let queued_position = &queued["queue"][0]["queued_position"];
     let place = json!({"lock": "job", "place": 1, "length": 2, "queued_position": queued_position});
     assert_eq!(again["queue"], json!([place]));
@@ -195,8 +201,11 @@ async fn permits_and_delays_reach_the_lock_table() {
         let request = Acquire::new("pool").with("mode", "permits");
         request.with("permits", 2).with("limit", limit)
     };
-    let held = two_of(3).ttl_ms(60_000).with("lock_delay_ms", 5_000);
-    let held = held.granted(&one).await;
+    let held = two_of(3)
+        .ttl_ms(60_000)
+        .with("lock_delay_ms", 5_000)
+        .granted(&one)
+        .await;
     let problem = two_of(3).send(&two).await.expect_problem(409, "lock_held");
     assert_eq!(problem["reason"], "held");
     let other_limit = two_of(4).send(&three).await;
@@ -229,8 +238,11 @@ async fn lock_of_a_silent_holder_is_free_after_its_ttl() {
     // Cluster time has whole milliseconds, and a timestamp may be rounded down.
     let lasted = held.sent.elapsed() + Duration::from_millis(2);
     assert!(lasted >= Duration::from_secs(2), "{lasted:?}");
-    let problem = held.renew(&cluster.http(1)).await;
-    let problem = problem.expect_problem(409, "lease_ended").to_string();
+    let problem = held
+        .renew(&cluster.http(1))
+        .await
+        .expect_problem(409, "lease_ended")
+        .to_string();
     assert!(problem.contains("expired"), "{problem}");
 }
 
@@ -255,8 +267,9 @@ async fn renewals_with_too_many_locks_for_one_response_are_refused() {
 
 /// Sends an acquire on a connection of its own and does not read the answer.
 pub async fn send_and_hold(cluster: &Cluster, node: usize, body: &Value) -> RawConnection {
-    let connection = RawConnection::open(cluster.http_address(node)).await;
-    let mut connection = connection.unwrap();
+    let mut connection = RawConnection::open(cluster.http_address(node))
+        .await
+        .unwrap();
     let request = post_json(path::ACQUIRE, body.to_string().as_bytes());
     connection.send(&request).await.unwrap();
     connection
@@ -301,8 +314,7 @@ pub async fn wait_until_away(http: &Http, count: usize) {
     until("the clients are away", async || {
         let lock = http.lock("job").await;
         let queue = lock["queue"].as_array().unwrap();
-        let away = queue.iter().filter(|waiter| waiter["away"] == true);
-        away.count() == count
+        queue.iter().filter(|waiter| waiter["away"] == true).count() == count
     })
     .await;
 }
@@ -394,8 +406,10 @@ async fn stopped_node_cancels_waits_without_ids() {
 async fn stop_with_waiters(cluster: &mut Cluster, stopped: usize) {
     let (through, others) = (cluster.http(stopped), cluster.http((stopped + 1) % 3));
     let held = Acquire::new("job").granted(&others).await;
-    let unnamed = Acquire::new("job").with("lease", Value::Null);
-    let unnamed = unnamed.with("request_id", Value::Null).wait_ms(3_600_000);
+    let unnamed = Acquire::new("job")
+        .with("lease", Value::Null)
+        .with("request_id", Value::Null)
+        .wait_ms(3_600_000);
     let ghosts = [0; 3].map(|_| unnamed.spawn(&through));
     let named = Acquire::new("job").wait_ms(3_600_000);
     let named_waits = named.spawn(&through);
@@ -426,8 +440,10 @@ async fn dead_clients_leave_the_queue() {
     let unnamed = json!({"lock": "job", "wait_ms": 600_000});
     let _connection = send_and_hold(&cluster, 2, &unnamed).await;
     wait_until_queued(&http, 2).await;
-    let alive = Acquire::new("job").wait_ms(600_000);
-    let alive = alive.queue_up(&cluster.http(1)).await;
+    let alive = Acquire::new("job")
+        .wait_ms(600_000)
+        .queue_up(&cluster.http(1))
+        .await;
     cluster.kill9(2);
     wait_until_queued(&http, 1).await;
     until("it waits for longer than a dead one could", async || {

@@ -16,8 +16,11 @@ fn members(view: &Value) -> (BTreeSet<String>, BTreeSet<String>) {
     let id = |member: &Value| member["node_id"].as_str().unwrap().to_owned();
     let members = view["members"].as_array().unwrap();
     let with = |vote: bool| {
-        let of = members.iter().filter(|member| member["voter"] == vote);
-        of.map(id).collect()
+        members
+            .iter()
+            .filter(|member| member["voter"] == vote)
+            .map(id)
+            .collect()
     };
     (with(true), with(false))
 }
@@ -237,8 +240,12 @@ async fn address_of_a_member_can_change() {
     let peer = cluster.peer_address(2).to_string();
     let new = json!({"node_id": id, "name": "renamed", "http_address": "db3.example:7101"});
     let changed = change(&http, "address", new.clone()).await;
-    let mut members = changed["members"].as_array().unwrap().iter();
-    let member = members.find(|member| member["node_id"] == *id).unwrap();
+    let member = changed["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|member| member["node_id"] == *id)
+        .unwrap();
     for (field, value) in new.as_object().unwrap() {
         assert_eq!(&member[field], value, "{changed}");
     }
@@ -367,8 +374,9 @@ async fn membership_change_that_endangers_the_quorum_is_rejected() {
         ("finish-change", json!({"force": true}), "force"),
         ("snapshot", json!({"all": true}), "all"),
     ] {
-        let problem = post(&http, what, body).await;
-        let problem = problem.expect_problem(400, "invalid_request");
+        let problem = post(&http, what, body)
+            .await
+            .expect_problem(400, "invalid_request");
         assert_eq!(problem["field"], field, "{what}: {problem}");
     }
     let nothing = json!({"node_id": leading_id});
@@ -439,8 +447,11 @@ async fn leadership_is_transferred_only_to_a_ready_voter() {
     cluster.stop(leader);
     until("it hangs", async || {
         let view = http.cluster().await;
-        let mut members = view["members"].as_array().unwrap().iter();
-        members.any(|member| member["node_id"] == *hanging_id && member["reachable"] == false)
+        view["members"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|member| member["node_id"] == *hanging_id && member["reachable"] == false)
     })
     .await;
     let body = json!({"to_node_id": hanging_id});

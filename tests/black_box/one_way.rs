@@ -15,9 +15,12 @@ const LONGEST_GAP: Duration = Duration::from_secs(5);
 /// Counts the connections between nodes that the node at `http` reports as impossible.
 async fn count_blocked(http: &Http) -> usize {
     let view = http.cluster().await;
-    let members = view["members"].as_array().unwrap().iter();
-    let blocked = members.map(|member| member["cannot_connect_to"].as_array().unwrap().len());
-    blocked.sum()
+    view["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|member| member["cannot_connect_to"].as_array().unwrap().len())
+        .sum()
 }
 
 /// Spawns a task that acquires locks through a node. The result tracks the longest time between two grants, in ms.
@@ -53,8 +56,11 @@ async fn shut_out_the_others(cluster: &Cluster, links: &Links, node: usize) -> [
     let address = links.addresses[node].to_string();
     let has_logged = |logging: usize, what: &str| {
         let log = cluster.log(logging);
-        let lines = log.lines().filter(|line| line.contains(what));
-        lines.filter(|line| line.contains(&address)).count() == 1
+        log.lines()
+            .filter(|line| line.contains(what))
+            .filter(|line| line.contains(&address))
+            .count()
+            == 1
     };
     let [begin, end] = ["cannot open connections to", "can open connections to"];
     for logging in others {

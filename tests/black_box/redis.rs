@@ -82,8 +82,9 @@ impl Client {
 }
 
 fn encode<'a>(words: impl Iterator<Item = &'a str>) -> Vec<u8> {
-    let words = words.map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    let words: Vec<String> = words.collect();
+    let words: Vec<String> = words
+        .map(|word| format!("${}\r\n{word}\r\n", word.len()))
+        .collect();
     format!("*{}\r\n{}", words.len(), words.concat()).into_bytes()
 }
 

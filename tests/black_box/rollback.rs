@@ -57,8 +57,12 @@ async fn take_other_locks(cluster: &Cluster, name: &str, count: usize) {
 async fn assert_tables_are_equal(cluster: &Cluster) {
     until("all members have the same hash", async || {
         let reply = cluster.http(0).post(path::COMPARE, &json!({})).await;
-        let members = reply.body["members"].as_array().into_iter().flatten();
-        let hashes: Vec<_> = members.filter_map(|it| it["hash"].as_str()).collect();
+        let hashes: Vec<_> = reply.body["members"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|it| it["hash"].as_str())
+            .collect();
         assert!(hashes.iter().all(|it| *it == hashes[0]), "{hashes:?}");
         hashes.len() == cluster.len()
     })

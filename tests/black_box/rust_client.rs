@@ -31,8 +31,9 @@ async fn acquire_takes_no_lock_from_another_guard() {
     // The guard keeps the session's lease alive after the session is dropped.
     drop(session);
 
-    let candidate = client.election("leader".parse().unwrap());
-    let candidate = candidate.candidate("one".parse().unwrap());
+    let candidate = client
+        .election("leader".parse().unwrap())
+        .candidate("one".parse().unwrap());
     let leadership = candidate.campaign().await.unwrap();
     let given_up = tokio::time::timeout(moment, candidate.campaign()).await;
     assert!(given_up.is_err(), "two leaders");

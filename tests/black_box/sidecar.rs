@@ -54,8 +54,11 @@ impl Sidecar {
             .spawn()
             .expect("palisade starts");
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-        let first = tokio::time::timeout(PATIENCE, lines.next_line()).await;
-        let first = first.expect("it says where").unwrap().expect("a line");
+        let first = tokio::time::timeout(PATIENCE, lines.next_line())
+            .await
+            .expect("it says where")
+            .unwrap()
+            .expect("a line");
         let (_, base) = first.split_once("serving ").expect("an address");
         let http = Http::new(base);
         // Keep reading the sidecar's standard error, or the sidecar would block when it writes.

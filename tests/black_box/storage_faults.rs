@@ -93,11 +93,14 @@ async fn damaged_node_does_not_start_and_says_why() {
 
     for (ending, change, status, words) in DAMAGES {
         let mut damaged = sound.clone();
-        let mut found = damaged.iter_mut().filter(|(path, bytes)| {
-            let is_found = path.to_string_lossy().ends_with(ending);
-            is_found && !bytes.is_empty()
-        });
-        let (path, bytes) = found.next().unwrap();
+        let (path, bytes) = damaged
+            .iter_mut()
+            .filter(|(path, bytes)| {
+                let is_found = path.to_string_lossy().ends_with(ending);
+                is_found && !bytes.is_empty()
+            })
+            .next()
+            .unwrap();
         change(bytes);
         fs::write(path, bytes).unwrap();
         let path = path.clone();

@@ -65,8 +65,10 @@ impl Collector {
 
     async fn find(&self, name: &str, matches: impl Fn(&Span) -> bool) -> Span {
         eventually(name, async || {
-            let mut spans = self.spans().await.into_iter();
-            spans.find(|span| span.text("name") == name && matches(span))
+            self.spans()
+                .await
+                .into_iter()
+                .find(|span| span.text("name") == name && matches(span))
         })
         .await
     }

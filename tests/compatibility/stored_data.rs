@@ -9,11 +9,12 @@ use tests::bin_dir;
 #[test]
 fn data_and_backups_of_every_released_build_open() {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let archives = repository
+    let archives: Vec<_> = repository
         .join("tests/compatibility/stored")
         .read_dir()
-        .unwrap();
-    let archives: Vec<_> = archives.map(|entry| entry.unwrap().path()).collect();
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     assert!(archives.len() >= 2, "{archives:?}");
     let path = std::env::var("PATH").unwrap();
     for archive in archives {

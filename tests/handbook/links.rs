@@ -26,11 +26,13 @@ pub fn broken_links(root: &Path, book: &[PathBuf], others: &[PathBuf]) -> Vec<St
     for page in book.iter().chain(others) {
         let text = std::fs::read_to_string(root.join(page)).unwrap_or_default();
         let included = INCLUDE.captures_iter(&text).map(|it| it[1].to_owned());
-        let missing = included.filter(|file| !root.join(page).with_file_name(file).exists());
-        let missing = missing.map(|file| (file, "there is no such file"));
-        let links = link_targets(&text).into_iter();
-        let links = links.filter(|link| !link.contains("://") && !link.starts_with("mailto:"));
-        let wrong = links.filter_map(|link| problem(root, book, page, &link).map(|it| (link, it)));
+        let missing = included
+            .filter(|file| !root.join(page).with_file_name(file).exists())
+            .map(|file| (file, "there is no such file"));
+        let wrong = link_targets(&text)
+            .into_iter()
+            .filter(|link| !link.contains("://") && !link.starts_with("mailto:"))
+            .filter_map(|link| problem(root, book, page, &link).map(|it| (link, it)));
         let lines = missing.chain(wrong);
         broken.extend(lines.map(|(link, what)| format!("{}: {link}: {what}", page.display())));
     }

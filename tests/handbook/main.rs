@@ -72,8 +72,9 @@ fn root() -> PathBuf {
 fn book() -> Vec<PathBuf> {
     let summary = Path::new("docs/SUMMARY.md");
     let text = std::fs::read_to_string(root().join(summary)).expect("the book has a summary");
-    let chapters = links::link_targets(&text).into_iter();
-    let chapters = chapters.map(|link| PathBuf::from("docs").join(link));
+    let chapters = links::link_targets(&text)
+        .into_iter()
+        .map(|link| PathBuf::from("docs").join(link));
     let first = [PathBuf::from("README.md"), summary.to_owned()];
     first.into_iter().chain(chapters).collect()
 }

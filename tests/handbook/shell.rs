@@ -113,8 +113,10 @@ impl Shell {
             output.display()
         )
         .unwrap();
-        let status = self.statuses.recv_timeout(LIMIT);
-        let status = status.map(|status| status.parse().unwrap());
+        let status = self
+            .statuses
+            .recv_timeout(LIMIT)
+            .map(|status| status.parse().unwrap());
         let output = std::fs::read(&output).unwrap_or_default();
         let output = String::from_utf8_lossy(&output).into_owned();
         let status = status.unwrap_or_else(|_| {

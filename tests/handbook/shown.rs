@@ -67,8 +67,10 @@ impl Bindings {
             return false;
         };
         let mut bound = self.clone();
-        let mut pairs = ids.into_iter().zip(found.iter().skip(1).flatten());
-        let is_same = pairs.all(|(shown, printed)| bound.bind(shown, printed.as_str()));
+        let is_same = ids
+            .into_iter()
+            .zip(found.iter().skip(1).flatten())
+            .all(|(shown, printed)| bound.bind(shown, printed.as_str()));
         if is_same {
             *self = bound;
         }

@@ -23,11 +23,16 @@ pub struct Row {
 /// Returns the rows of `table` whose input can occur at `place`, such as `variable`.
 pub fn rows(table: &str, place: &str) -> Vec<Row> {
     let table: Value = serde_json::from_str(table).unwrap();
-    let rows = table.as_array().unwrap().iter().filter(|row| {
-        let places = row["where"].as_array();
-        places.is_none_or(|places| places.contains(&place.into()))
-    });
-    let rows: Vec<Row> = rows.map(row).collect();
+    let rows: Vec<Row> = table
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|row| {
+            let places = row["where"].as_array();
+            places.is_none_or(|places| places.contains(&place.into()))
+        })
+        .map(row)
+        .collect();
     assert!(!rows.is_empty(), "no row is for `{place}`");
     rows
 }

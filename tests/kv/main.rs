@@ -123,8 +123,11 @@ async fn restore_makes_a_new_cluster_from_a_backup() {
     let backup = eventually("a backup", async || {
         let reply = old.http.open(Method::GET, "/backup", None).await.unwrap();
         (reply.status() == 200).then_some(reply)
-    });
-    let backup = backup.await.bytes().await.unwrap();
+    })
+    .await
+    .bytes()
+    .await
+    .unwrap();
     old.put("color", "too late").await;
     drop(old);
 

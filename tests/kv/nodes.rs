@@ -135,10 +135,11 @@ impl Node {
         until(&format!("the voters {names:?}"), async || {
             let status = self.status().await;
             let members = status["members"].as_array().unwrap();
-            let found = members
+            members
                 .iter()
-                .map(|it| it["member"]["name"].as_str().unwrap());
-            found.sorted().eq(names.iter().copied())
+                .map(|it| it["member"]["name"].as_str().unwrap())
+                .sorted()
+                .eq(names.iter().copied())
                 && members.iter().all(|member| member["voter"] == true)
                 && status["membership"]["voters"].as_array().unwrap().len() == 1
                 && status["membership"]["committed"] == true

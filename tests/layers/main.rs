@@ -276,9 +276,11 @@ fn owner(name: &str, sources: &Sources) -> Option<String> {
     if sources.contains_key(name) {
         return Some(name.to_owned());
     }
-    let exports = sources[""].split("use ").skip(1);
-    let mut exports = exports.filter_map(|export| export.split(';').next());
-    let export = exports.find(|export| export.split(is_end_of_name).any(|word| word == name))?;
+    let export = sources[""]
+        .split("use ")
+        .skip(1)
+        .filter_map(|export| export.split(';').next())
+        .find(|export| export.split(is_end_of_name).any(|word| word == name))?;
     let module = first_name(export);
     sources.contains_key(module).then(|| module.to_owned())
 }

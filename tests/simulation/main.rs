@@ -111,8 +111,10 @@ impl Subject for Locks {
         command: &Command,
         outcome: &EntryOutcome,
     ) -> Result<(), String> {
-        let expected = self.expected.entry((at.index, at.ordinal));
-        let expected = expected.or_insert_with(|| self.specification.apply(entry(at, 0), command));
+        let expected = self
+            .expected
+            .entry((at.index, at.ordinal))
+            .or_insert_with(|| self.specification.apply(entry(at, 0), command));
         match difference(outcome, expected) {
             None => Ok(()),
             Some(other) => Err(format!("after {command:?}, {other}")),
@@ -214,10 +216,14 @@ fn leader_without_quorum_pauses_between_attempts() {
     for seed in seeds(3) {
         let trace = propose_to_a_leader_that_is_cut_off(seed, Locks::new(seed)).trace;
         let comes = |line: &&String| line.contains("here it comes");
-        let tries = trace.iter().skip_while(|line| !comes(line));
-        let tries = tries.filter(|line| line.contains(" stamps ")).count();
-        let mut lines = trace.iter();
-        let refused = lines.any(|line| line.contains("answered Err(NotProposed)"));
+        let tries = trace
+            .iter()
+            .skip_while(|line| !comes(line))
+            .filter(|line| line.contains(" stamps "))
+            .count();
+        let refused = trace
+            .iter()
+            .any(|line| line.contains("answered Err(NotProposed)"));
         let replay = how_to_replay(seed);
         assert!(refused && tries < 40, "{tries} tries; {replay}");
     }

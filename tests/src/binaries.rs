@@ -81,8 +81,10 @@ impl Cluster {
 
 /// Waits for the end of a command, which must have this status. Returns its standard output and standard error.
 pub async fn run_to_end(command: &mut tokio::process::Command, status: i32) -> (String, String) {
-    let output = tokio::time::timeout(PATIENCE, command.output()).await;
-    let output = output.expect("it ends").expect("it starts");
+    let output = tokio::time::timeout(PATIENCE, command.output())
+        .await
+        .expect("it ends")
+        .expect("it starts");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     let (printed, said) = (text(output.stdout), text(output.stderr));
     let code = output.status.code();

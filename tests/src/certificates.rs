@@ -100,9 +100,9 @@ pub fn put(from: &Path, to: &Path) {
 fn find_documented(command: &str) -> String {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operating/security.md");
     let text = std::fs::read_to_string(page).expect("docs/operating/security.md is there");
-    let blocks = text.split("```sh\n").skip(1);
-    let mut blocks = blocks.filter_map(|rest| rest.split_once("```").map(|(block, _)| block));
-    blocks
+    text.split("```sh\n")
+        .skip(1)
+        .filter_map(|rest| rest.split_once("```").map(|(block, _)| block))
         .find(|block| block.contains(command))
         .unwrap_or_else(|| panic!("docs/operating/security.md has no block with `{command}`"))
         .to_owned()

@@ -27,8 +27,10 @@ impl Http {
             http = http.with_header(lock_api::LAST_EVENT_ID_HEADER, id);
         }
         let path = format!("{}?{query}", lock_api::path::EVENTS);
-        let reply = http.open(Method::GET, &path, None).await;
-        let reply = reply.expect("an answer");
+        let reply = http
+            .open(Method::GET, &path, None)
+            .await
+            .expect("an answer");
         if reply.status() != 200 {
             return Err(reply.read().await.expect("an answer"));
         }
@@ -48,8 +50,10 @@ impl EventStream {
                 self.text = rest.to_owned();
                 return Some(event);
             }
-            let chunk = tokio::time::timeout(crate::PATIENCE, self.reply.piece()).await;
-            let chunk = chunk.expect("a stream is never silent for long").ok()??;
+            let chunk = tokio::time::timeout(crate::PATIENCE, self.reply.piece())
+                .await
+                .expect("a stream is never silent for long")
+                .ok()??;
             self.text
                 .push_str(std::str::from_utf8(&chunk).expect("whole characters"));
         }

@@ -43,8 +43,10 @@ impl Links {
     pub fn set(&self, nodes: impl IntoIterator<Item = usize>, rule: Rule) {
         let client = End::Client(0);
         let both = |node| [(client, End::Node(node)), (End::Node(node), client)];
-        let directions = nodes.into_iter().flat_map(both);
-        let rules = directions.map(|direction| (direction, rule));
+        let rules = nodes
+            .into_iter()
+            .flat_map(both)
+            .map(|direction| (direction, rule));
         self.proxies.set(&rules.collect());
     }
 

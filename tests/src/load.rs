@@ -101,8 +101,10 @@ async fn write(number: usize, prefix: String, shared: Arc<Shared>) -> BTreeMap<S
 impl Written {
     /// Checks that this node has all acknowledged grants.
     pub async fn assert_kept(&self, node: &Http) {
-        let locks = node.list("locks").await.into_iter();
-        let held: BTreeMap<String, u64> = locks
+        let held: BTreeMap<String, u64> = node
+            .list("locks")
+            .await
+            .into_iter()
             .filter(|lock| lock["holders"] != serde_json::json!([]))
             .map(|lock| {
                 let name = lock["lock"].as_str().expect("a name").to_owned();

@@ -18,8 +18,9 @@ impl Scrape {
     }
 
     pub fn parse(text: &str) -> Self {
-        let lines = text.lines();
-        let samples = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let samples = text
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
         let sample = |line: &str| {
             let (series, value) = line.rsplit_once(' ')?;
             Some((series.to_owned(), value.parse().ok()?))
@@ -44,11 +45,13 @@ impl Scrape {
 
     /// Returns all samples of this name by the value of the label `by`.
     pub fn by_label(&self, name: &str, by: &str) -> BTreeMap<String, f64> {
-        let samples = self.series.iter().filter_map(|(series, value)| {
-            let labels = series.strip_prefix(name)?.strip_prefix('{')?;
-            let (_, rest) = labels.split_once(&format!("{by}=\""))?;
-            Some((rest.split('"').next()?.to_owned(), *value))
-        });
-        samples.collect()
+        self.series
+            .iter()
+            .filter_map(|(series, value)| {
+                let labels = series.strip_prefix(name)?.strip_prefix('{')?;
+                let (_, rest) = labels.split_once(&format!("{by}=\""))?;
+                Some((rest.split('"').next()?.to_owned(), *value))
+            })
+            .collect()
     }
 }

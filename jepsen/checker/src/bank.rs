@@ -71,8 +71,11 @@ pub fn constant_total(
     let sum = |balances: &[i64]| balances.iter().copied().map(i128::from).sum::<i128>();
     // Without a `total`, a read can only be compared with another one.
     let has_comparison = banks.values().any(|reads| {
-        let with_accounts = reads.iter().filter(|(_, balances)| !balances.is_empty());
-        with_accounts.count() > usize::from(total.is_none())
+        reads
+            .iter()
+            .filter(|(_, balances)| !balances.is_empty())
+            .count()
+            > usize::from(total.is_none())
     });
     for reads in banks.values() {
         let counts = reads.iter().map(|(_, balances)| sum(balances)).counts();
@@ -149,13 +152,15 @@ pub fn lost_transfers(history: &History, healed: &str, sees_newest: bool) -> Che
         }
         report.examined += 1;
         let transfers = &transfers[&&read.key];
-        let used = transfers.iter();
-        let used = used.flat_map(|transfer| [transfer.from, transfer.to]);
+        let used = transfers
+            .iter()
+            .flat_map(|transfer| [transfer.from, transfer.to]);
         for account in used.collect::<BTreeSet<u64>>() {
-            let mut balances = accounts.iter();
-            let balance = balances.find(|(name, _)| name.as_count() == Some(account));
-            let balance = balance.and_then(|(_, balance)| balance.as_integer());
-            let balance = balance.unwrap_or(INITIAL_BALANCE);
+            let balance = accounts
+                .iter()
+                .find(|(name, _)| name.as_count() == Some(account))
+                .and_then(|(_, balance)| balance.as_integer())
+                .unwrap_or(INITIAL_BALANCE);
             let (mut least, mut most) = (INITIAL_BALANCE, INITIAL_BALANCE);
             for transfer in transfers {
                 let change = transfer.change(account);

@@ -70,8 +70,10 @@ fn written_value(change: &Operation) -> Option<&Value> {
 
 impl<'h> Object<'h> {
     fn operations(&self) -> impl Iterator<Item = &'h Operation> {
-        let operations = self.history.operations().iter();
-        operations.filter(|operation| operation.key == *self.key)
+        self.history
+            .operations()
+            .iter()
+            .filter(|operation| operation.key == *self.key)
     }
 
     /// The operations of this object that call one of `functions` and did not fail.
@@ -113,8 +115,12 @@ impl<'h> Object<'h> {
         }
         nodes_without.insert(self.node(wrong));
         // One node may have an old copy. The change is lost only if every node that clients asked lacks it.
-        let operations = self.history.operations().iter();
-        let asked: BTreeSet<_> = operations.map(|operation| self.node(operation)).collect();
+        let asked: BTreeSet<_> = self
+            .history
+            .operations()
+            .iter()
+            .map(|operation| self.node(operation))
+            .collect();
         if nodes_without == asked {
             Mistake::Lost
         } else {
@@ -164,8 +170,9 @@ impl<'h> Object<'h> {
     }
 
     fn queue(&self, wrong: &Operation, answer: &Value) -> Option<Cause> {
-        let enqueued = self.changes(&["enqueue"]);
-        let mut enqueued = enqueued.filter(|change| change.input == *answer);
+        let mut enqueued = self
+            .changes(&["enqueue"])
+            .filter(|change| change.input == *answer);
         let Some(first) = enqueued.next() else {
             return Some((Mistake::OutOfThinAir, None));
         };
@@ -202,21 +209,22 @@ mod tests {
 
     #[test]
     fn cause_is_stale_if_a_silent_node_may_have_the_change() {
-        let events = [
+        let text = [
             ("n1", "write", "7", "ok"),
             ("n2", "read", "null", "ok"),
             ("n2", "read", "null", "ok"),
             ("n1", "read", "null", "info"),
-        ];
-        let events = events.iter().enumerate();
-        let mut lines = events.flat_map(|(client, (node, function, value, end))| {
+        ]
+        .iter()
+        .enumerate()
+        .flat_map(|(client, (node, function, value, end))| {
             let event = format!(r#""process":{client},"f":"{function}","value":{value}"#);
             [
                 format!(r#"{{{event},"type":"invoke","node":"{node}"}}"#),
                 format!(r#"{{{event},"type":"{end}"}}"#),
             ]
-        });
-        let text = lines.join("\n");
+        })
+        .join("\n");
         let fail = FailMeaning::DidNotHappen;
         let read = |text: &str| Format::JsonLines.read(text.as_bytes(), fail).unwrap();
         let mistake = |history| cause(&history, OperationId(1)).unwrap().0;
@@ -231,11 +239,13 @@ mod tests {
             let call = |call: &str| call.trim().replacen(' ', " object ", 1);
             let calls = (1..).zip(calls.split(", "));
             let lines = calls.map(|(client, words)| format!("{client} {}\n", call(words)));
-            let found = cause(&history(&lines.collect::<String>()), OperationId(2));
-            let found = found.map_or(String::new(), |(mistake, contradicted)| {
-                let contradicted = contradicted.map(|id| format!(" {}", id.0));
-                format!("{mistake}{}", contradicted.unwrap_or_default())
-            });
+            let found = cause(&history(&lines.collect::<String>()), OperationId(2)).map_or(
+                String::new(),
+                |(mistake, contradicted)| {
+                    let contradicted = contradicted.map(|id| format!(" {}", id.0));
+                    format!("{mistake}{}", contradicted.unwrap_or_default())
+                },
+            );
             assert_eq!(found, expected.trim(), "{row}");
         }
     }

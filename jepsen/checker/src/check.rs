@@ -43,8 +43,9 @@ pub fn check<M: Model>(
     budget: &Budget<'_>,
 ) -> Result<Report, Malformed> {
     let parts = partition(model, history)?;
-    let workers = std::thread::available_parallelism().map_or(1, usize::from);
-    let workers = workers.clamp(1, parts.len().max(1));
+    let workers = std::thread::available_parallelism()
+        .map_or(1, usize::from)
+        .clamp(1, parts.len().max(1));
     let budget = Budget {
         memory_bytes: budget.memory_bytes / workers as u64,
         ..*budget
@@ -64,8 +65,10 @@ pub fn check<M: Model>(
             scope.spawn(work);
         }
     });
-    let decided = decided.into_iter().filter_map(OnceLock::into_inner);
-    let partitions = decided.collect::<Result<Vec<_>, _>>()?;
+    let partitions = decided
+        .into_iter()
+        .filter_map(OnceLock::into_inner)
+        .collect::<Result<Vec<_>, _>>()?;
     Ok(Report {
         model: model.name(),
         verdict: combined_verdict(&partitions),
@@ -132,8 +135,10 @@ fn combined_verdict(partitions: &[PartitionReport]) -> Verdict {
     if let Some(first) = violations.min_by_key(|violation| violation.prefix_end) {
         return Verdict::Invalid(first.clone());
     }
-    let mut verdicts = partitions.iter().map(|part| &part.verdict);
-    let unknown = verdicts.find(|verdict| verdict.is_unknown());
+    let unknown = partitions
+        .iter()
+        .map(|part| &part.verdict)
+        .find(|verdict| verdict.is_unknown());
     unknown.cloned().unwrap_or(Verdict::Valid {
         linearization: Vec::new(),
     })

@@ -237,12 +237,18 @@ impl<'h> LockReader<'h> {
         let lease = find_field(&operation.input, "lease").or(granted).cloned();
         let owner = find_field(&operation.input, "owner").cloned();
         let is_acquire = function == LockFunction::Acquire;
-        let last = self.holder_of_client.get(&operation.client);
-        let last = last.cloned().filter(|_| !is_acquire);
+        let last = self
+            .holder_of_client
+            .get(&operation.client)
+            .cloned()
+            .filter(|_| !is_acquire);
         let last_lease = last.clone().filter(|it| matches!(it, Holder::Lease(_)));
-        let holder = lease.map(Holder::Lease).or(last_lease);
-        let holder = holder.or(owner.map(Holder::Owner)).or(last);
-        let holder = holder.unwrap_or(Holder::Client(operation.client));
+        let holder = lease
+            .map(Holder::Lease)
+            .or(last_lease)
+            .or(owner.map(Holder::Owner))
+            .or(last)
+            .unwrap_or(Holder::Client(operation.client));
         if is_acquire && !matches!(answer, LockAnswer::Failed { .. }) {
             self.holder_of_client
                 .insert(operation.client, holder.clone());
@@ -347,8 +353,12 @@ fn locks(function: LockFunction, operation: &Operation) -> Result<Vec<NamedLock>
     }
     let input = &operation.input;
     let inside = || LOCK_NAMES.iter().find_map(|name| find_field(input, name));
-    let name = operation.key.as_ref().or_else(inside).cloned();
-    let name = name.unwrap_or_default();
+    let name = operation
+        .key
+        .as_ref()
+        .or_else(inside)
+        .cloned()
+        .unwrap_or_default();
     Ok(vec![named_lock(name, input, is_acquire)?])
 }
 
@@ -377,8 +387,9 @@ fn named_locks(value: &Value, is_acquire: bool) -> Result<Vec<NamedLock>, String
 fn named_lock(name: Value, fields: &Value, is_acquire: bool) -> Result<NamedLock, String> {
     let permits = read_number(fields, "permits")?;
     let limit = read_number(fields, "limit")?;
-    let mode = find_field(fields, "mode").filter(|_| is_acquire);
-    let mode = mode.map(|mode| mode.as_str().unwrap_or_default().to_ascii_lowercase());
+    let mode = find_field(fields, "mode")
+        .filter(|_| is_acquire)
+        .map(|mode| mode.as_str().unwrap_or_default().to_ascii_lowercase());
     let mode = match (mode.as_deref(), permits) {
         (None, None) => None,
         (None | Some("permits"), permits) => Some(Mode::Permits {

@@ -57,8 +57,9 @@ impl Value {
         let significant = digits.trim_end_matches('0');
         // Adjust `exponent` so that the number is `significant` times 10 to the power of `exponent`.
         let dropped = (digits.len() - significant.len()) as i64;
-        let exponent = exponent.checked_sub(fraction.len() as i64)?;
-        let exponent = exponent.checked_add(dropped)?;
+        let exponent = exponent
+            .checked_sub(fraction.len() as i64)?
+            .checked_add(dropped)?;
         let significant = significant.trim_start_matches('0');
         let count = significant.len() as i64;
         let zeros = |count: i64| "0".repeat(count as usize);
@@ -150,8 +151,10 @@ impl Value {
 
     /// Looks up the keyword or string `name` in a map; `None` if it is missing or this is not a map.
     pub fn field(&self, name: &str) -> Option<&Value> {
-        let mut entries = self.entries().iter();
-        let (_, value) = entries.find(|(key, _)| key.as_str() == Some(name))?;
+        let (_, value) = self
+            .entries()
+            .iter()
+            .find(|(key, _)| key.as_str() == Some(name))?;
         Some(value)
     }
 
@@ -173,8 +176,9 @@ impl Value {
 /// Whether two names have the same letters and digits, ignoring case and all other characters.
 pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = u8> {
-        let letters = name.bytes().filter(u8::is_ascii_alphanumeric);
-        letters.map(|letter| letter.to_ascii_lowercase())
+        name.bytes()
+            .filter(u8::is_ascii_alphanumeric)
+            .map(|letter| letter.to_ascii_lowercase())
     }
     letters(one).eq(letters(other))
 }
@@ -200,8 +204,7 @@ impl fmt::Display for Value {
             Value::Keyword(name) => write!(out, ":{name}"),
             Value::List(items) => write!(out, "[{}]", items.iter().format(" ")),
             Value::Map(entries) => {
-                let entries = entries.iter();
-                let entries = entries.map(|(key, value)| format!("{key} {value}"));
+                let entries = entries.iter().map(|(key, value)| format!("{key} {value}"));
                 write!(out, "{{{}}}", entries.format(", "))
             }
         }
@@ -280,8 +283,8 @@ mod tests {
         ] {
             assert_eq!(Value::number(text), None, "{text}");
         }
-        let counts = [Value::text("7.0"), 7.into(), Value::text("x"), (-7).into()];
-        let counts = counts.map(|value| value.as_count());
+        let counts = [Value::text("7.0"), 7.into(), Value::text("x"), (-7).into()]
+            .map(|value| value.as_count());
         assert_eq!(counts, [Some(7), Some(7), None, None]);
     }
 }

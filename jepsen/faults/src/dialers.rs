@@ -65,10 +65,12 @@ impl Dialers {
 /// The inodes of a process's sockets.
 fn sockets_of(pid: u32) -> impl Iterator<Item = u64> {
     // The process may have ended.
-    let files = std::fs::read_dir(format!("/proc/{pid}/fd"));
-    let files = files.into_iter().flatten().flatten();
-    let links = files.filter_map(|file| std::fs::read_link(file.path()).ok());
-    links.filter_map(|link| inode(link.to_str()?))
+    std::fs::read_dir(format!("/proc/{pid}/fd"))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|file| std::fs::read_link(file.path()).ok())
+        .filter_map(|link| inode(link.to_str()?))
 }
 
 /// Reads the kernel's tables of TCP sockets. Both are needed, because Java dials IPv4 addresses with IPv6 sockets.
@@ -81,24 +83,31 @@ fn tables() -> [String; 2] {
 pub(crate) fn listening_ports(pids: &[u32]) -> BTreeSet<u16> {
     let own: HashSet<u64> = pids.iter().flat_map(|pid| sockets_of(*pid)).collect();
     let tables = tables();
-    let rows = tables.iter().flat_map(|table| table.lines().skip(1));
-    let listening = rows.filter(|row| row.contains(" 0A 00000000:"));
-    let sockets = listening.filter_map(socket);
-    let sockets = sockets.filter(|(_, inode)| own.contains(inode));
-    sockets.map(|((port, _), _)| port).collect()
+    tables
+        .iter()
+        .flat_map(|table| table.lines().skip(1))
+        .filter(|row| row.contains(" 0A 00000000:"))
+        .filter_map(socket)
+        .filter(|(_, inode)| own.contains(inode))
+        .map(|((port, _), _)| port)
+        .collect()
 }
 
 /// Finds two nodes where the first is connected directly to a port on which the second listens.
 pub(crate) fn find_direct_connection(nodes: &[(usize, u32)]) -> Option<(usize, usize)> {
     let owners = Reading::now(nodes).owners;
-    let listening = owners.iter().filter(|((_, remote), _)| *remote == 0);
-    let listening: HashMap<u16, usize> =
-        listening.map(|((port, _), node)| (*port, *node)).collect();
-    let direct = owners.iter().filter_map(|((_, remote), node)| {
-        let other = listening.get(remote)?;
-        (other != node).then_some((*node, *other))
-    });
-    direct.min()
+    let listening: HashMap<u16, usize> = owners
+        .iter()
+        .filter(|((_, remote), _)| *remote == 0)
+        .map(|((port, _), node)| (*port, *node))
+        .collect();
+    owners
+        .iter()
+        .filter_map(|((_, remote), node)| {
+            let other = listening.get(remote)?;
+            (other != node).then_some((*node, *other))
+        })
+        .min()
 }
 
 impl Reading {
@@ -110,10 +119,12 @@ impl Reading {
         }
         let tables = tables();
         // Closed connections, in TIME_WAIT, have no owner. On a busy machine they are most of the table.
-        let open = tables.iter().flat_map(|table| table.lines().skip(1));
-        let open = open.filter(|line| !line.contains(" 06 00000000:"));
-        let sockets = open.filter_map(socket);
-        let owners = sockets.filter_map(|(ends, inode)| Some((ends, *by_inode.get(&inode)?)));
+        let owners = tables
+            .iter()
+            .flat_map(|table| table.lines().skip(1))
+            .filter(|line| !line.contains(" 06 00000000:"))
+            .filter_map(socket)
+            .filter_map(|(ends, inode)| Some((ends, *by_inode.get(&inode)?)));
         Reading {
             began,
             owners: owners.collect(),
@@ -168,8 +179,10 @@ mod tests {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = server.local_addr().unwrap().port().to_string();
         let dial = "exec 3<>/dev/tcp/127.0.0.1/$0; exec sleep 60";
-        let mut other = std::process::Command::new("bash");
-        let mut other = other.args(["-c", dial, &port]).spawn().unwrap();
+        let mut other = std::process::Command::new("bash")
+            .args(["-c", dial, &port])
+            .spawn()
+            .unwrap();
         let _accepted = server.accept().await.unwrap();
         let own = (0, std::process::id());
         let found = find_direct_connection(&[own, (1, other.id())]);

@@ -38,11 +38,15 @@ impl Ports {
     }
 
     pub fn consecutive(count: u16) -> io::Result<Self> {
-        let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range");
-        let range = range.unwrap_or_default();
-        let outgoing = range.split_whitespace().next();
-        let outgoing = outgoing.and_then(|port| port.parse().ok());
-        let end = outgoing.unwrap_or(32_768).max(LOWEST + 1_000) - count;
+        let range =
+            std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+        let end = range
+            .split_whitespace()
+            .next()
+            .and_then(|port| port.parse().ok())
+            .unwrap_or(32_768)
+            .max(LOWEST + 1_000)
+            - count;
         for _ in 0..ATTEMPTS {
             let first = rand::random_range(LOWEST..end);
             let numbers: Vec<u16> = (first..first + count).collect();

@@ -18,8 +18,9 @@ const FAKETIME_FOLDERS: [&str; 4] = [
 const KEPT: &str = "kept";
 
 pub fn find_faketime() -> Result<PathBuf, String> {
-    let folders = FAKETIME_FOLDERS.iter();
-    let mut libraries = folders.map(|folder| Path::new(folder).join("libfaketimeMT.so.1"));
+    let mut libraries = FAKETIME_FOLDERS
+        .iter()
+        .map(|folder| Path::new(folder).join("libfaketimeMT.so.1"));
     let missing = "libfaketime is not installed (Debian: apt-get install libfaketime)";
     let found = libraries.find(|library| library.is_file());
     found.ok_or_else(|| missing.to_owned())
@@ -188,8 +189,13 @@ mod tests {
             preload.prepare(&mut command);
             let output = command.output().unwrap();
             let text = String::from_utf8(output.stdout).unwrap();
-            let rate = text.split("runs at ").nth(1).expect(&text);
-            let rate = rate.split_whitespace().next().unwrap();
+            let rate = text
+                .split("runs at ")
+                .nth(1)
+                .expect(&text)
+                .split_whitespace()
+                .next()
+                .unwrap();
             rate.parse::<f64>().unwrap()
         };
         // Allow an error of 10%: the uptime counts in steps of 0.01 s, and the measurement takes only 0.5 s.

@@ -129,10 +129,13 @@ impl Process {
 
     /// Reads `/proc/PID/task/TID/<file>` for each thread. Skips threads that have ended.
     fn read_thread_files(&self, file: &str) -> impl Iterator<Item = String> {
-        let threads = self.pid().map(|pid| format!("/proc/{pid}/task"));
-        let threads = threads.and_then(|folder| std::fs::read_dir(folder).ok());
-        let threads = threads.into_iter().flatten().flatten();
-        threads.filter_map(move |thread| std::fs::read_to_string(thread.path().join(file)).ok())
+        self.pid()
+            .map(|pid| format!("/proc/{pid}/task"))
+            .and_then(|folder| std::fs::read_dir(folder).ok())
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(move |thread| std::fs::read_to_string(thread.path().join(file)).ok())
     }
 
     /// Whether SIGSTOP has stopped every thread of the process.
@@ -253,15 +256,20 @@ impl Process {
 
     pub fn panics(&self) -> Vec<String> {
         let log = self.log();
-        let lines = log.lines().filter(|line| line.contains("panicked at"));
-        lines.map(str::to_owned).collect()
+        log.lines()
+            .filter(|line| line.contains("panicked at"))
+            .map(str::to_owned)
+            .collect()
     }
 }
 
 /// Whether the load average of the last minute is more than twice the number of processors.
 pub fn is_machine_overloaded() -> bool {
-    let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let load = load.split(' ').next().and_then(|load| load.parse().ok());
+    let load = std::fs::read_to_string("/proc/loadavg")
+        .unwrap_or_default()
+        .split(' ')
+        .next()
+        .and_then(|load| load.parse().ok());
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     load.unwrap_or(0.0) > 2.0 * processors as f64
 }
@@ -321,8 +329,9 @@ mod tests {
             process
         };
         let mut idle = start("idle".to_owned(), "exec sleep 60");
-        let busy = (0..4).map(|number| start(format!("busy{number}"), "while :; do :; done"));
-        let mut busy: Vec<Process> = busy.collect();
+        let mut busy: Vec<Process> = (0..4)
+            .map(|number| start(format!("busy{number}"), "while :; do :; done"))
+            .collect();
         let began = Instant::now();
         let is_clear = || began.elapsed() > Duration::from_secs(1) && !idle.starves();
         until(|| is_clear() && busy.iter().all(Process::starves)).await;

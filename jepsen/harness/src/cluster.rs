@@ -84,8 +84,10 @@ impl Cluster {
     ) -> Result<Self, String> {
         let (network, layout) = Proxies::build(members + spares, clients, system.peer_ports, seed)
             .map_err(|error| format!("the network cannot be set up: {error}"))?;
-        let peers = layout.nodes[..members].iter();
-        let peers: Vec<SocketAddr> = peers.map(|node| node.advertised_peer).collect();
+        let peers: Vec<SocketAddr> = layout.nodes[..members]
+            .iter()
+            .map(|node| node.advertised_peer)
+            .collect();
         let mut nodes = Vec::new();
         for (number, addresses) in layout.nodes.iter().enumerate() {
             let name = format!("n{}", number + 1);
@@ -370,8 +372,10 @@ impl Cluster {
     pub(crate) fn panics(&self) -> Vec<String> {
         let panics = |node: &Node| {
             let name = node.spec.name.clone();
-            let lines = node.process.panics().into_iter();
-            lines.map(move |line| format!("{name}: {line}"))
+            node.process
+                .panics()
+                .into_iter()
+                .map(move |line| format!("{name}: {line}"))
         };
         self.nodes.iter().flat_map(panics).collect()
     }
@@ -381,11 +385,15 @@ impl Cluster {
         let running = self.running_members();
         let ask = |node: &usize| self.system.status(&self.nodes[*node].spec);
         let answers = futures::future::join_all(running.iter().map(ask)).await;
-        let leaders = running.iter().zip(answers).filter_map(|(node, status)| {
-            let status = status?;
-            status.leads.then_some((status.term, *node))
-        });
-        leaders.max().map(|(_, node)| node)
+        running
+            .iter()
+            .zip(answers)
+            .filter_map(|(node, status)| {
+                let status = status?;
+                status.leads.then_some((status.term, *node))
+            })
+            .max()
+            .map(|(_, node)| node)
     }
 
     pub(crate) async fn send_admin_request(
@@ -416,8 +424,11 @@ impl Cluster {
         let system = self.system.clone();
         let has_taken = self.has_taken_snapshot.clone();
         has_taken.store(false, Ordering::Relaxed);
-        let running = self.running_members().into_iter();
-        let nodes: Vec<NodeSpec> = running.map(|node| self.nodes[node].spec.clone()).collect();
+        let nodes: Vec<NodeSpec> = self
+            .running_members()
+            .into_iter()
+            .map(|node| self.nodes[node].spec.clone())
+            .collect();
         tokio::spawn(async move {
             loop {
                 for node in &nodes {

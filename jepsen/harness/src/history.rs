@@ -219,9 +219,12 @@ impl Recorder {
 
 /// The locks, or other objects, that a request names.
 pub(crate) fn locks_of<'v>(key: Option<&'v Value>, input: &'v Value) -> Vec<&'v Value> {
-    let several = input.field("locks").and_then(Value::as_list);
-    let several = several.unwrap_or_default().iter();
-    let names = several.map(|lock| lock.field("name").unwrap_or(lock));
+    let names = input
+        .field("locks")
+        .and_then(Value::as_list)
+        .unwrap_or_default()
+        .iter()
+        .map(|lock| lock.field("name").unwrap_or(lock));
     key.into_iter().chain(names).collect()
 }
 
@@ -236,12 +239,13 @@ pub(crate) fn count_operations(history: &History) -> Vec<OperationCount> {
     let mut counts: BTreeMap<(&str, &str), OperationCount> = BTreeMap::new();
     for operation in history.operations() {
         let workload = workload_of(operation).unwrap_or_default();
-        let count = counts.entry((workload, &operation.function));
-        let count = count.or_insert_with(|| OperationCount {
-            workload: workload.to_owned(),
-            function: operation.function.to_string(),
-            ..OperationCount::default()
-        });
+        let count = counts
+            .entry((workload, &operation.function))
+            .or_insert_with(|| OperationCount {
+                workload: workload.to_owned(),
+                function: operation.function.to_string(),
+                ..OperationCount::default()
+            });
         match operation.outcome {
             OperationOutcome::Ok(_) => count.ok += 1,
             OperationOutcome::Fail(_) => count.fail += 1,

@@ -8,9 +8,10 @@ use crate::system;
 use crate::workload::{MIXED, Workload};
 
 pub(crate) async fn list() -> Result<u8, String> {
-    let palisade = system::find(system::PALISADE, None, None).await;
-    let palisade = palisade.map(|palisade| palisade.version.clone());
-    let palisade = palisade.unwrap_or_else(|why| format!("not available: {why}"));
+    let palisade = system::find(system::PALISADE, None, None)
+        .await
+        .map(|palisade| palisade.version.clone())
+        .unwrap_or_else(|why| format!("not available: {why}"));
     match print(&palisade, &mut io::stdout().lock()) {
         // A broken pipe is no error: the reader has closed it, as `head` does.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

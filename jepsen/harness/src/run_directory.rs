@@ -220,8 +220,9 @@ impl CheckResult {
     /// Returns the first line of the explanation, without the verdict at its start.
     pub(crate) fn summary(&self) -> &str {
         let line = self.explanation.lines().next().unwrap_or_default();
-        let after_verdict = line.strip_prefix(self.verdict.into_str());
-        let after_verdict = after_verdict.and_then(|rest| rest.strip_prefix(": "));
+        let after_verdict = line
+            .strip_prefix(self.verdict.into_str())
+            .and_then(|rest| rest.strip_prefix(": "));
         after_verdict.unwrap_or(line)
     }
 
@@ -323,8 +324,10 @@ impl RunDirectory {
     pub(crate) fn read_lines<T: DeserializeOwned>(&self, name: &str) -> io::Result<Vec<T>> {
         let text = std::fs::read_to_string(self.path(name))?;
         let complete = text.rfind('\n').map_or("", |end| &text[..end]);
-        let lines = complete.lines();
-        lines.map(|line| Ok(serde_json::from_str(line)?)).collect()
+        complete
+            .lines()
+            .map(|line| Ok(serde_json::from_str(line)?))
+            .collect()
     }
 }
 

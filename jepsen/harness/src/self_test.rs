@@ -78,8 +78,10 @@ pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8, String> {
         chosen => chosen.to_vec(),
     };
     let seed = arguments.seed.unwrap_or_else(random_seed);
-    let out = arguments.out.clone();
-    let out = out.unwrap_or_else(|| Path::new("jepsen-runs").join(format!("self-test-{seed}")));
+    let out = arguments
+        .out
+        .clone()
+        .unwrap_or_else(|| Path::new("jepsen-runs").join(format!("self-test-{seed}")));
     let directory = RunDirectory::create(&out)?;
     message(&format!("seed {seed}, in {}", directory.root().display()));
     let mut tester = Tester {

@@ -103,8 +103,10 @@ fn edn(process: u32, kind: &str, f: &str, value: impl Display) -> String {
 
 /// Splits a table into rows of cells.
 fn rows(table: &str) -> impl Iterator<Item = Vec<&str>> {
-    let rows = table.lines().filter(|row| !row.is_empty());
-    rows.map(|row| row.split(" | ").map(str::trim).collect())
+    table
+        .lines()
+        .filter(|row| !row.is_empty())
+        .map(|row| row.split(" | ").map(str::trim).collect())
 }
 
 /// Columns: the arguments, the exit status, and a part of the output.
@@ -196,8 +198,10 @@ fn check_prints_a_line_for_each_file() {
     let output = check(&folder(&[]), "valid invalid missing");
     assert_said(&output, 1, &["missing: unusable: "]);
     let said = String::from_utf8(output.stdout).unwrap();
-    let verdicts = said.lines().map(|line| line.split_once(", ").unwrap().0);
-    let verdicts: Vec<&str> = verdicts.collect();
+    let verdicts: Vec<&str> = said
+        .lines()
+        .map(|line| line.split_once(", ").unwrap().0)
+        .collect();
     assert_eq!(verdicts, ["valid: valid", "invalid: invalid"]);
 }
 
@@ -665,8 +669,9 @@ fn check_places_enqueues_of_unknown_outcome_in_little_memory() {
 
 #[test]
 fn check_escapes_control_characters() {
-    let text = INVALID.replace(":value 7", ":value \"\u{1b}[31m\u{202e}\u{9b}\"");
-    let text = text.replace(":value 1", ":value \"one\"");
+    let text = INVALID
+        .replace(":value 7", ":value \"\u{1b}[31m\u{202e}\u{9b}\"")
+        .replace(":value 1", ":value \"one\"");
     let output = check_text(&text, "");
     assert_said(&output, 1, &["\\u001b[31m"]);
     let said = String::from_utf8(output.stdout).unwrap();

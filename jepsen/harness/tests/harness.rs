@@ -543,8 +543,10 @@ impl Watched {
         let last = || -> Option<u64> {
             let samples = std::fs::read_to_string(self.folder.path().join("cluster.jsonl")).ok()?;
             // The last line may be incomplete.
-            let mut lines = samples.lines().rev();
-            lines.find_map(|line| serde_json::from_str::<Value>(line).ok()?["time_ns"].as_u64())
+            samples
+                .lines()
+                .rev()
+                .find_map(|line| serde_json::from_str::<Value>(line).ok()?["time_ns"].as_u64())
         };
         eventually(|| match last() {
             Some(last) if last >= time_ns => Ok(()),

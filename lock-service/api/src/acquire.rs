@@ -170,8 +170,8 @@ impl AcquireRequest {
         if let Some(duplicate) = locks.iter().find(|lock| !names.insert(&lock.name)) {
             return invalid("locks", &format!("names {} twice", duplicate.name));
         }
-        let targets = locks.iter();
-        targets
+        locks
+            .iter()
             .map(|lock| Ok((lock.name.clone(), lock.checked_mode()?)))
             .collect()
     }

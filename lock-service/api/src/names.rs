@@ -292,8 +292,9 @@ impl Metadata {
 
     /// Checks and wraps the entries.
     pub fn new(entries: BTreeMap<String, String>) -> Result<Self, InvalidText> {
-        let mut keys = entries.keys();
-        keys.try_for_each(|key| Self::KEY_RULES.check(key))?;
+        entries
+            .keys()
+            .try_for_each(|key| Self::KEY_RULES.check(key))?;
         let metadata = Self((!entries.is_empty()).then(|| Arc::new(entries)));
         let bytes = metadata.bytes();
         if bytes > Self::MAX_BYTES {

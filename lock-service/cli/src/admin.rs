@@ -141,10 +141,10 @@ fn choose_holder(view: &LockView, lease: Option<LeaseId>) -> Result<&HolderView,
         }),
         (None, [holder]) => Ok(holder),
         (None, several) => {
-            let leases = several
+            let leases: String = several
                 .iter()
-                .map(|holder| format!("\n  --lease {}  {}", holder.lease_id, owner_of(holder)));
-            let leases: String = leases.collect();
+                .map(|holder| format!("\n  --lease {}  {}", holder.lease_id, owner_of(holder)))
+                .collect();
             Err(format!(
                 "{} leases hold \"{lock}\". Choose one:{leases}",
                 several.len()
@@ -176,8 +176,11 @@ fn describe_consequences(
     lease: &LeaseView,
     now: bool,
 ) -> String {
-    let mut locks = lease.holds.iter().map(|hold| format!("\"{}\"", hold.lock));
-    let locks = locks.join(", ");
+    let locks = lease
+        .holds
+        .iter()
+        .map(|hold| format!("\"{}\"", hold.lock))
+        .join(", ");
     let (it, more) = match lease.holds.len() {
         1 => ("it", "lock delay"),
         _ => ("them", "lock delay or minimum hold"),

@@ -14,9 +14,12 @@ pub(crate) fn describe(cluster: &ClusterResponse) -> String {
     let mut text = String::new();
     for (place, to) in members.iter().enumerate() {
         let (name, address) = (&to.name, &to.peer_address);
-        let kept_out = members.iter().filter(|from| cannot_connect(from, to));
-        let one_way = kept_out.filter(|from| !cannot_connect(to, from));
-        let one_way: Vec<&str> = one_way.map(|from| from.name.as_str()).collect();
+        let one_way: Vec<&str> = members
+            .iter()
+            .filter(|from| cannot_connect(from, to))
+            .filter(|from| !cannot_connect(to, from))
+            .map(|from| from.name.as_str())
+            .collect();
         if !one_way.is_empty() {
             text.push_str(&format!(
                 "network  {} cannot open connections to {name} ({address}), though {name} can in the other direction: a \

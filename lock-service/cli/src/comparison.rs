@@ -30,8 +30,11 @@ fn check(comparison: &CompareResponse) -> Result<(), Failure> {
         let message = "the members have different lock tables. Those that are wrong stop, and their logs say what to do";
         return Err(Failure::new(DIFFERENT, message));
     }
-    let silent = members.iter().filter(|member| member.hash.is_none());
-    let silent = silent.map(|member| &member.name).join(", ");
+    let silent = members
+        .iter()
+        .filter(|member| member.hash.is_none())
+        .map(|member| &member.name)
+        .join(", ");
     if silent.is_empty() {
         return Ok(());
     }

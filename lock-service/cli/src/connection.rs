@@ -32,13 +32,17 @@ impl Connection {
         }
         let stored = StoredClusters::load().map_err(to_text)?;
         let named = has_given_endpoints.then_some(&*endpoints);
-        let stored = stored.choose(arguments.cluster.as_deref(), named);
-        let stored = stored.map_err(to_text)?;
+        let stored = stored
+            .choose(arguments.cluster.as_deref(), named)
+            .map_err(to_text)?;
         let mut connection = Self::from_arguments(arguments, endpoints)?;
         if let Some(stored) = stored {
             if !has_given_endpoints {
-                let known = stored.endpoints.iter().map(|endpoint| endpoint.parse());
-                let known: Result<Vec<Endpoint>, _> = known.collect();
+                let known: Result<Vec<Endpoint>, _> = stored
+                    .endpoints
+                    .iter()
+                    .map(|endpoint| endpoint.parse())
+                    .collect();
                 connection.endpoints = known.map_err(|error| to_text(error.into()))?;
             }
             let ca = || stored.ca.clone().map(String::into_bytes);
@@ -74,16 +78,18 @@ impl Connection {
     }
 
     pub(crate) fn uses_tls(&self) -> bool {
-        let mut endpoints = self.endpoints.iter();
-        endpoints.any(|endpoint| endpoint.as_str().starts_with("https"))
+        self.endpoints
+            .iter()
+            .any(|endpoint| endpoint.as_str().starts_with("https"))
     }
 
     pub(crate) fn client_of_member(&self, member: &MemberView) -> Result<Client, String> {
         let scheme = if self.uses_tls() { "https" } else { "http" };
         // Some nodes announce a URL instead of HOST:PORT.
         let address = member.http_address.rsplit("://").next();
-        let endpoint = format!("{scheme}://{}", address.unwrap_or_default()).parse();
-        let endpoint = endpoint.map_err(|error: InvalidEndpoint| error.to_string())?;
+        let endpoint = format!("{scheme}://{}", address.unwrap_or_default())
+            .parse()
+            .map_err(|error: InvalidEndpoint| error.to_string())?;
         // A member's own address may need the proxy, but does not lead to the gateway.
         let builder = self.builder(&[endpoint]);
         builder.build().map_err(|error| error.to_string())

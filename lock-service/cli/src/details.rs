@@ -87,8 +87,10 @@ impl<'a> Details<'a> {
             let file = node.auth_file_hash.as_deref().unwrap_or(NO_FILE);
             // The first 8 digits of the hash are enough for a comparison.
             let file = file.get(..8).unwrap_or(file);
-            let settings = node.settings.iter();
-            let settings = settings.map(|(name, value)| (name.as_str(), value.as_str()));
+            let settings = node
+                .settings
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.as_str()));
             for (name, value) in settings.chain([("access tokens in auth_file", file)]) {
                 values.entry(name).or_default().push((&member.name, value));
             }
@@ -98,8 +100,8 @@ impl<'a> Details<'a> {
             if !by_member.iter().map(|(_, value)| value).all_equal() {
                 let by_member = by_member
                     .iter()
-                    .map(|(member, value)| format!("{member} {value}"));
-                let by_member = by_member.format(", ");
+                    .map(|(member, value)| format!("{member} {value}"))
+                    .format(", ");
                 text.push_str(&format!("DIFFERENT {name}: {by_member}\n"));
             }
         }
@@ -142,8 +144,11 @@ fn time_left(end: u64, now: u64) -> String {
 }
 
 pub(crate) fn members_by_name(cluster: &ClusterResponse) -> Vec<&MemberView> {
-    let members = cluster.members.iter();
-    members.sorted_by_key(|member| &member.name).collect()
+    cluster
+        .members
+        .iter()
+        .sorted_by_key(|member| &member.name)
+        .collect()
 }
 
 #[cfg(test)]

@@ -102,11 +102,14 @@ pub(crate) fn outside_limits(
     let detail = problem.detail.split_once("`: ");
     let detail = detail.map_or(problem.detail.as_str(), |(_, detail)| detail);
     // The API gives durations in milliseconds. Show them with units.
-    let mut words = detail.split(' ').map(|word| match word.parse() {
-        Ok(ms) => time(ms),
-        Err(_) => word.to_owned(),
-    });
-    let detail = words.join(" ").replace(" ms", "");
+    let detail = detail
+        .split(' ')
+        .map(|word| match word.parse() {
+            Ok(ms) => time(ms),
+            Err(_) => word.to_owned(),
+        })
+        .join(" ")
+        .replace(" ms", "");
     let given = duration::show(given);
     format!(
         "{flag} {given} is outside the limits of this cluster: {}. An administrator can change them, for example with \

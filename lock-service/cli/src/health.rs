@@ -128,8 +128,10 @@ pub(crate) fn can_grant(cluster: &ClusterResponse) -> bool {
 
 pub(crate) fn find_leader(cluster: &ClusterResponse) -> Option<&MemberView> {
     let leader = cluster.leader.as_ref()?;
-    let mut members = cluster.members.iter();
-    members.find(|member| member.node_id == leader.node_id)
+    cluster
+        .members
+        .iter()
+        .find(|member| member.node_id == leader.node_id)
 }
 
 /// Returns the number of all voters and the number of reachable voters.

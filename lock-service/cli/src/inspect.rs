@@ -18,14 +18,17 @@ pub(crate) async fn show_locks(client: &Client, prefix: &str, output: Output) ->
     let mut all = Vec::new();
     let mut cursor = None;
     loop {
-        let page = client.locks(prefix, cursor, None).await;
-        let page = page.map_err(|error| match error.code() {
-            Some(ErrorCode::Forbidden) if prefix.is_empty() => {
-                let advice = " List those that it reaches: `palisade locks PREFIX`.";
-                Failure::with_advice(&error, advice)
-            }
-            _ => error.into(),
-        })?;
+        let page =
+            client
+                .locks(prefix, cursor, None)
+                .await
+                .map_err(|error| match error.code() {
+                    Some(ErrorCode::Forbidden) if prefix.is_empty() => {
+                        let advice = " List those that it reaches: `palisade locks PREFIX`.";
+                        Failure::with_advice(&error, advice)
+                    }
+                    _ => error.into(),
+                })?;
         all.extend(page.locks);
         cursor = page.next_cursor;
         if cursor.is_none() {

@@ -17,8 +17,9 @@ const MAX_LINE_BYTES: u64 = 1024 * 1024;
 /// Asks for the access token, checks it, and stores the cluster.
 pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArguments) -> Outcome {
     let endpoints = arguments.nodes.concat();
-    let first = endpoints.first();
-    let first = first.ok_or_else(|| Failure::usage(Error::NoEndpoints))?;
+    let first = endpoints
+        .first()
+        .ok_or_else(|| Failure::usage(Error::NoEndpoints))?;
     let host = first.as_str().split("://").last().unwrap_or_default();
     let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
     let name = arguments.name.clone().unwrap_or_else(|| host.to_owned());
@@ -45,8 +46,11 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
     }
     let (endpoints, ca) = (connection.endpoints, connection.authorities);
     // Store only the certificates, as plain PEM. The file may be binary, or have comments and keys.
-    let ca = ca.as_deref().map(user_input::certificates).transpose();
-    let ca = ca.map_err(|error| Failure::usage(format_args!("the file of --ca {error}")))?;
+    let ca = ca
+        .as_deref()
+        .map(user_input::certificates)
+        .transpose()
+        .map_err(|error| Failure::usage(format_args!("the file of --ca {error}")))?;
     let cluster = StoredCluster {
         endpoints: endpoints.iter().map(Endpoint::to_string).collect(),
         ca: ca.map(|found| found.iter().map(user_input::to_pem).collect()),
@@ -66,17 +70,18 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
 }
 
 pub(crate) fn logout(name: Option<&str>) -> Outcome {
-    let removed = StoredClusters::load().and_then(|mut stored| {
-        stored.get(name)?;
-        let Some(name) = name.map(str::to_owned).or_else(|| stored.current.clone()) else {
-            return Ok(None);
-        };
-        stored.clusters.remove(&name);
-        stored.current.take_if(|current| *current == name);
-        stored.save()?;
-        Ok(Some(name))
-    });
-    let removed = removed.map_err(Failure::usage)?;
+    let removed = StoredClusters::load()
+        .and_then(|mut stored| {
+            stored.get(name)?;
+            let Some(name) = name.map(str::to_owned).or_else(|| stored.current.clone()) else {
+                return Ok(None);
+            };
+            stored.clusters.remove(&name);
+            stored.current.take_if(|current| *current == name);
+            stored.save()?;
+            Ok(Some(name))
+        })
+        .map_err(Failure::usage)?;
     let name = removed.ok_or_else(|| Failure::usage("there is no current cluster; name one"))?;
     say(format_args!(
         "the access token for `{name}` is removed from this machine. It stays valid"

@@ -85,8 +85,8 @@ fn run(arguments: Arguments) -> Outcome {
     log_if_asked();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build();
-    let runtime = runtime.map_err(Failure::cannot("start"))?;
+        .build()
+        .map_err(Failure::cannot("start"))?;
     let outcome = runtime.block_on(use_cluster(arguments, output));
     // Do not wait for a name lookup that hangs.
     runtime.shutdown_background();
@@ -98,8 +98,8 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
     if let Command::Login(login) = &arguments.command {
         return login::login(login, &arguments.connection).await;
     }
-    let connection = Connection::new(&arguments.connection, has_given_endpoints());
-    let connection = connection.map_err(Failure::usage)?;
+    let connection =
+        Connection::new(&arguments.connection, has_given_endpoints()).map_err(Failure::usage)?;
     let client = connection.client().map_err(Failure::usage)?;
     match arguments.command {
         Command::Lock(arguments) => lock::run(client, *arguments).await,

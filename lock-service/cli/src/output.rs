@@ -85,12 +85,20 @@ impl Output {
         for (column, cell) in lines.iter().flat_map(|cells| (0..N).zip(cells)) {
             widths[column] = widths[column].max(cell.chars().count());
         }
-        let lines = lines.iter().map(|cells| {
-            let cells = cells.iter().zip(widths);
-            let cells = cells.map(|(cell, width)| format!("{cell:width$}"));
-            cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
-        });
-        let text: String = lines.collect();
+        let text: String = lines
+            .iter()
+            .map(|cells| {
+                cells
+                    .iter()
+                    .zip(widths)
+                    .map(|(cell, width)| format!("{cell:width$}"))
+                    .collect::<Vec<_>>()
+                    .join("  ")
+                    .trim_end()
+                    .to_owned()
+                    + "\n"
+            })
+            .collect();
         match text.split_once('\n') {
             Some((header, rest)) if self.colour => format!("{BOLD}{header}{NOT_BOLD}\n{rest}"),
             _ => text,
@@ -105,8 +113,10 @@ fn json(written: serde_json::Result<String>) -> Result<String, Failure> {
     let show = |c: char| {
         if is_hidden(c) && c != '\n' {
             let mut units = [0; 2];
-            let units = c.encode_utf16(&mut units).iter();
-            units.map(|unit| format!("\\u{unit:04x}")).collect()
+            c.encode_utf16(&mut units)
+                .iter()
+                .map(|unit| format!("\\u{unit:04x}"))
+                .collect()
         } else {
             c.to_string()
         }

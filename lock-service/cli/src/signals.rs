@@ -47,9 +47,10 @@ impl Signals {
     /// background job) stays ignored. The exception is SIGCHLD, which is always caught.
     pub(crate) fn catch(numbers: &[i32]) -> Result<Self, Failure> {
         let is_ignored = |number| is_in_set("SigIgn", std::process::id(), number);
-        let numbers = numbers.iter().copied();
-        let caught = numbers.filter(|number| *number == libc::SIGCHLD || !is_ignored(*number));
-        caught
+        numbers
+            .iter()
+            .copied()
+            .filter(|number| *number == libc::SIGCHLD || !is_ignored(*number))
             .map(|number| {
                 Ok(Caught {
                     number,
@@ -143,8 +144,11 @@ fn sender_of(number: i32) -> io::Result<Arc<AtomicI32>> {
 /// Whether signal `number` is in one of a process's signal sets, such as `SigIgn`. proc_pid_status(5) lists the sets.
 pub(crate) fn is_in_set(set: &str, process: u32, number: i32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let mut lines = status.lines().filter_map(|line| line.strip_prefix(set));
-    let mask = lines.next().map(|mask| mask.trim_start_matches(':').trim());
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask, 16).ok());
+    let mask = status
+        .lines()
+        .filter_map(|line| line.strip_prefix(set))
+        .next()
+        .map(|mask| mask.trim_start_matches(':').trim())
+        .and_then(|mask| u64::from_str_radix(mask, 16).ok());
     mask.is_some_and(|mask| mask >> (number - 1) & 1 == 1)
 }

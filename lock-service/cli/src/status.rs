@@ -112,9 +112,11 @@ fn describe(cluster: &ClusterResponse, output: Output) -> String {
         ));
     }
     text.push_str(&blocked_connections::describe(cluster));
-    let full = members_by_name(cluster).into_iter();
-    let full = full.filter(|member| member.low_on_space);
-    let full: Vec<_> = full.map(|member| member.name.as_str()).collect();
+    let full: Vec<_> = members_by_name(cluster)
+        .into_iter()
+        .filter(|member| member.low_on_space)
+        .map(|member| member.name.as_str())
+        .collect();
     if !full.is_empty() {
         text.push_str(&format!(
             "disk     nearly full: {}. When no voter has space, new locks are refused\n",

@@ -215,8 +215,9 @@ mod tests {
         };
         let counted: u64 = std::thread::scope(|scope| {
             let increment = &increment;
-            let holders = (1..=HOLDERS).map(|token| scope.spawn(move || increment(token)));
-            let holders: Vec<_> = holders.collect();
+            let holders: Vec<_> = (1..=HOLDERS)
+                .map(|token| scope.spawn(move || increment(token)))
+                .collect();
             let done = holders.into_iter().map(|holder| holder.join().unwrap());
             done.map(|done| u64::from(done.is_some())).sum()
         });

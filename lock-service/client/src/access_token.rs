@@ -45,8 +45,8 @@ pub fn token_in(input: impl Read) -> io::Result<Option<String>> {
             "it is longer than {MAX_TOKEN_BYTES} bytes, so it is no access token"
         )));
     }
-    let text = decode_text(&content);
-    let text = text.map_err(|error| invalid(format!("this is no access token: {error}")))?;
+    let text = decode_text(&content)
+        .map_err(|error| invalid(format!("this is no access token: {error}")))?;
     let token = parse_token(&text).map_err(invalid)?;
     Ok(token.map(str::to_owned))
 }

@@ -258,17 +258,18 @@ impl LockRequest {
             // The lease ends when its locks are released.
             revoke_on_drop: false,
         };
-        let keep_alive = KeepAlive::start(&client, lease).await;
-        let keep_alive = keep_alive.map_err(|error| match error {
-            Error::Unknown {
-                lease, failures, ..
-            } => Error::Unknown {
-                lease,
-                request_id: Some(request_id),
-                failures,
-            },
-            error => error,
-        })?;
+        let keep_alive = KeepAlive::start(&client, lease)
+            .await
+            .map_err(|error| match error {
+                Error::Unknown {
+                    lease, failures, ..
+                } => Error::Unknown {
+                    lease,
+                    request_id: Some(request_id),
+                    failures,
+                },
+                error => error,
+            })?;
         let view = keep_alive.view();
         let (keep_alive, hold) = (Arc::new(keep_alive), self.maximum_hold);
         let guard = LockGuard::new(keep_alive, request_id, holds, view, true, hold)?;

@@ -239,8 +239,12 @@ impl ClientBuilder {
         if self.endpoints.is_empty() {
             self = self.add_defaults(|name| std::env::var(name).ok(), &StoredClusters::load()?)?;
         }
-        let endpoints = self.endpoints.iter().map(|text| parse_endpoints(text));
-        let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?.concat();
+        let endpoints = self
+            .endpoints
+            .iter()
+            .map(|text| parse_endpoints(text))
+            .collect::<Result<Vec<_>, _>>()?
+            .concat();
         let exchange = match self.exchange {
             Some(exchange) => match self.gateway.any_name() {
                 None => exchange,
@@ -252,8 +256,11 @@ impl ClientBuilder {
             },
             None => {
                 let gateway = self.gateway.check()?;
-                let authorities = self.authorities_pem.as_deref().map(tls::read_authorities);
-                let mut authorities = authorities.transpose()?;
+                let mut authorities = self
+                    .authorities_pem
+                    .as_deref()
+                    .map(tls::read_authorities)
+                    .transpose()?;
                 if !endpoints.iter().any(Endpoint::is_https) {
                     if self.gateway.certificate.is_some() {
                         let why = "a client certificate needs an endpoint with https";
@@ -302,8 +309,7 @@ mod tests {
     /// Returns the settings of a client that gets only these environment variables.
     fn complete(variables: &[(&str, &str)]) -> Result<ClientBuilder, Error> {
         let environment = |wanted: &str| {
-            let mut variables = variables.iter();
-            let found = variables.find(|(name, _)| *name == wanted);
+            let found = variables.iter().find(|(name, _)| *name == wanted);
             found.map(|(_, value)| (*value).to_owned())
         };
         Client::builder().add_defaults(environment, &StoredClusters::default())

@@ -48,8 +48,10 @@ impl std::fmt::Debug for StoredCluster {
 impl StoredCluster {
     /// Whether all these endpoints belong to this cluster.
     pub fn has(&self, endpoints: &[Endpoint]) -> bool {
-        let mut endpoints = endpoints.iter().map(Endpoint::as_str);
-        endpoints.all(|endpoint| self.endpoints.iter().any(|known| known == endpoint))
+        endpoints
+            .iter()
+            .map(Endpoint::as_str)
+            .all(|endpoint| self.endpoints.iter().any(|known| known == endpoint))
     }
 }
 
@@ -106,8 +108,7 @@ impl StoredClusters {
 
     /// Replaces the file, which only this user can read. If that fails, the old file stays.
     pub fn save(&self) -> Result<PathBuf, Error> {
-        let path = Self::path();
-        let path = path.ok_or_else(|| Error::SetUp("HOME is not set".to_owned()))?;
+        let path = Self::path().ok_or_else(|| Error::SetUp("HOME is not set".to_owned()))?;
         self.write(&path)
             .map_err(|error| file_error(&path, &error))?;
         Ok(path)

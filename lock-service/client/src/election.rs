@@ -125,11 +125,17 @@ impl Election {
         &self,
         period: Duration,
     ) -> impl Stream<Item = Result<Observation, Error>> + Send + use<> {
-        let events = self.client.watch_lock(self.name.clone()).stream();
-        let events = events.take_while(|event| ready(event.is_ok())).map(drop);
+        let events = self
+            .client
+            .watch_lock(self.name.clone())
+            .stream()
+            .take_while(|event| ready(event.is_ok()))
+            .map(drop);
         // The first read happens immediately. If the events end, only `period` triggers further reads.
-        let news = stream::once(ready(())).chain(events);
-        let news = news.chain(stream::pending()).boxed();
+        let news = stream::once(ready(()))
+            .chain(events)
+            .chain(stream::pending())
+            .boxed();
         stream::unfold(
             (self.clone(), news),
             move |(election, mut news)| async move {

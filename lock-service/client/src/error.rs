@@ -169,11 +169,12 @@ mod tests {
 
     #[test]
     fn unavailable_names_each_endpoint() {
-        let failures = ["a:7101", "[::1]:7203"].map(|endpoint| AttemptFailure {
-            endpoint: endpoint.parse().unwrap(),
-            reason: "gone".to_owned(),
-        });
-        let failures = failures.to_vec();
+        let failures = ["a:7101", "[::1]:7203"]
+            .map(|endpoint| AttemptFailure {
+                endpoint: endpoint.parse().unwrap(),
+                reason: "gone".to_owned(),
+            })
+            .to_vec();
         assert_eq!(
             Error::Unavailable { failures }.to_string(),
             "no node could serve the request in time (http://a:7101: gone; http://[::1]:7203: gone; \

@@ -82,8 +82,7 @@ impl Http {
         let path = self.token_file.clone()?;
         let token = tokio::task::spawn_blocking(move || read_token(&path))
             .await
-            .ok()?;
-        let token = token
+            .ok()?
             .and_then(|token| authorization(&token))
             .inspect_err(
                 |error| tracing::warn!(%error, "the access token file cannot be read again"),
@@ -145,8 +144,9 @@ impl Http {
             may_have_arrived: false,
             reason,
         };
-        let request = self.request(endpoint, request, authorization);
-        let request = request.map_err(|error| not_sent(error.to_string()))?;
+        let request = self
+            .request(endpoint, request, authorization)
+            .map_err(|error| not_sent(error.to_string()))?;
         let client = Decompression::new(self.client.read().clone());
         let sending: BoxFuture<'_, Result<_, ClientError>> = Box::pin(client.oneshot(request));
         match sending.await {
@@ -209,8 +209,8 @@ fn authorization(token: &str) -> Result<Option<HeaderValue>, Error> {
     let Some(token) = parse_token(token).map_err(Error::SetUp)? else {
         return Ok(None);
     };
-    let value = HeaderValue::try_from(format!("Bearer {token}"));
-    let mut value = value.map_err(|error| Error::SetUp(error.to_string()))?;
+    let mut value = HeaderValue::try_from(format!("Bearer {token}"))
+        .map_err(|error| Error::SetUp(error.to_string()))?;
     value.set_sensitive(true);
     Ok(Some(value))
 }

@@ -75,19 +75,24 @@ impl Nodes {
     /// Returns a failed node whose health check is due. The caller must do the check, because this method does not
     /// return the node again before the next pause is over.
     pub(crate) fn take_due_check(&mut self, now: BootTime) -> Option<usize> {
-        let mut failures = self.failures.iter_mut().enumerate();
-        let (node, failure) = failures.find_map(|(node, failure)| {
-            let failure = failure.as_mut().filter(|failure| failure.check_at <= now);
-            Some((node, failure?))
-        })?;
+        let (node, failure) =
+            self.failures
+                .iter_mut()
+                .enumerate()
+                .find_map(|(node, failure)| {
+                    let failure = failure.as_mut().filter(|failure| failure.check_at <= now);
+                    Some((node, failure?))
+                })?;
         failure.pause = (2 * failure.pause).min(LONGEST_PAUSE);
         failure.check_at = now + failure.pause;
         Some(node)
     }
 
     pub(crate) fn failures(&self) -> impl Iterator<Item = (usize, &str)> {
-        let nodes = self.failures.iter().enumerate();
-        nodes.filter_map(|(node, failure)| Some((node, failure.as_ref()?.reason.as_str())))
+        self.failures
+            .iter()
+            .enumerate()
+            .filter_map(|(node, failure)| Some((node, failure.as_ref()?.reason.as_str())))
     }
 }
 

@@ -104,9 +104,11 @@ impl AttemptLimit {
 
     /// Returns the local limit and the server's limit of an attempt, after this many failed rounds.
     fn after_rounds(self, rounds: u32, transport: &Transport) -> (Duration, Duration) {
-        let local = transport.adapted_limit(self.local);
-        let local = local.saturating_mul(1 + rounds);
-        let local = local.min(self.longest).max(self.local);
+        let local = transport
+            .adapted_limit(self.local)
+            .saturating_mul(1 + rounds)
+            .min(self.longest)
+            .max(self.local);
         let factor = local.as_secs_f64() / self.local.as_secs_f64().max(f64::MIN_POSITIVE);
         (local, self.server.mul_f64(factor))
     }

@@ -103,8 +103,8 @@ pub(crate) fn config(
             for authority in authorities {
                 roots.add(authority.clone()).map_err(set_up)?;
             }
-            let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider);
-            let chains = chains.build();
+            let chains =
+                WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build();
             let verifier = Verifier {
                 trusted: authorities.to_vec(),
                 chains: chains.map_err(|error| Error::SetUp(format!("TLS: {error}")))?,

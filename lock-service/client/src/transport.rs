@@ -57,8 +57,8 @@ pub struct WireRequest {
 impl WireRequest {
     /// A GET whose query has the fields of `query`.
     pub(crate) fn get(path: impl Into<String>, query: &impl Serialize) -> Result<Self, Error> {
-        let query = serde_urlencoded::to_string(query);
-        let query = query.map_err(|error| Error::SetUp(error.to_string()))?;
+        let query =
+            serde_urlencoded::to_string(query).map_err(|error| Error::SetUp(error.to_string()))?;
         let path = path.into();
         Ok(Self {
             path: if query.is_empty() {

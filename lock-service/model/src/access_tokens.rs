@@ -102,8 +102,7 @@ pub struct AccessToken {
 impl AccessToken {
     /// All valid hashes: the old hashes and the current hash.
     pub fn hashes(&self) -> impl Iterator<Item = TokenHash> + '_ {
-        let old = self.old.iter().map(|(hash, _)| *hash);
-        old.chain([self.hash])
+        self.old.iter().map(|(hash, _)| *hash).chain([self.hash])
     }
 
     pub(crate) fn is_full_admin(&self) -> bool {

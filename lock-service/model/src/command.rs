@@ -71,8 +71,9 @@ impl TryFrom<u32> for ModelVersion {
     type Error = UnknownModelVersion;
 
     fn try_from(number: u32) -> Result<Self, UnknownModelVersion> {
-        let mut all = Self::ALL.into_iter();
-        let known = all.find(|version| u32::from(*version) == number);
+        let known = Self::ALL
+            .into_iter()
+            .find(|version| u32::from(*version) == number);
         known.ok_or(UnknownModelVersion(number))
     }
 }

@@ -69,8 +69,9 @@ impl RecentAnswers {
         if !first.contains(&fingerprint) && !second.contains(&fingerprint) {
             return None;
         }
-        let candidates = self.fingerprints.iter().enumerate();
-        candidates
+        self.fingerprints
+            .iter()
+            .enumerate()
             .filter(|(_, print)| **print == fingerprint)
             .map(|(at, _)| at)
             .find(|at| self.all.get(*at).is_some_and(|it| it.request == *request))

@@ -65,8 +65,12 @@ impl ModelBug {
             Self::SnapshotWithoutNewestEvent => drop(table.events.pop_back()),
             Self::SnapshotWithoutEndedGrants => forget_ended(&mut table),
             Self::SnapshotWithoutTokenCounter => {
-                let held = table.leases.iter().flat_map(|(_, lease)| &lease.holds);
-                let largest = held.map(|hold| hold.token).max();
+                let largest = table
+                    .leases
+                    .iter()
+                    .flat_map(|(_, lease)| &lease.holds)
+                    .map(|hold| hold.token)
+                    .max();
                 table.token_counter = largest.unwrap_or_default();
                 // Ended leases remember larger fencing tokens, so `LockTable::read` would reject the snapshot.
                 forget_ended(&mut table);
@@ -120,11 +124,10 @@ fn release_everything(
 /// Renews the leases that have expired by `now` and wait for a lock.
 fn renew_waiting(table: &mut LockTable, now: Timestamp) {
     let now = now.max(table.clock);
-    let expired = table
+    let renewed: Vec<_> = table
         .leases
         .iter()
-        .filter(|(_, lease)| lease.deadline <= now && !lease.waits.is_empty());
-    let renewed: Vec<_> = expired
+        .filter(|(_, lease)| lease.deadline <= now && !lease.waits.is_empty())
         .map(|(id, lease)| (*id, now.plus_ms(lease.ttl_ms)))
         .collect();
     for (id, deadline) in renewed {
@@ -134,12 +137,15 @@ fn renew_waiting(table: &mut LockTable, now: Timestamp) {
 
 /// Removes the first request from each queue of two or more requests, unless that request waits for several locks.
 fn remove_first_waiters(table: &mut LockTable) -> BTreeSet<(LockName, Position)> {
-    let first = table.locks.iter().filter_map(|(name, lock)| {
-        let place = lock.head().filter(|_| lock.queue.len() > 1)?;
-        let waits_for_one = table.waits.get(&place)?.locks.len() == 1;
-        waits_for_one.then(|| (name.clone(), place))
-    });
-    let first: BTreeSet<_> = first.collect();
+    let first: BTreeSet<_> = table
+        .locks
+        .iter()
+        .filter_map(|(name, lock)| {
+            let place = lock.head().filter(|_| lock.queue.len() > 1)?;
+            let waits_for_one = table.waits.get(&place)?.locks.len() == 1;
+            waits_for_one.then(|| (name.clone(), place))
+        })
+        .collect();
     for (name, place) in &first {
         change_lock(&mut table.locks, name, |lock| lock.queue.remove(*place));
     }

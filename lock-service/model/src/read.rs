@@ -258,8 +258,10 @@ impl LockTable {
     /// state.
     pub fn oldest_holds(&self, count: usize) -> Vec<HeldSince> {
         let mut oldest = BinaryHeap::new();
-        let leases = self.leases.iter();
-        let holds = leases.flat_map(|(id, lease)| lease.holds.iter().map(move |hold| (*id, hold)));
+        let holds = self
+            .leases
+            .iter()
+            .flat_map(|(id, lease)| lease.holds.iter().map(move |hold| (*id, hold)));
         for (lease, hold) in holds {
             let youngest: Option<&HeldSince> = oldest.peek();
             if oldest.len() == count && youngest.is_some_and(|it| it.granted_at <= hold.granted_at)
@@ -297,8 +299,8 @@ impl LockTable {
         }
         let first = self
             .events
-            .binary_search_by_key(&after, |event| event.position);
-        let first = first.map_or_else(|first| first, |same| same + 1);
+            .binary_search_by_key(&after, |event| event.position)
+            .map_or_else(|first| first, |same| same + 1);
         Ok(self.events.focus().narrow(first..).into_iter())
     }
 
@@ -380,8 +382,10 @@ impl LockTable {
                 let wait = self.waits.get(&waiting.queued_position)?;
                 Some((wait.request, &wait.attempts))
             });
-            let granted = lease.last_grant.iter();
-            let granted = granted.map(|grant| (grant.request, &lease.attempts));
+            let granted = lease
+                .last_grant
+                .iter()
+                .map(|grant| (grant.request, &lease.attempts));
             waits.chain(granted).flat_map(move |(request, attempts)| {
                 let positions = attempts.open();
                 positions.map(move |position| Attempt {
@@ -425,15 +429,20 @@ impl LockTable {
     /// The total length, in bytes, of the names of the locks that the lease holds.
     pub fn held_bytes(&self, id: LeaseId) -> usize {
         let holds = self.leases.get(&id).map(|lease| lease.holds.iter());
-        let names = holds.into_iter().flatten().map(|hold| hold.lock.as_str());
-        names.map(str::len).sum()
+        holds
+            .into_iter()
+            .flatten()
+            .map(|hold| hold.lock.as_str())
+            .map(str::len)
+            .sum()
     }
 
     /// All live leases, sorted by id, for searches.
     pub fn lease_summaries(&self) -> impl Iterator<Item = LeaseSummary<'_>> {
-        let leases = self.leases.iter();
-        let live = leases.filter(|(_, lease)| !self.is_past(lease.deadline));
-        live.map(|(id, lease)| lease.summary(*id))
+        self.leases
+            .iter()
+            .filter(|(_, lease)| !self.is_past(lease.deadline))
+            .map(|(id, lease)| lease.summary(*id))
     }
 
     pub fn lease(&self, id: LeaseId) -> Option<LeaseView> {
@@ -493,8 +502,13 @@ impl LockTable {
         // If `most` cut the list, use the stored total. This total includes overdue items that have not been ended yet.
         let count = |shown: usize, all: usize| (if shown < most { shown } else { all }) as u64;
         let holders: Vec<_> = lock.holders().filter_map(holder).take(most).collect();
-        let waiters = lock.queue.iter().chain(lock.away.iter());
-        let queue: Vec<_> = waiters.filter_map(waiter).take(most).collect();
+        let queue: Vec<_> = lock
+            .queue
+            .iter()
+            .chain(lock.away.iter())
+            .filter_map(waiter)
+            .take(most)
+            .collect();
         let first = queue.first().filter(|first| !first.is_client_away);
         let first_waits_for = first.and_then(|first| self.obstacle_of(first));
         let delay = self.live_delay(lock);

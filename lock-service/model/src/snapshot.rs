@@ -145,8 +145,10 @@ impl Frozen {
             record: Vec::new(),
         };
         let delayed = || {
-            let locks = table.locks.iter();
-            locks.filter_map(|(name, lock)| Some((name, (lock.limit, lock.delay?))))
+            table
+                .locks
+                .iter()
+                .filter_map(|(name, lock)| Some((name, (lock.limit, lock.delay?))))
         };
         // The header has the number of records of each kind. The records follow in the same order.
         writer.record(&Header {
@@ -188,11 +190,11 @@ impl Frozen {
         }
         if format >= 7 {
             let connections = || {
-                let waits = table
+                table
                     .waits
                     .iter()
-                    .map(|(place, it)| (place, &it.connections));
-                waits.filter(|(_, connections)| !connections.is_empty())
+                    .map(|(place, it)| (place, &it.connections))
+                    .filter(|(_, connections)| !connections.is_empty())
             };
             writer.record(&(table.restore_needs, connections().count() as u64))?;
             writer.records(connections())?;
@@ -214,10 +216,10 @@ impl Writer<'_> {
             .map_err(io::Error::other)?;
         let bytes = u32::try_from(self.record.len())
             .ok()
-            .filter(|bytes| *bytes <= RECORD_MAX_BYTES);
-        let bytes = bytes.ok_or_else(|| {
-            io::Error::other("a record of the lock table is too long to be written")
-        })?;
+            .filter(|bytes| *bytes <= RECORD_MAX_BYTES)
+            .ok_or_else(|| {
+                io::Error::other("a record of the lock table is too long to be written")
+            })?;
         self.to.write_all(&bytes.to_le_bytes())?;
         self.to.write_all(&self.record)
     }
@@ -234,8 +236,11 @@ impl Writer<'_> {
             .filter_map(|(id, principal)| Some((id, principal.as_ref()?)))
             .collect();
         let waits = || {
-            let waits = table.waits.iter().map(|(place, it)| (place, it.additions));
-            waits.filter(|(_, additions)| *additions != WaitAdditions::default())
+            table
+                .waits
+                .iter()
+                .map(|(place, it)| (place, it.additions))
+                .filter(|(_, additions)| *additions != WaitAdditions::default())
         };
         self.record(&Additions {
             quota: table.quota,
@@ -249,12 +254,18 @@ impl Writer<'_> {
     fn attempts(&mut self, table: &LockTable) -> io::Result<()> {
         let unknown = Attempts::default();
         let waits = || {
-            let waits = table.waits.iter().map(|(place, it)| (place, &it.attempts));
-            waits.filter(|(_, attempts)| **attempts != unknown)
+            table
+                .waits
+                .iter()
+                .map(|(place, it)| (place, &it.attempts))
+                .filter(|(_, attempts)| **attempts != unknown)
         };
         let leases = || {
-            let leases = table.leases.iter().map(|(id, lease)| (id, &lease.attempts));
-            leases.filter(|(_, attempts)| **attempts != unknown)
+            table
+                .leases
+                .iter()
+                .map(|(id, lease)| (id, &lease.attempts))
+                .filter(|(_, attempts)| **attempts != unknown)
         };
         self.record(&(waits().count() as u64, leases().count() as u64))?;
         self.records(waits())?;

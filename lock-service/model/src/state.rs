@@ -328,8 +328,9 @@ impl Lease {
 
     /// The number of locks that the lease waits for.
     fn queue_places(&self) -> u64 {
-        let waits = self.waits.iter();
-        waits.fold(0, |sum, waiting| sum.saturating_add(waiting.locks))
+        self.waits
+            .iter()
+            .fold(0, |sum, waiting| sum.saturating_add(waiting.locks))
     }
 
     pub(crate) fn waiting(&self, request: &RequestId) -> Option<&WaitingRequest> {
@@ -766,8 +767,11 @@ impl LockTable {
         if wait.is_client_away() == was_away {
             return Vec::new();
         }
-        let locks = wait.locks.iter().map(|request| request.lock.clone());
-        let locks: Vec<LockName> = locks.collect();
+        let locks: Vec<LockName> = wait
+            .locks
+            .iter()
+            .map(|request| request.lock.clone())
+            .collect();
         for name in &locks {
             change_lock(&mut self.locks, name, |lock| {
                 let (mut from, mut to) = (&mut lock.queue, &mut lock.away);
@@ -849,8 +853,12 @@ impl LockTable {
     /// Makes all delays overdue. The next entries end them, a few at a time.
     pub(crate) fn shorten_all_delays(&mut self) {
         let now = self.clock;
-        let delayed = self.locks.iter().filter(|(_, lock)| lock.delay.is_some());
-        let names: Vec<LockName> = delayed.map(|(name, _)| name.clone()).collect();
+        let names: Vec<LockName> = self
+            .locks
+            .iter()
+            .filter(|(_, lock)| lock.delay.is_some())
+            .map(|(name, _)| name.clone())
+            .collect();
         for name in &names {
             if let Some(delay) = self
                 .locks

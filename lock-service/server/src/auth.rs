@@ -62,8 +62,10 @@ impl FileRole {
     }
 
     pub fn all() -> impl Iterator<Item = Self> {
-        let on_locks = Role::ALL.into_iter().map(Self::OnLocks);
-        on_locks.chain([Self::Backup])
+        Role::ALL
+            .into_iter()
+            .map(Self::OnLocks)
+            .chain([Self::Backup])
     }
 }
 
@@ -118,8 +120,10 @@ impl TokenOwner {
 
     /// The prefixes of the lock names on which the owner has `role`.
     pub fn prefixes(&self, role: Role) -> impl Iterator<Item = &str> {
-        let grants = self.grants.iter().filter(move |grant| grant.role >= role);
-        grants.map(|grant| grant.prefix.as_str())
+        self.grants
+            .iter()
+            .filter(move |grant| grant.role >= role)
+            .map(|grant| grant.prefix.as_str())
     }
 }
 
@@ -195,11 +199,18 @@ struct Tokens {
 impl Tokens {
     fn find(&self, hash: TokenHash) -> Option<Caller> {
         let has_none = self.has_lock_table && self.cluster_source.is_empty();
-        let initial = self.initial_admin.iter();
-        let initial = initial.filter(|admin| has_none && admin.hash == hash);
-        let file = self.file.iter().filter_map(|file| file.owners.get(&hash));
-        let mut owners = file.chain(self.cluster.get(&hash)).chain(initial);
-        owners.next().cloned().map(Caller::TokenOwner)
+        let initial = self
+            .initial_admin
+            .iter()
+            .filter(|admin| has_none && admin.hash == hash);
+        self.file
+            .iter()
+            .filter_map(|file| file.owners.get(&hash))
+            .chain(self.cluster.get(&hash))
+            .chain(initial)
+            .next()
+            .cloned()
+            .map(Caller::TokenOwner)
     }
 
     fn are_required(&self) -> bool {
@@ -277,8 +288,10 @@ impl Auth {
                 for hash in ended.flat_map(|token| token.hashes()) {
                     tokens.cluster.remove(&hash);
                 }
-                let valid = new.get(name).into_iter();
-                let owners = valid.flat_map(|token| owners(name, token));
+                let owners = new
+                    .get(name)
+                    .into_iter()
+                    .flat_map(|token| owners(name, token));
                 tokens.cluster.extend(owners);
             }
             tokens.cluster_source = new.clone();
@@ -318,10 +331,17 @@ impl Auth {
             return false;
         };
         let tokens = self.tokens.borrow();
-        let file = tokens.file.iter().flat_map(|file| file.owners.values());
-        let file = file.filter(|owner| owner.name == name).cloned();
-        let cluster = tokens.cluster_source.get(&name).into_iter();
-        let cluster = cluster.flat_map(|token| owners(&name, token).map(|(_, owner)| owner));
+        let file = tokens
+            .file
+            .iter()
+            .flat_map(|file| file.owners.values())
+            .filter(|owner| owner.name == name)
+            .cloned();
+        let cluster = tokens
+            .cluster_source
+            .get(&name)
+            .into_iter()
+            .flat_map(|token| owners(&name, token).map(|(_, owner)| owner));
         let mut owners = file.chain(cluster);
         owners.any(|owner| check(&Caller::TokenOwner(owner)))
     }
@@ -360,8 +380,9 @@ fn owners<'a>(
 
 /// `may_be_empty` allows a file without entries. It is `true` if --initial-admin provides an access token.
 fn read_file(path: &Path, may_be_empty: bool) -> Result<FileTokens, String> {
-    let file = toml_file::read(path).and_then(|file| check_file(file, may_be_empty));
-    let file = file.map_err(|why| format!("{}: {why}", path.display()))?;
+    let file = toml_file::read(path)
+        .and_then(|file| check_file(file, may_be_empty))
+        .map_err(|why| format!("{}: {why}", path.display()))?;
     auth_file_loaded(file.fingerprint);
     Ok(file)
 }
@@ -370,8 +391,11 @@ fn check_file(file: File, may_be_empty: bool) -> Result<FileTokens, String> {
     if file.token.is_empty() && !may_be_empty {
         return Err("it has no [[token]]; `palisaded token` creates one".to_owned());
     }
-    let entries = file.token.into_iter().map(read_entry);
-    let entries: Vec<TokenOwner> = entries.collect::<Result<_, _>>()?;
+    let entries: Vec<TokenOwner> = file
+        .token
+        .into_iter()
+        .map(read_entry)
+        .collect::<Result<_, _>>()?;
     let (count, fingerprint) = (entries.len(), fingerprint(&entries));
     let mut owners = Owners::new();
     for entry in entries {
@@ -393,10 +417,17 @@ fn check_file(file: File, may_be_empty: bool) -> Result<FileTokens, String> {
 /// Hashes the entries. Their order does not change the result.
 fn fingerprint(entries: &[TokenOwner]) -> [u8; 32] {
     let entries = entries.iter().map(|entry| {
-        let grants = entry.grants.iter();
-        let prefixes: Vec<&str> = grants.map(|grant| grant.prefix.as_str()).collect();
-        let role = entry.grants.first().map(|grant| grant.role.into());
-        let role = role.unwrap_or(FileRole::Backup).as_str();
+        let prefixes: Vec<&str> = entry
+            .grants
+            .iter()
+            .map(|grant| grant.prefix.as_str())
+            .collect();
+        let role = entry
+            .grants
+            .first()
+            .map(|grant| grant.role.into())
+            .unwrap_or(FileRole::Backup)
+            .as_str();
         (entry.name.as_str(), entry.hash.to_string(), role, prefixes)
     });
     let mut hasher = Sha256::new();

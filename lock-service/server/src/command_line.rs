@@ -1,6 +1,6 @@
 //! The command line of `palisaded`.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::LazyLock;
@@ -27,7 +27,6 @@ use crate::telemetry::traces::SpanRecorder;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_appender::non_blocking::ErrorCounter;
-use user_input::unquote;
 
 /// Exit status for invalid settings.
 const USAGE: u8 = 2;

@@ -19,11 +19,13 @@ impl Specification {
         let names: Vec<_> = locks.iter().map(|compared| &compared.lock).collect();
         self.check_names(&names)?;
         let is_as_seen = |compared: &ComparedLock| {
-            let holders = self.holders(&compared.lock).into_iter();
-            let mut holders = holders.map(|hold| SeenHolder {
-                token: hold.token,
-                deadline: self.leases[&hold.acquire.lease].deadline,
-            });
+            let mut holders = self
+                .holders(&compared.lock)
+                .into_iter()
+                .map(|hold| SeenHolder {
+                    token: hold.token,
+                    deadline: self.leases[&hold.acquire.lease].deadline,
+                });
             match compared.holder {
                 None => holders.next().is_none(),
                 Some(seen) => holders.any(|holder| holder == seen),

@@ -80,8 +80,11 @@ impl Specification {
     }
 
     pub(crate) fn renew(&mut self, id: LeaseId) -> Result<Renewed, Refusal> {
-        let waits = self.waits_of(id).into_iter();
-        let waits = waits.map(|wait| wait.acquire.request).collect();
+        let waits = self
+            .waits_of(id)
+            .into_iter()
+            .map(|wait| wait.acquire.request)
+            .collect();
         let missing = self.missing_lease(id);
         let lease = self.leases.get_mut(&id).ok_or(missing)?;
         let lives_ms = match lease.origin {
@@ -200,8 +203,11 @@ impl Specification {
         for place in waits.map(|wait| wait.place).collect::<Vec<_>>() {
             self.end_wait(place, WaitEnd::LeaseEnded { how });
         }
-        let mut refused = lease.decided.into_iter().rev();
-        let last_refused = refused.find(|decided| decided.tokens.is_empty());
+        let last_refused = lease
+            .decided
+            .into_iter()
+            .rev()
+            .find(|decided| decided.tokens.is_empty());
         let decided = lease.last_grant.into_iter().chain(last_refused).collect();
         // The tombstone must last until the holder's next renewal, which tells the holder who ended its lease.
         let min_ttl_ms = if is_forced && self.model_version > 1 {

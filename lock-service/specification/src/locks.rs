@@ -13,16 +13,21 @@ impl Specification {
     /// The names of all locks that exist. A lock exists while it is held, waited for, or delayed.
     pub fn lock_names(&self) -> BTreeSet<LockName> {
         let held = self.leases.values().flat_map(|lease| lease.holds.keys());
-        let waited = self.waits.values().flat_map(|wait| &wait.acquire.locks);
-        let waited = waited.map(|request| &request.lock);
+        let waited = self
+            .waits
+            .values()
+            .flat_map(|wait| &wait.acquire.locks)
+            .map(|request| &request.lock);
         let all = held.chain(waited).chain(self.delays.keys());
         all.cloned().collect()
     }
 
     /// The holds of a lock, sorted by lease id.
     pub(crate) fn holders(&self, lock: &LockName) -> Vec<&Hold> {
-        let leases = self.leases.values();
-        leases.filter_map(|lease| lease.holds.get(lock)).collect()
+        self.leases
+            .values()
+            .filter_map(|lease| lease.holds.get(lock))
+            .collect()
     }
 
     /// The holds of a lock, except those of overdue leases. A read shows these holds.
@@ -35,9 +40,12 @@ impl Specification {
     /// The number of permits of a lock. `Some(None)` means a lock without permits, and `None` means no such lock.
     fn limit(&self, lock: &LockName) -> Option<Option<u32>> {
         let held = self.holders(lock).into_iter().map(|hold| hold.mode);
-        let waited = self.waiters(lock).into_iter();
-        let waited = waited.flat_map(|wait| &wait.acquire.locks);
-        let waited = waited.filter(|it| it.lock == *lock).map(|it| it.mode);
+        let waited = self
+            .waiters(lock)
+            .into_iter()
+            .flat_map(|wait| &wait.acquire.locks)
+            .filter(|it| it.lock == *lock)
+            .map(|it| it.mode);
         let delayed = self.delays.get(lock).map(|delay| delay.limit);
         held.chain(waited).map(Mode::limit).chain(delayed).next()
     }
@@ -200,8 +208,11 @@ impl Specification {
             Ok(Response::Released(released.collect()))
         };
         let Some(lease) = self.leases.get(&id) else {
-            let remembered = self.tombstones.get(&id).into_iter();
-            let mut remembered = remembered.flat_map(|request| &request.decided);
+            let mut remembered = self
+                .tombstones
+                .get(&id)
+                .into_iter()
+                .flat_map(|request| &request.decided);
             let had_all = |it: &Decided| tokens.iter().all(|token| it.tokens.contains(token));
             ensure(remembered.any(had_all), self.missing_lease(id))?;
             return released(&[]);
@@ -231,10 +242,10 @@ impl Specification {
         let Some(lease) = self.leases.get_mut(&id) else {
             return Vec::new();
         };
-        let ended = lease
+        let ended: BTreeMap<LockName, Hold> = lease
             .holds
-            .extract_if(.., |lock, hold| is_ended(lock, hold));
-        let ended: BTreeMap<LockName, Hold> = ended.collect();
+            .extract_if(.., |lock, hold| is_ended(lock, hold))
+            .collect();
         for hold in ended.values() {
             lease.remember_ended_hold(hold, decided_max);
         }
@@ -259,8 +270,8 @@ impl Specification {
         }
         let missing = self.missing_lease(id);
         let lease = self.leases.get_mut(&id).ok_or(missing)?;
-        let mut holds = lease.holds.iter_mut();
-        let Some((lock, hold)) = holds.find(|(_, hold)| hold.token == token) else {
+        let Some((lock, hold)) = lease.holds.iter_mut().find(|(_, hold)| hold.token == token)
+        else {
             return Err(Refusal::TokenStale { token });
         };
         hold.acquire.value.clone_from(value);
@@ -303,8 +314,10 @@ impl Specification {
 
     /// The end of a lock's minimum hold; 0 if the lock has no minimum hold.
     pub(crate) fn minimum_hold_until(&self, lock: &LockName) -> Timestamp {
-        let delay = self.delays.get(lock);
-        let delay = delay.filter(|delay| delay.reason == DelayReason::MinimumHold);
+        let delay = self
+            .delays
+            .get(lock)
+            .filter(|delay| delay.reason == DelayReason::MinimumHold);
         delay.map_or(Timestamp(0), |delay| delay.until)
     }
 

@@ -29,14 +29,18 @@ impl Specification {
     }
 
     pub(crate) fn waits_of(&self, id: LeaseId) -> Vec<&Wait> {
-        let waits = self.waits.values();
-        waits.filter(|wait| wait.acquire.lease == id).collect()
+        self.waits
+            .values()
+            .filter(|wait| wait.acquire.lease == id)
+            .collect()
     }
 
     /// The number of locks that a lease waits for.
     pub(crate) fn queue_places_of(&self, id: LeaseId) -> u64 {
-        let waits = self.waits_of(id).into_iter();
-        waits.map(|wait| wait.acquire.locks.len() as u64).sum()
+        self.waits_of(id)
+            .into_iter()
+            .map(|wait| wait.acquire.locks.len() as u64)
+            .sum()
     }
 
     /// Whether the request and its lease are both before their deadlines.
@@ -63,8 +67,11 @@ impl Specification {
     /// Grants every waiting request that can get its locks now, in the order of the lock names.
     pub(crate) fn grant_waiters(&mut self) {
         loop {
-            let grantable = self.waits.values().filter(|wait| self.is_grantable(wait));
-            let next = grantable.min_by_key(|wait| &wait.acquire.locks[0].lock);
+            let next = self
+                .waits
+                .values()
+                .filter(|wait| self.is_grantable(wait))
+                .min_by_key(|wait| &wait.acquire.locks[0].lock);
             let Some(place) = next.map(|wait| wait.place) else {
                 return;
             };
@@ -253,8 +260,10 @@ impl Specification {
 
     pub(crate) fn queued(&self, wait: &Wait, repeated: bool) -> Response {
         let ahead = |request: &LockRequest| {
-            let queue = self.queue(&request.lock).into_iter();
-            queue.filter(|other| other.place < wait.place).count() as u64
+            self.queue(&request.lock)
+                .into_iter()
+                .filter(|other| other.place < wait.place)
+                .count() as u64
         };
         let ahead = wait.acquire.locks.iter().map(ahead).max();
         Response::Queued(Queued {
@@ -296,10 +305,14 @@ impl Specification {
             return self.cancel_without_lease(id, request);
         };
         let is_decided = lease.decided.iter().any(|it| it.request == *request);
-        let mut holds = lease.holds.values();
-        let holds = holds.any(|hold| hold.acquire.request == *request);
-        let mut waits = self.waits_of(id).into_iter();
-        let wait = waits.find(|wait| wait.acquire.request == *request);
+        let holds = lease
+            .holds
+            .values()
+            .any(|hold| hold.acquire.request == *request);
+        let wait = self
+            .waits_of(id)
+            .into_iter()
+            .find(|wait| wait.acquire.request == *request);
         let place = wait.map(|wait| wait.place);
         let cancelled = if let Some(place) = place {
             self.end_wait(place, WaitEnd::Cancelled);

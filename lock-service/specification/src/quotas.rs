@@ -98,8 +98,10 @@ impl Specification {
         principal: Option<&Principal>,
     ) -> Result<(), Refusal> {
         let existing = self.lock_names();
-        let new = names.iter().filter(|name| !existing.contains(**name));
-        let new = new.count();
+        let new = names
+            .iter()
+            .filter(|name| !existing.contains(**name))
+            .count();
         if new > 0 {
             let all = (existing.len() + new) as u64;
             check_limit(Limit::Locks, all, self.settings.locks_max)?;

@@ -73,9 +73,11 @@ impl Specification {
         if let Some(decided) = lease.decided.iter().find(is_it) {
             return Err(decided.refusal_for_repeat(acquire));
         }
-        let holds = lease.holds.iter();
-        let holds = holds.filter(|(_, hold)| hold.acquire.request == acquire.request);
-        let holds: Vec<_> = holds.collect();
+        let holds: Vec<_> = lease
+            .holds
+            .iter()
+            .filter(|(_, hold)| hold.acquire.request == acquire.request)
+            .collect();
         if let Some((_, first)) = holds.first() {
             ensure(first.acquire.body == acquire.body, Refusal::RequestMismatch)?;
             let ended = Refusal::GrantEnded { token: first.token };

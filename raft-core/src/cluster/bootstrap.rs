@@ -60,8 +60,10 @@ impl BootstrapState {
         channel: Channel,
     ) -> Self {
         let identity = directory.identity();
-        let joined = identity.joined.as_ref();
-        let joined = joined.map(|joined| joined_bootstrap(joined.cluster));
+        let joined = identity
+            .joined
+            .as_ref()
+            .map(|joined| joined_bootstrap(joined.cluster));
         Self {
             dialer: Dialer::new(identity.node, None, channel),
             me: InitialMember::new(identity.node, config.member.clone()),
@@ -137,8 +139,7 @@ impl BootstrapState {
         let others = named.iter().filter(|peer| **peer != self.me.peer_address);
         let answers = join_all(others.map(|peer| self.identity_of(peer))).await;
         // Peers that are stopped, empty or newcomers can join later.
-        let mut clusters = answers.into_iter().flatten();
-        let (peer, theirs) = clusters.find_map(|(peer, agreed)| {
+        let (peer, theirs) = answers.into_iter().flatten().find_map(|(peer, agreed)| {
             let theirs = agreed?.cluster;
             (theirs != began.cluster).then_some((peer, theirs))
         })?;
@@ -334,8 +335,10 @@ impl BootstrapState {
     /// node is the first initial member and the cluster is not initialised yet.
     pub async fn initialise(&self, raft: &Raft<TypeConfig, Applier>) -> Result<(), StartError> {
         let stopped = |error: &dyn std::fmt::Display| StartError::Raft(error.to_string());
-        let initialised = raft.is_initialized().await;
-        let initialised = initialised.map_err(|error| stopped(&error))?;
+        let initialised = raft
+            .is_initialized()
+            .await
+            .map_err(|error| stopped(&error))?;
         let Some(agreed) = self.identity().bootstrap.filter(|_| !initialised) else {
             return Ok(());
         };
@@ -344,8 +347,9 @@ impl BootstrapState {
             return Ok(());
         }
         self.gather_agreements(&agreed).await;
-        let members = agreed.members.into_iter();
-        let members: BTreeMap<_, _> = members
+        let members: BTreeMap<_, _> = agreed
+            .members
+            .into_iter()
             .map(|member| (member.node, member.into_member()))
             .collect();
         let begun = raft.initialize(members).await;
@@ -357,16 +361,20 @@ impl BootstrapState {
     async fn gather_agreements(&self, bootstrap: &Bootstrap) {
         let question = Request::Agree(bootstrap.clone());
         loop {
-            let members = bootstrap.members.iter();
-            let others = members.filter(|member| member.node != self.me.node);
+            let others = bootstrap
+                .members
+                .iter()
+                .filter(|member| member.node != self.me.node);
             let answers =
                 join_all(others.map(|member| self.ask_peer(&member.peer_address, &question))).await;
-            let missing = answers.into_iter().filter_map(|answer| match answer {
-                Ok(Reply::Agreed) => None,
-                Ok(_) => Some("unexpected reply type".to_owned()),
-                Err(why) => Some(why),
-            });
-            let missing: Vec<String> = missing.collect();
+            let missing: Vec<String> = answers
+                .into_iter()
+                .filter_map(|answer| match answer {
+                    Ok(Reply::Agreed) => None,
+                    Ok(_) => Some("unexpected reply type".to_owned()),
+                    Err(why) => Some(why),
+                })
+                .collect();
             if missing.is_empty() {
                 return;
             }

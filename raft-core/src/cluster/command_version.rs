@@ -129,8 +129,9 @@ impl MembershipCoordinator {
         let mut confirmed = BTreeSet::new();
         let (term, changing) = loop {
             // The lock is free while members are asked. Otherwise a dead member could keep itself from being removed.
-            let changing = timeout_at(deadline, self.changing.clone().lock_owned()).await;
-            let changing = changing.map_err(|_| MembershipError::InProgress)?;
+            let changing = timeout_at(deadline, self.changing.clone().lock_owned())
+                .await
+                .map_err(|_| MembershipError::InProgress)?;
             let term = self.leading_term()?;
             if version <= self.command_version() {
                 return Ok(());

@@ -34,15 +34,18 @@ pub(crate) async fn refuse_duplicate(
     member: &Member,
     memberships: [Option<StoredMembership>; 2],
 ) -> Result<(), StartError> {
-    let stored = memberships.iter().flatten();
-    let stored = stored.flat_map(|stored| stored.membership().nodes());
-    let stored = stored.map(|(node, member)| (Some(*node), member.peer_address.clone()));
+    let stored = memberships
+        .iter()
+        .flatten()
+        .flat_map(|stored| stored.membership().nodes())
+        .map(|(node, member)| (Some(*node), member.peer_address.clone()));
     let (own, others): (BTreeSet<_>, BTreeSet<_>) = stored.partition(|(node, _)| *node == Some(me));
     let answers = ask_for_memberships(dialer, others, MEMBERSHIP_TIMEOUT).await;
-    let answered = answers
+    let mut known: BTreeSet<_> = answers
         .iter()
-        .filter_map(|(_, membership)| membership.members.get(&me));
-    let mut known: BTreeSet<_> = answered.map(|member| member.peer_address.clone()).collect();
+        .filter_map(|(_, membership)| membership.members.get(&me))
+        .map(|member| member.peer_address.clone())
+        .collect();
     known.extend(own.into_iter().map(|(_, address)| address));
     known.retain(|address| !address.is_empty() && *address != member.peer_address);
     for address in &known {

@@ -122,16 +122,18 @@ async fn probe(names: &HostNames, address: &str, limit: Duration) -> Probe {
     let mut found = Probe::Unknown;
     for _ in 0..ATTEMPTS {
         let connects = addresses.iter().copied().map(try_to_connect);
-        let answers = join_all(connects.map(|connect| timeout(limit, connect))).await;
-        let answers = answers.into_iter().map(|answer| match answer {
-            Ok(Ok(())) => Probe::Listener,
-            Err(_) => Probe::Silence,
-            Ok(Err(error)) => match error.kind() {
-                ErrorKind::ConnectionRefused => Probe::NoListener,
-                ErrorKind::HostUnreachable => Probe::Silence,
-                _ => Probe::Unknown,
-            },
-        });
+        let answers = join_all(connects.map(|connect| timeout(limit, connect)))
+            .await
+            .into_iter()
+            .map(|answer| match answer {
+                Ok(Ok(())) => Probe::Listener,
+                Err(_) => Probe::Silence,
+                Ok(Err(error)) => match error.kind() {
+                    ErrorKind::ConnectionRefused => Probe::NoListener,
+                    ErrorKind::HostUnreachable => Probe::Silence,
+                    _ => Probe::Unknown,
+                },
+            });
         found = answers.max().unwrap_or(Probe::Unknown);
         if found != Probe::Listener {
             break;

@@ -284,8 +284,11 @@ impl MembershipCoordinator {
         let (done, outcome) = oneshot::channel();
         let coordinator = self.clone();
         tokio::spawn(async move {
-            let changed = coordinator.raft.change_membership_with_payload(request);
-            let changed = changed.await.map_err(translate_error);
+            let changed = coordinator
+                .raft
+                .change_membership_with_payload(request)
+                .await
+                .map_err(translate_error);
             let outcome = changed.map(|changed| membership_of(&changed.uniform));
             let me = coordinator.identity.node;
             let leaves = matches!(&outcome, Ok(membership) if !membership.contains(me));

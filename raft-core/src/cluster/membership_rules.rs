@@ -305,8 +305,12 @@ mod tests {
     }
 
     fn group(text: &str) -> LeaderView {
-        let voters = text.split('|').next().unwrap().split('>');
-        let voters = voters.map(|set| set.split_whitespace().map(id).collect());
+        let voters = text
+            .split('|')
+            .next()
+            .unwrap()
+            .split('>')
+            .map(|set| set.split_whitespace().map(id).collect());
         let all = text
             .split([' ', '|', '>', '!'])
             .filter(|word| !word.is_empty());

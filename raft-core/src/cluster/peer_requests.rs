@@ -160,8 +160,10 @@ impl Connection {
             | Request::SnapshotChunk { .. }
             | Request::SnapshotEnd { .. } => {
                 // No task is spawned, so that chunks keep their order and a slow disk slows the sender.
-                let reply = self.receive_snapshot(received.body).await;
-                let reply = reply.unwrap_or_else(|error| Reply::Failed(error.to_string()));
+                let reply = self
+                    .receive_snapshot(received.body)
+                    .await
+                    .unwrap_or_else(|error| Reply::Failed(error.to_string()));
                 self.replies.send(number, &reply).await?;
             }
             Request::Propose(proposal) => {
@@ -216,8 +218,10 @@ impl Connection {
 
     /// Returns the queue for the appends of `session`. A new session replaces the pipeline of the previous session.
     fn pipeline_of(&mut self, session: u64) -> &mpsc::Sender<QueuedAppend> {
-        let current = self.appends.take();
-        let current = current.filter(|current| current.session == session);
+        let current = self
+            .appends
+            .take()
+            .filter(|current| current.session == session);
         let pipeline = current.unwrap_or_else(|| {
             let (requests, queue) = mpsc::channel(APPEND_QUEUE);
             let (node, replies) = (self.node.clone(), self.replies.clone());

@@ -301,9 +301,12 @@ impl SelfMembership {
             return None;
         }
         let given = self.initial_contacts().into_iter();
-        let members = membership.members.iter().filter(|(node, _)| **node != me);
-        let members = members.map(|(node, member)| (Some(*node), member.peer_address.clone()));
-        let asked = members.chain(given.map(|address| (None, address)));
+        let asked = membership
+            .members
+            .iter()
+            .filter(|(node, _)| **node != me)
+            .map(|(node, member)| (Some(*node), member.peer_address.clone()))
+            .chain(given.map(|address| (None, address)));
         let answers = ask_for_memberships(&self.coordinator.dialer, asked, REMOVAL_TIMEOUT);
         answers
             .await

@@ -72,8 +72,10 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
         not_proposed: Box<dyn FnOnce() + Send>,
     ) -> Result<(), ProposeError> {
         let (priority, bytes) = (proposal.priority, proposal.command.len());
-        let permit = self.admission.admit(priority, bytes);
-        let permit = permit.ok_or(ProposeError::Overloaded)?;
+        let permit = self
+            .admission
+            .admit(priority, bytes)
+            .ok_or(ProposeError::Overloaded)?;
         self.enqueue(proposal, permit, step, not_proposed)
     }
 
@@ -173,8 +175,9 @@ impl<P: Forward, R: Runtime> Attempts<'_, P, R> {
         let _report = self.trace.report("wait for a leader");
         let mut metrics = self.router.metrics.clone();
         let elected = metrics.wait_until(|now| now.current_leader.is_some());
-        let elected = timeout_at::<R, _>(self.deadline, elected);
-        let elected = elected.instrument(info_span!("wait for a leader")).await?;
+        let elected = timeout_at::<R, _>(self.deadline, elected)
+            .instrument(info_span!("wait for a leader"))
+            .await?;
         leader_of(&elected.ok()?)
     }
 

@@ -32,8 +32,9 @@ pub(crate) async fn answer_reads(
         while let Ok(next) = queue.try_recv() {
             asking.push(next);
         }
-        let index = timeout(ROUND_TIMEOUT, ask_leader(&raft, &links)).await;
-        let index = index.unwrap_or(None);
+        let index = timeout(ROUND_TIMEOUT, ask_leader(&raft, &links))
+            .await
+            .unwrap_or(None);
         for ask in asking {
             // The caller may have given up.
             let _ = ask.send(index);

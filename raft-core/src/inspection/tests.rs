@@ -34,8 +34,11 @@ async fn verify_describes_a_data_directory() {
     let seen = retry_while_in_use(inspect_folder).await.unwrap();
     let gone = "that snapshot is gone";
     assert!(seen.problems[0].contains(gone), "{seen:?}");
-    let error = retry_while_in_use(async || group.restart(0).await).await;
-    let error = error.err().unwrap().to_string();
+    let error = retry_while_in_use(async || group.restart(0).await)
+        .await
+        .err()
+        .unwrap()
+        .to_string();
     assert!(
         error.contains(gone) && error.contains("Start::Join"),
         "{error}"

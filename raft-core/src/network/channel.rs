@@ -158,8 +158,9 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
 
 fn tls_stream(stream: TlsStream<TcpStream>) -> Stream {
     let certificates = stream.get_ref().1.peer_certificates();
-    let certificate = certificates.and_then(|chain| chain.first());
-    let certificate = certificate.map(|certificate| certificate.clone().into_owned());
+    let certificate = certificates
+        .and_then(|chain| chain.first())
+        .map(|certificate| certificate.clone().into_owned());
     Stream::new(tokio::io::split(stream), certificate)
 }
 

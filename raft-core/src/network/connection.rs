@@ -155,8 +155,9 @@ impl Dialer {
             let stream = self.channel.connect(address, &self.names).await?;
             self.handshake(stream, address, to, is_spare).await
         };
-        let opened = timeout(CONNECT_TIMEOUT, open).await;
-        let opened = opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let opened = timeout(CONNECT_TIMEOUT, open)
+            .await
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         if let (Err(_), Some(peer)) = (&opened, to) {
             count_failed_connection(peer);
         }
@@ -295,8 +296,8 @@ impl Connection {
             let reader = async {
                 let mut buffer = Vec::new();
                 loop {
-                    let reply = frame::read::<Reply>(&mut read, &mut buffer, MAX_FRAME_BYTES);
-                    let reply = reply.await?;
+                    let reply =
+                        frame::read::<Reply>(&mut read, &mut buffer, MAX_FRAME_BYTES).await?;
                     let waiter = waiting.lock().take_waiter(reply.number, &reply.body);
                     if let Some(waiter) = waiter {
                         // The caller may have given up.

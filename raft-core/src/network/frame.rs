@@ -100,8 +100,9 @@ mod tests {
             span_id: 7,
         };
         let bytes = encode(77, &("hello", trace)).unwrap();
-        let received = read::<String>(&mut &bytes[..], &mut Vec::new(), MAX_FRAME_BYTES).await;
-        let received = received.unwrap();
+        let received = read::<String>(&mut &bytes[..], &mut Vec::new(), MAX_FRAME_BYTES)
+            .await
+            .unwrap();
         assert_eq!((received.number, &*received.body), (77, "hello"));
         assert_eq!(received.trace, Some(trace));
         let body = &bytes[4 + HEADER_BYTES..];

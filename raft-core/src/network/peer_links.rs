@@ -96,8 +96,10 @@ impl PeerLink {
         state.open = None;
         let connecting = state.connecting.get_or_insert_with(|| {
             let (dialer, to) = (self.dialer.clone(), self.to);
-            let address = self.addresses.address_of(to);
-            let address = address.unwrap_or_else(|| self.address.clone());
+            let address = self
+                .addresses
+                .address_of(to)
+                .unwrap_or_else(|| self.address.clone());
             tokio::spawn(async move { dialer.connect(&address, to).await })
         });
         let connected = connecting.await;

@@ -333,8 +333,8 @@ impl Handshaker {
         let greeted = with_time_limit(async {
             let stream = self.channel.accept(stream).await?;
             self.answer_hello(stream).await
-        });
-        let greeted = greeted.await;
+        })
+        .await;
         if let Err(error) = &greeted
             // Do not log a connection that simply ends: it comes from a port check or from a peer that has restarted.
             && error.get_ref().is_some()

@@ -238,8 +238,11 @@ fn is_wrong_host(error: &rustls::Error) -> bool {
 /// Returns the name for which the certificate of `host:port` must be valid. Fails if the host is neither a name nor an
 /// IP address.
 pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let host = address
+        .rsplit_once(':')
+        .map_or(address, |(host, _)| host)
+        .trim_start_matches('[')
+        .trim_end_matches(']');
     ServerName::try_from(host.to_owned()).map_err(|_| {
         io::Error::new(
             io::ErrorKind::InvalidInput,

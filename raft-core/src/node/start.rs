@@ -306,8 +306,10 @@ async fn start_parts(
 
 /// Whether any of these memberships has a member other than this node.
 fn has_other_members(memberships: &[Option<StoredMembership>], me: NodeId) -> bool {
-    let mut known = memberships.iter().flatten();
-    known.any(|stored| stored.membership().nodes().any(|(node, _)| *node != me))
+    memberships
+        .iter()
+        .flatten()
+        .any(|stored| stored.membership().nodes().any(|(node, _)| *node != me))
 }
 
 async fn open_directory(
@@ -334,8 +336,8 @@ async fn open_storage(
         // Check the snapshot first: opening the log changes it, and a node that cannot start must not change its files.
         snapshots.newest().map_err(with_remedy)?;
         let log = LogStore::open(&directory.join(LOG), sync)?;
-        let applier = Applier::<Tokio>::open(machine, pending, snapshots.clone(), log.clone());
-        let applier = applier.map_err(with_remedy)?;
+        let applier = Applier::<Tokio>::open(machine, pending, snapshots.clone(), log.clone())
+            .map_err(with_remedy)?;
         let applied = applier.applied.borrow_watched().index();
         log.check_covered_by(applied).map_err(with_remedy)?;
         Ok((log, snapshots, applier))
@@ -350,16 +352,18 @@ async fn start_raft(
     log: &LogStore,
     applier: Applier,
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
-    let config = config.to_openraft(&identity.cluster.to_string());
-    let mut config = config.map_err(StartError::Configuration)?;
+    let mut config = config
+        .to_openraft(&identity.cluster.to_string())
+        .map_err(StartError::Configuration)?;
     allow_slow_replies(&mut config);
     let machine_failure = applier.failure.clone();
     let explain = |fatal: Fatal<TypeConfig>| match machine_failure.get() {
         Some(failure) => StartError::Failed(NodeFailure::Machine(failure.clone())),
         None => StartError::Raft(fatal.to_string()),
     };
-    let raft = new_raft(identity.node, config, network, log.clone(), applier).await;
-    let raft = raft.map_err(explain)?;
+    let raft = new_raft(identity.node, config, network, log.clone(), applier)
+        .await
+        .map_err(explain)?;
     // Until openraft has handled a message, its metrics do not show what this node has committed.
     let started = raft.with_raft_state(|_| ()).await;
     started.map_err(explain)?;

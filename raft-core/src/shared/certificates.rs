@@ -57,18 +57,22 @@ pub fn is_der(content: &[u8]) -> bool {
 /// as `\n`. Removes zero bytes and bytes that are not ASCII, which drops byte-order marks and turns UTF-16 into ASCII.
 /// Leaves out what is commented out with `#`, `;` or `//`.
 pub fn tidy_pem(content: &[u8]) -> String {
-    let ascii = content.iter().filter(|byte| (1..=127).contains(*byte));
-    let text: String = ascii.map(|byte| char::from(*byte)).collect();
+    let text: String = content
+        .iter()
+        .filter(|byte| (1..=127).contains(*byte))
+        .map(|byte| char::from(*byte))
+        .collect();
     let text = text.replace("\\r", "").replace("\\n", "\n");
     let text = without_commented_markers(&text);
-    let parts = text.split("-----").map(|part| {
-        if is_marker(part) {
-            format!("\n-----{part}-----\n")
-        } else {
-            part.to_owned()
-        }
-    });
-    parts.collect()
+    text.split("-----")
+        .map(|part| {
+            if is_marker(part) {
+                format!("\n-----{part}-----\n")
+            } else {
+                part.to_owned()
+            }
+        })
+        .collect()
 }
 
 /// Removes the comment lines that have a `BEGIN` marker. What follows such a line is then text outside of any block.

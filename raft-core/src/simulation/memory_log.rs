@@ -61,9 +61,12 @@ impl MemoryLog {
     pub fn crash(&self) -> (Self, usize) {
         let mut disk = self.disk.lock();
         let synced = &disk.synced.entries;
-        let lost = disk.written.entries.iter();
-        let lost = lost.filter(|(index, entry)| synced.get(index) != Some(entry));
-        let lost = lost.count();
+        let lost = disk
+            .written
+            .entries
+            .iter()
+            .filter(|(index, entry)| synced.get(index) != Some(entry))
+            .count();
         disk.written = disk.synced.clone();
         disk.waiting.clear();
         disk.crashes += 1;

@@ -64,8 +64,10 @@ impl StateMachine for Witness {
     }
 
     fn after_election(&self) -> Option<Self::Command> {
-        let command = self.replica.after_election();
-        let command = command.map_err(|wrong| stop(&self.world, self.at, wrong));
+        let command = self
+            .replica
+            .after_election()
+            .map_err(|wrong| stop(&self.world, self.at, wrong));
         Some((AFTER_ELECTION, command.ok()??.bytes.into()))
     }
 

@@ -152,8 +152,7 @@ impl Identity {
     }
 
     fn read(directory: &Path) -> io::Result<Self> {
-        let text = fs::read(directory.join(IDENTITY));
-        let text = text.map_err(|error| match error.kind() {
+        let text = fs::read(directory.join(IDENTITY)).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => with_context(
                 format!("it has no {IDENTITY}, so it is empty, incomplete or not a node's data directory"),
                 error,

@@ -56,8 +56,11 @@ async fn while_leader_moves_the_task_with_the_leadership() {
         }
     }
     let places = Place::three();
-    let nodes = start_all::<List<Plain>>(&places).await;
-    let nodes: Vec<_> = nodes.into_iter().map(Arc::new).collect();
+    let nodes: Vec<_> = start_all::<List<Plain>>(&places)
+        .await
+        .into_iter()
+        .map(Arc::new)
+        .collect();
     let running = Arc::new(Mutex::new(Vec::new()));
     for node in nodes.clone() {
         let running = running.clone();

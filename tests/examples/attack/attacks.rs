@@ -175,8 +175,9 @@ impl Target {
                 http.post(path, &body).await.expect(200);
             }
         }
-        let nodes = (0..cluster.len()).map(|node| cluster.http_address(node));
-        let nodes = nodes.collect();
+        let nodes = (0..cluster.len())
+            .map(|node| cluster.http_address(node))
+            .collect();
         let target = Self {
             client,
             nodes,
@@ -280,8 +281,9 @@ fn queue_up(body: &Value) -> Vec<u8> {
 async fn list_long_queues(target: Target, clients: usize) -> JoinSet<()> {
     const LOCKS: usize = 1_000;
     const WAITERS: usize = 1_000;
-    let locks = (0..LOCKS).map(|lock| json!({"name": format!("listed/{lock}")}));
-    let locks: Vec<_> = locks.collect();
+    let locks: Vec<_> = (0..LOCKS)
+        .map(|lock| json!({"name": format!("listed/{lock}")}))
+        .collect();
     let mut queueing = JoinSet::new();
     for client in 0..OPENED_AT_ONCE {
         let (node, locks) = (target.node(client), locks.clone());
@@ -304,8 +306,10 @@ async fn wait_in_queue(target: Target, count: usize) -> JoinSet<()> {
     for client in 0..OPENED_AT_ONCE {
         let (node, queued) = (target.node(client), queued.clone());
         let body = |_| json!({"lock": "queue", "lease": new_secret(), "request_id": "r", "wait_ms": WAIT_MS, "ttl_ms": WAIT_MS});
-        let requests = (client..count / target.divisor).step_by(OPENED_AT_ONCE);
-        let requests: Vec<_> = requests.map(body).collect();
+        let requests: Vec<_> = (client..count / target.divisor)
+            .step_by(OPENED_AT_ONCE)
+            .map(body)
+            .collect();
         attackers.spawn(async move {
             loop {
                 let _ = ask_all(node, requests.iter().cloned()).await;

@@ -83,8 +83,11 @@ async fn run(attack: &Attack, arguments: &Arguments) -> Row {
     let first_term = term(&target.client).await;
     let healthy = Healthy::start(&target.client, attack.others).await;
     let used = || -> Duration {
-        let nodes = cluster.running().into_iter();
-        nodes.map(|node| processor_time(cluster.pid(node))).sum()
+        cluster
+            .running()
+            .into_iter()
+            .map(|node| processor_time(cluster.pid(node)))
+            .sum()
     };
     let used_at_start = used();
     sleep(duration).await;

@@ -79,13 +79,14 @@ impl Distant {
     async fn start(build: &Path, arguments: &Arguments) -> Self {
         let program = build.join("palisaded");
         let pause = Duration::from_millis(arguments.sync_ms);
-        let nodes = Cluster::builder(NODES).unchecked();
-        let nodes = nodes.customise(move |files, command| {
-            replace_program(command, std::process::Command::new(&program));
-            if !pause.is_zero() {
-                slow_syncs(command, &files.data, pause);
-            }
-        });
+        let nodes = Cluster::builder(NODES)
+            .unchecked()
+            .customise(move |files, command| {
+                replace_program(command, std::process::Command::new(&program));
+                if !pause.is_zero() {
+                    slow_syncs(command, &files.data, pause);
+                }
+            });
         let mut cluster = nodes.prepare();
         let links = cluster.link_peers();
         let delay = Rule::Delay {

@@ -260,8 +260,11 @@ impl Cluster {
     pub async fn member(&self, node: usize) -> Value {
         let mut view = self.http(node).cluster().await;
         let own = view["answered_by"].take();
-        let mut members = view["members"].as_array().into_iter().flatten();
-        let member = members.find(|member| member["node_id"] == own);
+        let member = view["members"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|member| member["node_id"] == own);
         member.expect("it is a member").clone()
     }
 

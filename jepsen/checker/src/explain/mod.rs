@@ -24,8 +24,11 @@ pub fn operation_words(history: &History, id: OperationId) -> String {
 
 /// Lists the names of the objects; `None` for a history without keys.
 pub(crate) fn objects_words(objects: &[Value]) -> Option<String> {
-    let named = objects.iter().filter(|object| !object.is_nil());
-    let named: Vec<String> = named.map(ToString::to_string).collect();
+    let named: Vec<String> = objects
+        .iter()
+        .filter(|object| !object.is_nil())
+        .map(ToString::to_string)
+        .collect();
     match named.len() {
         0 => None,
         1..=5 => Some(named.join(", ")),

@@ -31,8 +31,9 @@ pub fn report_text(history: &History, report: &Report) -> String {
 }
 
 fn violation_lines(history: &History, model: &str, violation: &Violation) -> Vec<String> {
-    let of = objects_words(&violation.objects).map(|objects| format!(" of {objects}"));
-    let of = of.unwrap_or_default();
+    let of = objects_words(&violation.objects)
+        .map(|objects| format!(" of {objects}"))
+        .unwrap_or_default();
     let end = place_words(history, violation.prefix_end);
     let stuck = operation_words(history, violation.stuck);
     let origin = origin_words(history, Origin::Operation(violation.stuck));
@@ -70,8 +71,12 @@ fn add_calls(lines: &mut Vec<String>, history: &History, calls: &[LinearizedCall
         lines.push(format!("  … {hidden} calls before"));
     }
     let shown = &calls[hidden..];
-    let widths = shown.iter().map(|call| call.call.chars().count());
-    let width = widths.max().unwrap_or(0).min(40);
+    let width = shown
+        .iter()
+        .map(|call| call.call.chars().count())
+        .max()
+        .unwrap_or(0)
+        .min(40);
     for linearized in shown {
         let (call, state) = (&linearized.call, &linearized.state);
         let origin = origin_words(history, linearized.origin);
@@ -97,9 +102,14 @@ pub fn anomaly_text(history: &History, anomaly: &Anomaly) -> String {
     let mut lines = vec![anomaly.kind.to_string()];
     for (number, id) in (1..).zip(&anomaly.operations) {
         let operation = history.operation(*id);
-        let steps = operation.answer().unwrap_or(&operation.input);
-        let steps = steps.as_list().unwrap_or_default().iter();
-        let steps = steps.map(step_words).join(", ");
+        let steps = operation
+            .answer()
+            .unwrap_or(&operation.input)
+            .as_list()
+            .unwrap_or_default()
+            .iter()
+            .map(step_words)
+            .join(", ");
         let origin = origin_words(history, Origin::Operation(*id));
         lines.push(format!("T{number}: {steps}  ({origin})"));
     }

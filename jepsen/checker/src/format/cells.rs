@@ -100,8 +100,10 @@ impl<'t> Column<'t> {
             let aliases = OTHER_NAMES
                 .iter()
                 .filter(|(field, _)| fields.contains(field));
-            let mut all = fields.iter().chain(aliases.map(|(_, alias)| alias));
-            all.any(|field| is_same_name(field, name))
+            fields
+                .iter()
+                .chain(aliases.map(|(_, alias)| alias))
+                .any(|field| is_same_name(field, name))
         };
         let kind = if is_one_of(&["request", "position"]) {
             Kind::Text

@@ -78,8 +78,10 @@ fn put_invocations_first(events: &[Event], same_time: &mut [usize]) {
 }
 
 fn invocations(events: &[Event]) -> impl Iterator<Item = &Event> + Clone {
-    let clients = events.iter().filter(|event| event.client().is_some());
-    clients.filter(|event| event.kind == EventKind::Invoke)
+    events
+        .iter()
+        .filter(|event| event.client().is_some())
+        .filter(|event| event.kind == EventKind::Invoke)
 }
 
 /// The key and the value of a `[key value]` tuple, if the event has no `key` field.
@@ -116,10 +118,11 @@ pub(super) fn split_tuples(events: &mut [Event]) -> bool {
 /// Numbers the clients that have names: processes that invoke something, except the nemesis. `true` if there are any.
 pub(super) fn number_clients(recorded: &mut [Recorded]) -> bool {
     let mut numbers: HashMap<Arc<str>, u64> = HashMap::new();
-    let clients = recorded
+    let mut next = recorded
         .iter()
-        .filter_map(|recorded| recorded.event.client());
-    let mut next = clients.max().map_or(0, |last| last.saturating_add(1));
+        .filter_map(|recorded| recorded.event.client())
+        .max()
+        .map_or(0, |last| last.saturating_add(1));
     for Recorded { event, .. } in &*recorded {
         if let (Process::Named(name), EventKind::Invoke) = (&event.process, event.kind)
             && &**name != "nemesis"
@@ -196,8 +199,10 @@ fn check_spelling_of_keys(events: &[Event]) -> Result<(), Malformed> {
     let mut known: HashMap<&Value, &Event> = HashMap::new();
     for event in invocations(events) {
         let steps = event.value.as_list().filter(|_| &*event.function == "txn");
-        let lists = steps.unwrap_or_default().iter();
-        let lists = lists.filter_map(|step| step.as_list()?.get(1));
+        let lists = steps
+            .unwrap_or_default()
+            .iter()
+            .filter_map(|step| step.as_list()?.get(1));
         for key in key_of(event).into_iter().chain(lists) {
             known.entry(key).or_insert(event);
         }
@@ -284,14 +289,15 @@ fn written_values(event: &Event) -> Vec<&Value> {
     match &*event.function {
         "write" | "put" | "add" | "append" | "enqueue" => vec![&event.value],
         "cas" => event.value.as_list().unwrap_or_default().iter().collect(),
-        "txn" => {
-            let steps = event.value.as_list().unwrap_or_default().iter();
-            steps
-                .filter_map(Step::read)
-                .filter(|step| step.action == Action::Append)
-                .filter_map(|step| step.value)
-                .collect()
-        }
+        "txn" => event
+            .value
+            .as_list()
+            .unwrap_or_default()
+            .iter()
+            .filter_map(Step::read)
+            .filter(|step| step.action == Action::Append)
+            .filter_map(|step| step.value)
+            .collect(),
         _ => Vec::new(),
     }
 }
@@ -303,13 +309,16 @@ fn read_values(event: &Event, has_elements: bool) -> Vec<&Value> {
         "read" if has_elements => std::slice::from_ref(&event.value),
         _ => return vec![&event.value],
     };
-    let contents = steps.iter().filter_map(|step| match Step::read(step) {
-        Some(step) if &*event.function == "txn" => {
-            step.value.filter(|_| step.action == Action::Read)
-        }
-        _ => Some(step),
-    });
-    contents.flat_map(split_value).collect()
+    steps
+        .iter()
+        .filter_map(|step| match Step::read(step) {
+            Some(step) if &*event.function == "txn" => {
+                step.value.filter(|_| step.action == Action::Read)
+            }
+            _ => Some(step),
+        })
+        .flat_map(split_value)
+        .collect()
 }
 
 fn split_value(value: &Value) -> std::slice::Iter<'_, Value> {

@@ -230,12 +230,15 @@ impl<'t> Reader<'t> {
     }
 
     fn unicode(&mut self) -> Result<char, Malformed> {
-        let digits = self.rest.get(..4);
-        let digits = digits.filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
+        let digits = self
+            .rest
+            .get(..4)
+            .filter(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
         let code = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
         let problem = "`\\u` is followed by four hexadecimal digits of a character";
-        let character = code.and_then(char::from_u32);
-        let character = character.ok_or_else(|| self.malformed(problem))?;
+        let character = code
+            .and_then(char::from_u32)
+            .ok_or_else(|| self.malformed(problem))?;
         self.rest = &self.rest[4..];
         Ok(character)
     }

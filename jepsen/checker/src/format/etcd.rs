@@ -6,8 +6,9 @@ use super::fields::Recorded;
 use crate::{Event, EventKind, Malformed, Process, Value};
 
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
-    let lines = (1..).zip(text.lines());
-    let lines = lines.filter(|(_, text)| !text.trim().is_empty());
+    let lines = (1..)
+        .zip(text.lines())
+        .filter(|(_, text)| !text.trim().is_empty());
     lines.map(|(line, text)| read_line(text, line)).collect()
 }
 

@@ -87,8 +87,9 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         Err(_) if is_bare => "",
         Err(missing) => return Err(missing),
     };
-    let mut known = FUNCTIONS.into_iter();
-    let known = known.find(|known| function.eq_ignore_ascii_case(known));
+    let known = FUNCTIONS
+        .into_iter()
+        .find(|known| function.eq_ignore_ascii_case(known));
     let function: Arc<str> = known.unwrap_or(function).into();
     let is_on_object = known.is_some_and(|function| function != "txn");
     let unwrapped;
@@ -150,8 +151,9 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
             (kind, refusal) = (event.kind, event.refusal);
         }
     } else if is_on_object {
-        let mut others = names::OTHER_KEYS.into_iter();
-        let other = others.find(|name| key.is_none() && optional(name).is_some());
+        let other = names::OTHER_KEYS
+            .into_iter()
+            .find(|name| key.is_none() && optional(name).is_some());
         if let Some(name) = other {
             key = optional(name).cloned();
             unread.retain(|(unread, _)| !is_same_name(unread, name));
@@ -173,8 +175,11 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         line,
         refusal,
     };
-    let mut times = names::TIMES.into_iter();
-    let time = times.find_map(optional).cloned().unwrap_or_default();
+    let time = names::TIMES
+        .into_iter()
+        .find_map(optional)
+        .cloned()
+        .unwrap_or_default();
     Ok(Recorded {
         event,
         time,
@@ -184,8 +189,7 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
 
 /// Finds an HTTP error status and its field name: `{"status": 409}`, `{"http_code": "409 Conflict"}`.
 fn find_http_status(fields: &Value) -> Option<(&str, u64)> {
-    let mut entries = fields.entries().iter();
-    entries.find_map(|(name, value)| {
+    fields.entries().iter().find_map(|(name, value)| {
         let status = match value.as_str() {
             Some(text) => text.split_whitespace().next()?.parse().ok()?,
             None => value.as_count()?,
@@ -235,8 +239,7 @@ pub(super) fn fields(
         ("position", position.as_deref().map(Value::text)),
         ("index", event.recorded_index.map(number)),
     ];
-    let present = all.into_iter();
-    present
+    all.into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
         .collect()
 }

@@ -82,8 +82,11 @@ fn list_of_events(value: &Value) -> Option<&[Value]> {
         let first = value.as_list().and_then(<[Value]>::first);
         first.is_some_and(|first| first.field_in_any_spelling("process").is_some())
     };
-    let mut lists = value.entries().iter().filter(|(_, list)| has_events(list));
-    let (_, list) = lists.next()?;
+    let (_, list) = value
+        .entries()
+        .iter()
+        .filter(|(_, list)| has_events(list))
+        .next()?;
     list.as_list()
 }
 
@@ -117,8 +120,10 @@ impl Cursor<'_> {
 
 /// Writes a history as JSON lines. JSON has no keywords: they become strings.
 pub fn write(history: &History, output: &mut dyn Write) -> io::Result<()> {
-    let mut events = history.events().iter();
-    events.try_for_each(|event| write_event(event, output))
+    history
+        .events()
+        .iter()
+        .try_for_each(|event| write_event(event, output))
 }
 
 /// Writes one event as a line of JSON, for a history that is still being recorded.

@@ -48,9 +48,11 @@ pub(super) fn is_known(name: &str) -> bool {
 
 /// Whether a field says yes or no.
 pub(super) fn is_flag(name: &str) -> bool {
-    let of_success = SUCCESS.iter().map(|(field, _)| field);
-    let mut flags = of_success.chain(&["granted", "was_held"]);
-    flags.any(|flag| is_same_name(flag, name))
+    SUCCESS
+        .iter()
+        .map(|(field, _)| field)
+        .chain(&["granted", "was_held"])
+        .any(|flag| is_same_name(flag, name))
 }
 
 /// Lists the parts of an answer that may show success or failure: its value, its remarks, and its result fields.
@@ -60,12 +62,15 @@ pub(super) fn answers(answer: &Value) -> impl Iterator<Item = (&str, &Value)> {
         if name == "value" || REMARKS.iter().any(|remark| is_same_name(remark, name)) {
             return Some((name, value));
         }
-        let others = OTHER_NAMES.iter();
-        let others = others.filter(|(field, _)| ["token", "lease"].contains(field));
-        let others = others.map(|(_, other)| other);
-        let results = ["token", "lease", "granted"].iter().chain(others);
-        let mut results = results.chain(SUCCESS.iter().map(|(field, _)| field));
-        let is_result = results.any(|result| is_same_name(result, name));
+        let others = OTHER_NAMES
+            .iter()
+            .filter(|(field, _)| ["token", "lease"].contains(field))
+            .map(|(_, other)| other);
+        let is_result = ["token", "lease", "granted"]
+            .iter()
+            .chain(others)
+            .chain(SUCCESS.iter().map(|(field, _)| field))
+            .any(|result| is_same_name(result, name));
         let value = if value.is_nil() {
             value
         } else {
@@ -74,9 +79,10 @@ pub(super) fn answers(answer: &Value) -> impl Iterator<Item = (&str, &Value)> {
         is_result.then_some((name, value))
     });
     // Leave out the whole answer if it has a `value` or a part that says no: a map would count as a yes.
-    let mut parts = answer.entries().iter();
-    let has_answer =
-        parts.any(|(name, part)| name.as_str() == Some("value") || says_no_in_words(part));
+    let has_answer = answer
+        .entries()
+        .iter()
+        .any(|(name, part)| name.as_str() == Some("value") || says_no_in_words(part));
     let whole = (!has_answer).then_some(("value", answer));
     whole.into_iter().chain(results)
 }
@@ -162,11 +168,15 @@ pub(super) fn read(fields: &Value, function: &str, kind: EventKind) -> Option<Lo
     let value = fields.field_in_any_spelling("value").cloned();
     let value = with_fields_beside(value.unwrap_or_default(), fields);
     let names_lock = matches!(function, "acquire" | "release" | "cancel");
-    let mut names = LOCK_NAMES.iter().filter(|_| names_lock);
-    let lock = names.find_map(|name| find_field(fields, name)).cloned();
+    let lock = LOCK_NAMES
+        .iter()
+        .filter(|_| names_lock)
+        .find_map(|name| find_field(fields, name))
+        .cloned();
     let is_ok = kind == EventKind::Ok;
-    let refusal = find_refusal(function, &value).filter(|_| is_ok);
-    let refusal = refusal.map(Arc::from);
+    let refusal = find_refusal(function, &value)
+        .filter(|_| is_ok)
+        .map(Arc::from);
     Some(LockEvent {
         lock,
         value: value.clone(),
@@ -202,12 +212,19 @@ fn with_fields_beside(value: Value, fields: &Value) -> Value {
         let mut own = LOCK_NAMES.iter().chain(&["error"]);
         is_known(name) && !own.any(|own| is_same_name(own, name))
     };
-    let beside = fields.entries().iter();
-    let beside = beside.filter(|(name, _)| name.as_str().is_some_and(is_field));
-    let mut all = fields.entries().iter().chain(value.entries());
-    let lifetime = all.find_map(|(name, duration)| read_lifetime(name.as_str()?, duration));
-    let lifetime = lifetime.map(|ttl_ms| ("ttl_ms".into(), ttl_ms));
-    let mut beside = lifetime.into_iter().chain(beside.cloned()).peekable();
+    let beside = fields
+        .entries()
+        .iter()
+        .filter(|(name, _)| name.as_str().is_some_and(is_field));
+    let mut beside = fields
+        .entries()
+        .iter()
+        .chain(value.entries())
+        .find_map(|(name, duration)| read_lifetime(name.as_str()?, duration))
+        .map(|ttl_ms| ("ttl_ms".into(), ttl_ms))
+        .into_iter()
+        .chain(beside.cloned())
+        .peekable();
     if beside.peek().is_none() {
         return value;
     }
@@ -251,8 +268,9 @@ fn find_refusal<'a>(function: &str, answer: &'a Value) -> Option<&'a str> {
         let text = answer.as_str().unwrap_or_default().to_ascii_lowercase();
         *answer == Value::Bool(false) || ["false", "f", "no", "n"].contains(&&*text)
     };
-    let mut errors = ERRORS.into_iter();
-    let error = errors.find(|name| answer.field_in_any_spelling(name).is_some_and(is_error));
+    let error = ERRORS
+        .into_iter()
+        .find(|name| answer.field_in_any_spelling(name).is_some_and(is_error));
     let is_alone = is_no(answer) || answer.field("value").is_some_and(is_no);
     let alone = is_alone.then_some("value");
     alone.or(error).or_else(|| SUCCESS.iter().find_map(says_no))

@@ -158,8 +158,10 @@ impl Format {
         }
         unread::mark_refusals(&mut recorded);
         let unclear_fields = unread::find_unclear_fields(&recorded);
-        let events = recorded.into_iter().map(|recorded| recorded.event);
-        let mut events: Vec<Event> = events.collect();
+        let mut events: Vec<Event> = recorded
+            .into_iter()
+            .map(|recorded| recorded.event)
+            .collect();
         if conventions::split_tuples(&mut events) {
             notes.push("keys from [key value] tuples".to_owned());
         }

@@ -40,8 +40,7 @@ pub(super) fn find_misspelled<'f>(
     };
     if needs_value && !has("value") {
         let others = ["val", "v", "result", "output", "answer", "arg", "input"];
-        let found = closest("value", &others);
-        let found = found.or_else(|| unread.first().map(|(name, _)| &**name));
+        let found = closest("value", &others).or_else(|| unread.first().map(|(name, _)| &**name));
         // A read that found nothing may omit `value`. For `cas` and `txn`, the models give a better error message.
         let says_nothing = kind == EventKind::Invoke && !matches!(function, "cas" | "txn");
         if found.is_some() || says_nothing {
@@ -49,8 +48,7 @@ pub(super) fn find_misspelled<'f>(
         }
     }
     let of_data = changes.contains(&function) || reads.contains(&function);
-    let mut others = ["key", "time", "index"].into_iter();
-    others.find_map(|name| {
+    ["key", "time", "index"].into_iter().find_map(|name| {
         let may_lack = has(name) || name == "key" && !of_data;
         let found = (!may_lack).then(|| closest(name, &[])).flatten()?;
         Some((name, Some(found)))

@@ -229,10 +229,15 @@ mod tests {
         for row in TIMES.trim().lines() {
             let (times, expected) = row.split_once('|').unwrap();
             let kinds = ["invoke", "ok"].into_iter().cycle();
-            let mut lines = times.split_whitespace().zip(kinds).map(|(time, kind)| {
-                format!(r#"{{"process":0,"type":"{kind}","f":"read","value":null,"time":{time}}}"#)
-            });
-            let text = lines.join("\n");
+            let text = times
+                .split_whitespace()
+                .zip(kinds)
+                .map(|(time, kind)| {
+                    format!(
+                        r#"{{"process":0,"type":"{kind}","f":"read","value":null,"time":{time}}}"#
+                    )
+                })
+                .join("\n");
             let fail = FailMeaning::DidNotHappen;
             let read = Format::JsonLines.read_with(text.as_bytes(), fail, None);
             let units = read.unwrap().time_units;

@@ -157,13 +157,15 @@ pub(super) fn mark_refusals(recorded: &mut [Recorded]) {
             }
         }
     }
-    let refusals = answers.iter().flat_map(|((function, name), answers)| {
-        let is_release = *function == "release";
-        let events = answers.find_refusals(is_release, name, successes[function]);
-        let name: Arc<str> = (*name).into();
-        events.into_iter().map(move |event| (event, name.clone()))
-    });
-    let refusals: Vec<(usize, Arc<str>)> = refusals.collect();
+    let refusals: Vec<(usize, Arc<str>)> = answers
+        .iter()
+        .flat_map(|((function, name), answers)| {
+            let is_release = *function == "release";
+            let events = answers.find_refusals(is_release, name, successes[function]);
+            let name: Arc<str> = (*name).into();
+            events.into_iter().map(move |event| (event, name.clone()))
+        })
+        .collect();
     for (event, name) in refusals {
         recorded[event].event.refusal.get_or_insert(name);
     }
@@ -206,23 +208,26 @@ pub(super) fn find_unclear_fields(recorded: &[Recorded]) -> Vec<UnclearField> {
     }
     let count = clients().count();
     let has_order = clients().all(|it| it.event.recorded_index.is_some() || !it.time.is_nil());
-    let unclear = fields.iter().filter_map(|(name, field)| {
-        let of_order = field.falls.filter(|_| field.numbers == count && !has_order);
-        let (doubt, line) = if let Some(line) = field.differs.filter(|_| !field.changes) {
-            (Doubt::Object, line)
-        } else if let Some(line) = of_order {
-            (Doubt::Order, line)
-        } else {
-            let (_, line) = field.first.filter(|_| field.is_of_lock && !field.changes)?;
-            match field.acquires {
-                1 => (Doubt::Holder, line),
-                _ => (Doubt::Mode, line),
-            }
-        };
-        let name = (*name).into();
-        Some(UnclearField { name, line, doubt })
-    });
-    unclear.sorted_by_key(|field| field.line).collect()
+    fields
+        .iter()
+        .filter_map(|(name, field)| {
+            let of_order = field.falls.filter(|_| field.numbers == count && !has_order);
+            let (doubt, line) = if let Some(line) = field.differs.filter(|_| !field.changes) {
+                (Doubt::Object, line)
+            } else if let Some(line) = of_order {
+                (Doubt::Order, line)
+            } else {
+                let (_, line) = field.first.filter(|_| field.is_of_lock && !field.changes)?;
+                match field.acquires {
+                    1 => (Doubt::Holder, line),
+                    _ => (Doubt::Mode, line),
+                }
+            };
+            let name = (*name).into();
+            Some(UnclearField { name, line, doubt })
+        })
+        .sorted_by_key(|field| field.line)
+        .collect()
 }
 
 /// The unnamed argument of an `acquire`, such as a bare number, under the name `value`.

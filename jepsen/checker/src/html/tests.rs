@@ -110,8 +110,9 @@ fn timeline_puts_points_into_their_bars() {
     let points = &picture.points;
     assert!(points.windows(2).all(|pair| pair[0].x < pair[1].x));
     for point in points {
-        let mut bars = picture.bars.iter();
-        let bar = bars
+        let bar = picture
+            .bars
+            .iter()
             .find(|bar| bar.operation == point.call.origin.operation())
             .unwrap();
         assert!(bar.x < point.x && point.x < bar.x + bar.width);

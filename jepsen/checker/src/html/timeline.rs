@@ -82,9 +82,11 @@ pub(super) fn timeline<'r>(history: &History, part: &'r PartitionReport) -> Time
     let operations = || shown.iter().map(|id| history.operation(*id));
     let is_named = |event: &EventIndex| history.event(*event).client().is_none();
     let named: Vec<EventIndex> = window.clone().map(EventIndex).filter(is_named).collect();
-    let events = operations().flat_map(Operation::events);
-    let events = events.chain(named.iter().copied());
-    let events: BTreeSet<EventIndex> = events.filter(|event| window.contains(&event.0)).collect();
+    let events: BTreeSet<EventIndex> = operations()
+        .flat_map(Operation::events)
+        .chain(named.iter().copied())
+        .filter(|event| window.contains(&event.0))
+        .collect();
 
     // An event has the column `(event, 0)`. The dot of a call has the column `(event, number)`, just after an event.
     // That event is the latest invocation among this call and all calls before it in the order.
@@ -105,8 +107,10 @@ pub(super) fn timeline<'r>(history: &History, part: &'r PartitionReport) -> Time
     let width = 40 + x(EventIndex(u32::MAX));
 
     let clients: BTreeSet<u64> = operations().map(|operation| operation.client).collect();
-    let rows = clients.into_iter().zip((FIRST_ROW..).step_by(ROW));
-    let rows: Vec<(u64, u32)> = rows.collect();
+    let rows: Vec<(u64, u32)> = clients
+        .into_iter()
+        .zip((FIRST_ROW..).step_by(ROW))
+        .collect();
     let y = |operation: &Operation| {
         rows[rows.partition_point(|(client, _)| *client < operation.client)].1
     };

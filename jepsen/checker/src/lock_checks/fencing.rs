@@ -22,9 +22,11 @@ pub fn fencing(record: &GrantHistory<'_>, scope: TokenScope) -> CheckReport {
     let promise =
         "a token belongs to one hold, and later grants have larger tokens than earlier ones";
     let mut report = CheckReport::new("fencing", promise);
-    let tokened = record.grants.iter();
-    let tokened = tokened.filter_map(|grant| Some((grant, grant.token?)));
-    let tokened: Vec<(&Grant, u64)> = tokened.collect();
+    let tokened: Vec<(&Grant, u64)> = record
+        .grants
+        .iter()
+        .filter_map(|grant| Some((grant, grant.token?)))
+        .collect();
     report.examined = tokened.len();
     for grant in record.grants.iter().filter(|grant| grant.token.is_none()) {
         let (operation, lock) = (name(record.history, grant.operation), &grant.lock);

@@ -28,8 +28,10 @@ impl Grant {
             (Some(presented), Some(granted)) => presented == granted,
             _ => true,
         };
-        let mut named = release.locks.iter();
-        let names_lock = named.any(|lock| lock.name == self.lock && same_token(lock.token));
+        let names_lock = release
+            .locks
+            .iter()
+            .any(|lock| lock.name == self.lock && same_token(lock.token));
         let ends_later = |completed| completed > self.invoked;
         (names_lock || release.locks.is_empty()) && release.completed.is_none_or(ends_later)
     }
@@ -81,8 +83,9 @@ impl<'h> GrantHistory<'h> {
 
     /// The releases, cancels and revocations that may have ended a hold.
     pub fn releases_of<'g>(&'g self, grant: &'g Grant) -> impl Iterator<Item = &'g LockOperation> {
-        let by_holder = self.releases_by_holder.get(&grant.holder).into_iter();
-        by_holder
+        self.releases_by_holder
+            .get(&grant.holder)
+            .into_iter()
             .flatten()
             .map(|&at| &self.releases[at])
             .filter(|release| grant.may_be_ended_by(release))

@@ -91,10 +91,12 @@ fn find_lost_updates(
     accesses: &[Access<'_>],
     report: &mut CheckReport,
 ) {
-    let writes = accesses.iter();
-    let writes = writes.filter_map(|access| Some((access, access.wrote?)));
-    let acknowledged = writes.clone();
-    let acknowledged = acknowledged.filter(|(write, _)| write.completed().is_some());
+    let writes = accesses
+        .iter()
+        .filter_map(|access| Some((access, access.wrote?)));
+    let acknowledged = writes
+        .clone()
+        .filter(|(write, _)| write.completed().is_some());
     let mut over: HashMap<&Value, OperationId> = HashMap::new();
     let mut lost: HashSet<OperationId> = HashSet::new();
     for (write, _) in acknowledged.clone() {
@@ -138,12 +140,14 @@ fn find_stale_tokens(
     accesses: &[Access<'_>],
     report: &mut CheckReport,
 ) {
-    let accepted = accesses.iter().filter_map(|access| {
-        let operation = access.operation;
-        let (completed, token) = (access.completed()?, token(operation)?);
-        Some((operation.invocation, completed, token, operation.id))
-    });
-    let by_invocation: Vec<_> = accepted.collect();
+    let by_invocation: Vec<_> = accesses
+        .iter()
+        .filter_map(|access| {
+            let operation = access.operation;
+            let (completed, token) = (access.completed()?, token(operation)?);
+            Some((operation.invocation, completed, token, operation.id))
+        })
+        .collect();
     let mut by_completion = by_invocation.clone();
     by_completion.sort_unstable_by_key(|(_, completed, ..)| *completed);
     let mut completed = by_completion.into_iter().peekable();

@@ -144,8 +144,11 @@ fn check_holds<'r>(
     record: &'r GrantHistory<'_>,
     lease_ends_ns: impl Fn(&[Extension], &Grant) -> Option<u64>,
 ) -> CheckReport {
-    let mut events = record.history.events().iter();
-    let timeless = events.position(|event| event.time_ns.is_none());
+    let timeless = record
+        .history
+        .events()
+        .iter()
+        .position(|event| event.time_ns.is_none());
     if let Some(index) = timeless.filter(|_| !record.grants.is_empty()) {
         return report.unknown(format!("event {index} has no time"));
     }
@@ -202,8 +205,9 @@ fn find_overlaps(
     let mut current: Vec<Hold<'_>> = Vec::new();
     for hold in holds {
         current.retain(|other| other.until_ns > hold.from_ns);
-        let mut others = current.iter();
-        let excluded = others.find(|other| must_exclude(other, &hold, &current));
+        let excluded = current
+            .iter()
+            .find(|other| must_exclude(other, &hold, &current));
         if let Some(other) = excluded {
             let operations = [other.grant.operation, hold.grant.operation];
             let [before, by] = operations.map(|id| name(record.history, id));
@@ -222,8 +226,10 @@ fn must_exclude(one: &Hold<'_>, other: &Hold<'_>, current: &[Hold<'_>]) -> bool 
     match (one.grant.mode, other.grant.mode) {
         (Mode::Shared, Mode::Shared) => false,
         (Mode::Permits { .. }, Mode::Permits { permits, limit }) => {
-            let taken = current.iter().filter_map(|hold| hold.grant.mode.permits());
-            let taken: u64 = taken.sum();
+            let taken: u64 = current
+                .iter()
+                .filter_map(|hold| hold.grant.mode.permits())
+                .sum();
             limit.is_some_and(|limit| taken.saturating_add(permits) > limit)
         }
         _ => true,

@@ -103,8 +103,11 @@ fn describe_unknown_outcomes(
     let is_open = |operation: &&Operation| operation.outcome == OperationOutcome::Info;
     let mut groups: BTreeMap<String, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
-        let node = history.event(operation.invocation).node.as_ref();
-        let node = node.map(|node| format!("node {node}"));
+        let node = history
+            .event(operation.invocation)
+            .node
+            .as_ref()
+            .map(|node| format!("node {node}"));
         let key = operation.key.as_ref().map(|key| format!("key {key}"));
         for group in node.into_iter().chain(key) {
             groups.entry(group).or_default().push(operation);
@@ -149,16 +152,22 @@ fn describe_common_error(history: &History, operations: &[OperationId]) -> Strin
 /// Describes when `function` last succeeded, and the fault after which it began to fail.
 fn describe_last_success(history: &History, function: &str) -> String {
     let same = |operation: &&Operation| &*operation.function == function;
-    let operations = history.operations().iter().filter(same);
-    let ended = operations.filter_map(|operation| operation.answer().and(operation.completion));
-    let Some(last) = ended.max() else {
+    let Some(last) = history
+        .operations()
+        .iter()
+        .filter(same)
+        .filter_map(|operation| operation.answer().and(operation.completion))
+        .max()
+    else {
         return format!("; no `{function}` ever succeeded");
     };
     let is_fault = |event: &&Event| event.client().is_none() && !event.function.starts_with("heal");
     let (before, after) = history.events().split_at(last.0 as usize);
     // A fault is recorded after it has happened, so clients may notice it before its event.
-    let fault = after.iter().find(is_fault);
-    let fault = fault.or_else(|| before.iter().rfind(is_fault));
+    let fault = after
+        .iter()
+        .find(is_fault)
+        .or_else(|| before.iter().rfind(is_fault));
     let seconds = |event: &Event| event.time_ns.unwrap_or(0) as f64 / 1e9;
     let fault = fault.map(|fault| {
         let (name, target) = (&fault.function, fault.value.as_str().unwrap_or_default());

@@ -66,8 +66,9 @@ impl std::str::FromStr for AnyModel {
                  and cas-register:V initially hold the number V"
             )
         };
-        let model = AnyModel::all().find(|model| model.name() == name);
-        let model = model.ok_or_else(unknown)?;
+        let model = AnyModel::all()
+            .find(|model| model.name() == name)
+            .ok_or_else(unknown)?;
         let Some(argument) = argument else {
             return Ok(model);
         };

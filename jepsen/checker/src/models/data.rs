@@ -299,11 +299,14 @@ impl Model for Data {
                 _ => false,
             }),
         };
-        let removed = calls.iter().filter_map(|timed| match timed.call {
-            DataCall::Remove(Some(element)) => Some((timed.returned, element)),
-            _ => None,
-        });
-        let removed = removed.sorted_unstable().map(|(_, element)| Some(element));
+        let removed = calls
+            .iter()
+            .filter_map(|timed| match timed.call {
+                DataCall::Remove(Some(element)) => Some((timed.returned, element)),
+                _ => None,
+            })
+            .sorted_unstable()
+            .map(|(_, element)| Some(element));
         let removed = std::iter::once(None).chain(removed);
         let specification = DataSpecification {
             data_type: self.data_type,
@@ -346,11 +349,17 @@ impl Model for Data {
         }
         by_element.retain(|element, _| !repeated.contains(element));
         let elements: Vec<Vec<OperationId>> = by_element.into_values().collect();
-        let groups = elements.windows(NEIGHBOURS.min(elements.len().max(1)));
-        let groups = groups.map(|group| {
-            let ids = group.iter().flatten().chain(&open);
-            ids.copied().sorted_unstable().collect()
-        });
+        let groups = elements
+            .windows(NEIGHBOURS.min(elements.len().max(1)))
+            .map(|group| {
+                group
+                    .iter()
+                    .flatten()
+                    .chain(&open)
+                    .copied()
+                    .sorted_unstable()
+                    .collect()
+            });
         groups.collect()
     }
 }
@@ -381,8 +390,11 @@ impl Known {
 
     /// The smallest element that the content `of` has and the content `other` lacks.
     fn first_missing(&self, of: u32, other: u32) -> Option<&Value> {
-        let missing = self.collections.find_missing(of, other).into_iter();
-        missing.map(|element| self.values.value(element)).min()
+        self.collections
+            .find_missing(of, other)
+            .into_iter()
+            .map(|element| self.values.value(element))
+            .min()
     }
 
     fn describe_value(&self, number: u32) -> String {
@@ -393,8 +405,10 @@ impl Known {
         if !self.data_type.is_collection() {
             return self.describe_value(number);
         }
-        let elements = self.collections.elements(number);
-        let mut elements = elements.map(|element| self.values.value(element));
+        let mut elements = self
+            .collections
+            .elements(number)
+            .map(|element| self.values.value(element));
         let count = self.collections.len(number);
         // Every state gets a description, so avoid going through all elements of a long collection.
         if count > 2 * SHOWN_AT_EACH_END {
@@ -625,8 +639,11 @@ impl Specification for DataSpecification {
             }
             DataType::KeyValue if known.has_appends => {
                 let text = |content| known.values.value(content).as_str().unwrap_or_default();
-                let pairs = text(*state).chars().zip(text(seen).chars());
-                let same = pairs.take_while(|(one, other)| one == other).count();
+                let same = text(*state)
+                    .chars()
+                    .zip(text(seen).chars())
+                    .take_while(|(one, other)| one == other)
+                    .count();
                 format!("the key holds {held}, not {answer}: they differ from character {same} on")
             }
             DataType::KeyValue => format!("the key holds {held}, not {answer}"),

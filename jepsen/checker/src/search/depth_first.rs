@@ -255,17 +255,20 @@ impl<'p, S: Specification, const R: usize, const O: usize> DepthFirst<'p, S, R, 
                 continue;
             }
             // The call can still become legal if a call that resets the state comes before it.
-            let resets = layout.resets.iter();
-            let mut in_time = resets.take_while(|(invoked, _)| *invoked <= entry.returned);
-            let may_reset = in_time.any(|(_, reset)| {
-                let is_used = match *reset {
-                    Rank::Required(rank) => self.lifted[rank as usize],
-                    Rank::Open(rank) => self.open_used.contains(rank),
-                };
-                let reset = layout.call(*reset);
-                let mut after = || specification.step(state, &calls[reset as usize].call);
-                !is_used && after().is_none_or(|after| specification.can_become_legal(&after, call))
-            });
+            let may_reset = layout
+                .resets
+                .iter()
+                .take_while(|(invoked, _)| *invoked <= entry.returned)
+                .any(|(_, reset)| {
+                    let is_used = match *reset {
+                        Rank::Required(rank) => self.lifted[rank as usize],
+                        Rank::Open(rank) => self.open_used.contains(rank),
+                    };
+                    let reset = layout.call(*reset);
+                    let mut after = || specification.step(state, &calls[reset as usize].call);
+                    !is_used
+                        && after().is_none_or(|after| specification.can_become_legal(&after, call))
+                });
             if !may_reset {
                 return true;
             }

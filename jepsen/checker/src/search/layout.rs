@@ -94,10 +94,14 @@ impl Layout {
             let call = &problem.calls[call as usize].call;
             problem.specification.ignores_previous_state(call)
         };
-        let of_required = (0..).zip(&required).filter(|(_, it)| is_reset(it.call));
-        let of_required = of_required.map(|(rank, it)| (it.invoked, Rank::Required(rank)));
-        let of_open = (0..).zip(&open).filter(|(_, it)| is_reset(it.call));
-        let of_open = of_open.map(|(rank, it)| (it.invoked, Rank::Open(rank)));
+        let of_required = (0..)
+            .zip(&required)
+            .filter(|(_, it)| is_reset(it.call))
+            .map(|(rank, it)| (it.invoked, Rank::Required(rank)));
+        let of_open = (0..)
+            .zip(&open)
+            .filter(|(_, it)| is_reset(it.call))
+            .map(|(rank, it)| (it.invoked, Rank::Open(rank)));
         let mut resets: Vec<(Moment, Rank)> = of_required.chain(of_open).collect();
         resets.sort_by_key(|(invoked, _)| *invoked);
         Layout {
@@ -183,8 +187,10 @@ impl<const WORDS: usize> Bits<WORDS> {
     }
 
     pub(super) fn is_subset(&self, other: &Self) -> bool {
-        let mut words = self.0.iter().zip(&other.0);
-        words.all(|(mine, its)| mine & !its == 0)
+        self.0
+            .iter()
+            .zip(&other.0)
+            .all(|(mine, its)| mine & !its == 0)
     }
 }
 

@@ -68,8 +68,9 @@ pub(crate) fn search<S: Specification>(problem: &mut Problem<S>, budget: &Budget
         return found;
     };
     let explanation_steps = (budget.steps - left.steps).max(EXPLANATION_STEPS);
-    let returned = (0u32..).zip(&problem.calls);
-    let returned = returned.filter_map(|(index, timed)| Some((timed.returned?, index)));
+    let returned = (0u32..)
+        .zip(&problem.calls)
+        .filter_map(|(index, timed)| Some((timed.returned?, index)));
     let mut returns: Vec<(Moment, u32)> = returned.collect();
     returns.sort_unstable();
 

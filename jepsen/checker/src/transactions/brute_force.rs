@@ -104,8 +104,11 @@ fn reads_dirty_lists(reader: &Transaction, last: &State, all: &[Transaction]) ->
         for writer in all {
             let appends = writer.appends().filter(|(of, _)| of == list);
             let appended = appends.map(|(_, element)| element).collect_vec();
-            let shown = content.iter().filter(|element| appended.contains(element));
-            let shown = shown.copied().collect_vec();
+            let shown = content
+                .iter()
+                .filter(|element| appended.contains(element))
+                .copied()
+                .collect_vec();
             if !appended.starts_with(&shown) || std::ptr::eq(writer, reader) && shown != *own {
                 return false;
             }
@@ -153,14 +156,15 @@ fn random_transactions(rng: &mut StdRng) -> Vec<Transaction> {
     let (is_concurrent, lists) = (rng.random_bool(0.5), rng.random_range(1..=LISTS));
     let (mut states, mut all, mut next) = (vec![State::default()], Vec::new(), 0);
     for at in 0..count {
-        let steps = (0..rng.random_range(1..=4)).map(|_| {
-            next += 1;
-            match rng.random_range(0..lists) {
-                list if rng.random_bool(0.5) => Step::Append(list, next),
-                list => Step::Read(list, Vec::new()),
-            }
-        });
-        let steps = steps.collect();
+        let steps = (0..rng.random_range(1..=4))
+            .map(|_| {
+                next += 1;
+                match rng.random_range(0..lists) {
+                    list if rng.random_bool(0.5) => Step::Append(list, next),
+                    list => Step::Read(list, Vec::new()),
+                }
+            })
+            .collect();
         let (one, other) = (times[2 * at], times[2 * at + 1]);
         let outcome = match rng.random_range(0..12) {
             0 => EventKind::Fail,

@@ -108,8 +108,9 @@ impl<'l, 'h> Graph<'l, 'h> {
                 unread_writers.insert(writer);
             }
             let last_writer = |seen: usize| {
-                let writers = list.order[..seen].iter().map(|(_, writer)| *writer);
-                writers
+                list.order[..seen]
+                    .iter()
+                    .map(|(_, writer)| *writer)
                     .enumerate()
                     .rfind(|(_, writer)| lists.transactions[*writer].took_effect)
             };
@@ -342,10 +343,10 @@ impl<'l, 'h> Graph<'l, 'h> {
     ) -> impl Iterator<Item = (&Edge, Place)> {
         // The edges to and from a hub count as one.
         let missed = missed && !self.is_hub(from);
-        let edges = self.edges[from]
+        self.edges[from]
             .iter()
-            .filter(move |edge| edge.why <= edges && !(missed && edge.why == Why::Missed));
-        edges.map(move |edge| (edge, (edge.to, edge.why == Why::Missed && !adjacent)))
+            .filter(move |edge| edge.why <= edges && !(missed && edge.why == Why::Missed))
+            .map(move |edge| (edge, (edge.to, edge.why == Why::Missed && !adjacent)))
     }
 
     /// Finds the strongly connected components with more than one place. This is Tarjan's algorithm, without recursion.
@@ -485,8 +486,8 @@ impl<'l, 'h> Graph<'l, 'h> {
             Why::Seen => format!("its {element} in list {key} was read"),
             Why::Missed => format!("it read list {key} without {element}"),
             _ => {
-                let mut own = list.order[..edge.at].iter();
-                let own = own
+                let own = list.order[..edge.at]
+                    .iter()
                     .rfind(|(_, writer)| *writer == from)
                     .map(|(element, _)| element.to_string())
                     .unwrap_or_default();

@@ -269,8 +269,11 @@ impl<'h> List<'h> {
             if let Some(wrong) = self.explain_contradiction(content) {
                 anomalies.push(anomaly(AnomalyKind::Corrupted, [reader], wrong));
             } else if let Some((order, other)) = &longest {
-                let pairs = order.iter().zip(content);
-                let equal = pairs.take_while(|(one, other)| one == other).count();
+                let equal = order
+                    .iter()
+                    .zip(content)
+                    .take_while(|(one, other)| one == other)
+                    .count();
                 let words = format!(
                     "T1 read {} in list {key} where T2 read {}, after {equal} equal elements",
                     content[equal], order[equal]
@@ -318,11 +321,14 @@ impl<'h> List<'h> {
             .flat_map(|read| &read.content)
             .copied()
             .collect();
-        let unread = self.appends.iter().filter(|(element, append)| {
-            !read.contains(*element) && transactions[append.transaction].took_effect
-        });
-        let unread = unread.map(|(element, append)| (*element, append.transaction));
-        let mut unread: Vec<(&Value, usize)> = unread.collect();
+        let mut unread: Vec<(&Value, usize)> = self
+            .appends
+            .iter()
+            .filter(|(element, append)| {
+                !read.contains(*element) && transactions[append.transaction].took_effect
+            })
+            .map(|(element, append)| (*element, append.transaction))
+            .collect();
         unread.sort_unstable_by_key(|(element, writer)| (*writer, *element));
         // Of the appends that were read, the one that began last.
         let last = read

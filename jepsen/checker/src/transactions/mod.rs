@@ -160,8 +160,9 @@ pub const MOST_ANOMALIES: usize = 100;
 
 impl TransactionReport {
     pub fn forbidden_by(&self, isolation: Isolation) -> impl Iterator<Item = &Anomaly> {
-        let anomalies = self.anomalies.iter();
-        anomalies.filter(move |anomaly| anomaly.kind.forbidden_by() <= isolation)
+        self.anomalies
+            .iter()
+            .filter(move |anomaly| anomaly.kind.forbidden_by() <= isolation)
     }
 
     /// Whether the history keeps the promises of `isolation`.
@@ -183,11 +184,13 @@ impl TransactionReport {
         if self.anomalies.is_empty() {
             return "no anomalies".to_owned();
         }
-        let kinds = self.anomalies.chunk_by(|one, other| one.kind == other.kind);
-        let mut kinds = kinds.map(|of_kind| match (of_kind.len(), of_kind[0].kind) {
-            (MOST_ANOMALIES.., kind) => format!("{MOST_ANOMALIES} or more × {kind}"),
-            (count, kind) => format!("{count} × {kind}"),
-        });
+        let mut kinds = self
+            .anomalies
+            .chunk_by(|one, other| one.kind == other.kind)
+            .map(|of_kind| match (of_kind.len(), of_kind[0].kind) {
+                (MOST_ANOMALIES.., kind) => format!("{MOST_ANOMALIES} or more × {kind}"),
+                (count, kind) => format!("{count} × {kind}"),
+            });
         kinds.join(", ")
     }
 }

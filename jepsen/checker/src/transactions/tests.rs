@@ -207,8 +207,10 @@ fn isolations_allow_what_only_stronger_ones_forbid() {
     ] {
         let shows = |seed| {
             let report = check_transactions(&Database::run(isolation, seed, 400)).unwrap();
-            let mut anomalies = report.anomalies.iter();
-            anomalies.any(|anomaly| anomaly.kind == expected)
+            report
+                .anomalies
+                .iter()
+                .any(|anomaly| anomaly.kind == expected)
         };
         assert!((0..100).any(shows), "{isolation:?} never shows {expected}");
     }

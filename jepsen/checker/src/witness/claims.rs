@@ -95,9 +95,12 @@ pub(super) fn find_order<S: Specification>(
 
 /// Groups the log entries by request id. Fails if the log has an entry that no operation of the history requested.
 fn find_requests<'h>(history: &'h History, log: &LogDump) -> Result<Requests<'h>, WitnessVerdict> {
-    let operations = history.operations().iter();
-    let requests = operations.filter_map(|operation| history.request(operation));
-    let mut requests: Requests<'_> = requests.map(|request| (&**request, Vec::new())).collect();
+    let mut requests: Requests<'_> = history
+        .operations()
+        .iter()
+        .filter_map(|operation| history.request(operation))
+        .map(|request| (&**request, Vec::new()))
+        .collect();
     for entry in &log.entries {
         let request = entry.request.as_deref();
         let Some(known) = request.and_then(|request| requests.get_mut(request)) else {
@@ -121,8 +124,10 @@ fn claim(
 ) -> Result<(), WitnessVerdict> {
     let (id, position) = (place.operation, place.position);
     let request = history.request(history.operation(id));
-    let entries = request.and_then(|request| requests.get_mut(&**request));
-    let entries = entries.map(Vec::as_mut_slice).unwrap_or_default();
+    let entries = request
+        .and_then(|request| requests.get_mut(&**request))
+        .map(Vec::as_mut_slice)
+        .unwrap_or_default();
     if let Some((_, is_claimed)) = entries.iter_mut().find(|(at, _)| *at == position) {
         *is_claimed = true;
         return Ok(());

@@ -145,8 +145,11 @@ mod tests {
             HEADER/{"index":-4}            | line 2: invalid value"#;
         for row in table.trim().lines() {
             let (text, problem) = row.split_once('|').unwrap();
-            let text = text.trim().replace('/', "\n");
-            let text = text.replace("NEWER", &newer).replace("HEADER", HEADER);
+            let text = text
+                .trim()
+                .replace('/', "\n")
+                .replace("NEWER", &newer)
+                .replace("HEADER", HEADER);
             let error = LogDump::read(&text).unwrap_err().to_string();
             assert!(error.starts_with(problem.trim()), "{error}");
         }

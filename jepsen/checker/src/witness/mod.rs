@@ -73,9 +73,10 @@ pub fn witness<M: Model>(
         unknown_dropped: 0,
     };
     let parts = crate::check::partition(model, history)?;
-    let problems = parts.iter();
-    let problems = problems.map(|part| model.problem(history, &part.operations));
-    let problems = problems.collect::<Result<Vec<_>, _>>()?;
+    let problems = parts
+        .iter()
+        .map(|part| model.problem(history, &part.operations))
+        .collect::<Result<Vec<_>, _>>()?;
     let judged = claims::find_order(history, log, &problems, &mut report)
         .and_then(|places| replay::replay(history, problems, &places));
     if let Err(verdict) = judged {

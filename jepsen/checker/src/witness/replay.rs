@@ -20,8 +20,10 @@ pub(super) fn replay<S: Specification>(
     for place in places {
         of_part[place.part as usize].push(place);
     }
-    let parts = problems.into_iter().zip(of_part);
-    let wrong = parts.filter_map(|(problem, places)| replay_part(history, problem, &places).err());
+    let wrong = problems
+        .into_iter()
+        .zip(of_part)
+        .filter_map(|(problem, places)| replay_part(history, problem, &places).err());
     let is_refuted = |verdict: &WitnessVerdict| matches!(verdict, WitnessVerdict::Refuted(_));
     let first = wrong.min_by_key(|(position, verdict)| (!is_refuted(verdict), *position));
     first.map_or(Ok(()), |(_, verdict)| Err(verdict))
@@ -86,11 +88,14 @@ fn replay_part<S: Specification>(
 /// For each place: the earliest return among this call and all calls after it.
 fn first_returns(places: &[&Place]) -> Vec<Option<Moment>> {
     let mut first = None;
-    let returns = places.iter().rev().map(|place| {
-        first = first.into_iter().chain(place.returned).min();
-        first
-    });
-    let mut returns: Vec<_> = returns.collect();
+    let mut returns: Vec<_> = places
+        .iter()
+        .rev()
+        .map(|place| {
+            first = first.into_iter().chain(place.returned).min();
+            first
+        })
+        .collect();
     returns.reverse();
     returns
 }
@@ -136,8 +141,9 @@ impl Derived {
     ) {
         self.possible.retain(|&index| {
             let call = &calls[index as usize].call;
-            let mut states = states.iter();
-            states.any(|state| specification.step(state, call).is_some())
+            states
+                .iter()
+                .any(|state| specification.step(state, call).is_some())
         });
     }
 

@@ -114,8 +114,9 @@ fn witness_lets_leases_expire_between_positions() {
         (after(SHARED_AFTER_MS, "500"), granted, Some("3.0")),
     ] {
         let found = judge("lease-lock", &lines, log);
-        let expected = refused_at.map(|at| format!("no linearization: at position {at} "));
-        let expected = expected.unwrap_or("valid: ".to_owned());
+        let expected = refused_at
+            .map(|at| format!("no linearization: at position {at} "))
+            .unwrap_or("valid: ".to_owned());
         assert!(found.contains(&expected), "{lines}: {found}");
     }
 }

@@ -9,10 +9,12 @@ use crate::world::{Answer, Kind, Request, Want, World, is_fenced};
 
 /// The first completion that no order explains; `None` if the history is linearizable.
 pub fn brute_force(kind: Kind, history: &History) -> Option<u32> {
-    let known = history.operations().iter();
-    let known = known.filter(|operation| operation.outcome != OperationOutcome::Info);
-    let ends = known.filter_map(|operation| Some(operation.completion?.0));
-    let ends: BTreeSet<u32> = ends.collect();
+    let ends: BTreeSet<u32> = history
+        .operations()
+        .iter()
+        .filter(|operation| operation.outcome != OperationOutcome::Info)
+        .filter_map(|operation| Some(operation.completion?.0))
+        .collect();
     let can_pass = |end: &u32| {
         let (end, mut seen) = (*end, BTreeSet::new());
         let brute = Brute { kind, history, end };
@@ -59,8 +61,10 @@ fn passes(brute: &Brute<'_>, done: u64, world: &World, seen: &mut BTreeSet<(u64,
     }
     for (lease, deadline) in world.expirable() {
         // A lease can expire only if an event reaches its deadline no later than the next return to explain.
-        let mut events = history.events().iter();
-        let due = events.position(|event| event.time_ns >= Some(deadline));
+        let due = history
+            .events()
+            .iter()
+            .position(|event| event.time_ns >= Some(deadline));
         if due.is_some_and(|event| event as u32 <= first_end.0) {
             let mut expired = world.clone();
             expired.end(&lease);

@@ -129,8 +129,8 @@ fn read_accepts_what_programs_write() {
         let events = [event("invoke", "null"), event("ok", row[1])];
         let array = format!("{{\"history\": [{}]}}", events.join(",").replace(",,", ","));
         for text in [events.join("\n"), array.replace(",]", "]")] {
-            let history = read(Format::JsonLines, &text);
-            let history = history.unwrap_or_else(|why| panic!("{text}: {why}"));
+            let history =
+                read(Format::JsonLines, &text).unwrap_or_else(|why| panic!("{text}: {why}"));
             let operation = &history.operations()[0];
             let OperationOutcome::Ok(answer) = &operation.outcome else {
                 panic!("{text}")
@@ -210,8 +210,10 @@ fn read_refuses_ambiguous_histories() {
 
 /// Splits a table into rows and cells. Each line is a row, and ` | ` separates the cells.
 fn rows(table: &str) -> impl Iterator<Item = Vec<&str>> {
-    let rows = table.lines().filter(|line| !line.is_empty());
-    rows.map(|line| line.split(" | ").map(str::trim).collect())
+    table
+        .lines()
+        .filter(|line| !line.is_empty())
+        .map(|line| line.split(" | ").map(str::trim).collect())
 }
 
 #[test]
@@ -227,8 +229,9 @@ fn read_names_the_line_in_every_format() {
         let text = row[1]
             .replace('/', "\n")
             .replace("LOG", "INFO  jepsen.util - 0 ");
-        let found = read(row[0].parse().unwrap(), &text).unwrap_err();
-        let found = found.to_string();
+        let found = read(row[0].parse().unwrap(), &text)
+            .unwrap_err()
+            .to_string();
         assert!(found.starts_with(row[2]), "{text:?}: {found}");
     }
     let not_text = Format::Edn.read(b"\n\xff", FailMeaning::DidNotHappen);
@@ -249,8 +252,10 @@ fn check_names_the_line_of_an_unsupported_operation() {
     for row in rows(table) {
         let model: AnyModel = row[0].parse().unwrap();
         let history = edn(&format!("\n{{:process 0 :type :invoke :f {}}}", row[1])).unwrap();
-        let error = model.check(&history, &Budget::GENEROUS).unwrap_err();
-        let error = error.to_string();
+        let error = model
+            .check(&history, &Budget::GENEROUS)
+            .unwrap_err()
+            .to_string();
         assert!(error.starts_with(&format!("line 2: {}", row[2])), "{error}");
     }
     let unknown = "mutexes".parse::<AnyModel>().unwrap_err();
@@ -309,8 +314,12 @@ fn any_history(with_keywords: bool) -> impl Strategy<Value = History> {
 
 fn assert_round_trip(format: Format, text: &[u8], history: &History) {
     let again = format.read(text, FailMeaning::Observation).unwrap();
-    let events = again.events().iter().cloned();
-    let events: Vec<Event> = events.map(|event| Event { line: 0, ..event }).collect();
+    let events: Vec<Event> = again
+        .events()
+        .iter()
+        .cloned()
+        .map(|event| Event { line: 0, ..event })
+        .collect();
     let text = String::from_utf8_lossy(text);
     assert_eq!(events, history.events(), "{text}");
 }

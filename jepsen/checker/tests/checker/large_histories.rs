@@ -66,8 +66,7 @@ fn check_finds_the_last_illegal_answer() {
     for_legal_histories(60, |kind, history, _| {
         // Anybody may release a plain mutex, so a pending release could come between two grants.
         let pending = |function: &str| {
-            let mut operations = history.operations().iter();
-            operations.any(|operation| {
+            history.operations().iter().any(|operation| {
                 &*operation.function == function && operation.outcome == OperationOutcome::Info
             })
         };

@@ -12,8 +12,9 @@ fn history(events: &str, fail: FailMeaning) -> History {
     let mut event = |ms: u64, process: &str, kind: &str, function: &str, value: &str| {
         let (value, more) = value.split_once(" | ").unwrap_or((value, ""));
         let value = if value.is_empty() { "nil" } else { value };
-        let time = has_times.then(|| format!(", :time {}", ms * 1_000_000));
-        let time = time.unwrap_or_default();
+        let time = has_times
+            .then(|| format!(", :time {}", ms * 1_000_000))
+            .unwrap_or_default();
         text.push_str(&format!(
             "{{:process {process}, :type :{kind}, :f :{function}, :value {value}{time}{more}}}\n"
         ));
@@ -163,9 +164,10 @@ fn models_accept_and_refuse_examples() {
             assert!(verdict.is_valid() && reason.is_empty(), "{model}: {line}");
             continue;
         };
-        let partials = violation.partial_linearizations.iter();
-        let alternatives = partials.flat_map(|partial| &partial.alternatives);
-        let reasons: Vec<_> = alternatives
+        let reasons: Vec<_> = violation
+            .partial_linearizations
+            .iter()
+            .flat_map(|partial| &partial.alternatives)
             .filter_map(|alternative| alternative.leads_to.as_ref().err())
             .collect();
         let is_given = reasons.iter().any(|given| *given == reason.trim());

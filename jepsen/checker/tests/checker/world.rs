@@ -98,11 +98,10 @@ impl World {
         };
         let key = request.key.as_ref().unwrap_or(&Value::Nil);
         match request.input.field("locks").and_then(Value::as_list) {
-            Some(locks) => {
-                let locks = locks.iter();
-                let wants = locks.map(|lock| want(lock.field("name").unwrap_or(lock), lock));
-                wants.collect()
-            }
+            Some(locks) => locks
+                .iter()
+                .map(|lock| want(lock.field("name").unwrap_or(lock), lock))
+                .collect(),
             None => vec![want(key, &request.input)],
         }
     }
@@ -184,14 +183,17 @@ impl World {
         let mut tokens = Vec::new();
         for (at, want) in wants.into_iter().enumerate() {
             let group = self.holds_of(&want.lock).next();
-            let shared = group.map(|(_, hold)| hold.2);
-            let shared = shared.filter(|_| want.mode == "shared");
+            let shared = group
+                .map(|(_, hold)| hold.2)
+                .filter(|_| want.mode == "shared");
             let last = self.last_token.entry(want.lock.clone()).or_insert(-1);
             let token = shared.unwrap_or_else(|| token(at, *last));
             *last = token;
             tokens.push((want.lock.clone(), token));
-            let hold = self.holds.entry((want.lock, holder.clone()));
-            let hold = hold.or_insert((want.mode, 0, token));
+            let hold = self
+                .holds
+                .entry((want.lock, holder.clone()))
+                .or_insert((want.mode, 0, token));
             hold.1 += want.permits;
         }
         if self.kind == "lease-lock" {
@@ -211,8 +213,10 @@ impl World {
     }
 
     fn holds_of(&self, lock: &Value) -> impl Iterator<Item = (&String, &Hold)> {
-        let holds = self.holds.iter().filter(move |((of, _), _)| of == lock);
-        holds.map(|((_, holder), hold)| (holder, hold))
+        self.holds
+            .iter()
+            .filter(move |((of, _), _)| of == lock)
+            .map(|((_, holder), hold)| (holder, hold))
     }
 
     fn release(&mut self, request: &Request) -> Answer {
@@ -255,8 +259,7 @@ impl World {
     /// The live leases, and when each may expire.
     pub fn expirable(&self) -> Vec<(String, u64)> {
         let lives = |(lease, _): &(String, u64)| !self.ended.contains(lease);
-        let live = self.deadlines.clone().into_iter();
-        live.filter(lives).collect()
+        self.deadlines.clone().into_iter().filter(lives).collect()
     }
 
     pub fn holds_anything(&self, holder: &str) -> bool {

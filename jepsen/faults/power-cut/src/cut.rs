@@ -55,8 +55,8 @@ impl Cut {
         fs::create_dir_all(directory).map_err(Error::io("creating", directory))?;
         let resolved = |path: &Path| path.canonicalize().map_err(Error::io("resolving", path));
         let directory = resolved(directory)?;
-        let kept = std::path::absolute(kept.as_ref());
-        let kept = kept.map_err(Error::io("resolving", &directory))?;
+        let kept =
+            std::path::absolute(kept.as_ref()).map_err(Error::io("resolving", &directory))?;
         let folder = resolved(kept.parent().unwrap_or(Path::new("/")))?;
         let device = |path: &Path| {
             let metadata = fs::metadata(path).map_err(Error::io("reading", path));

@@ -37,8 +37,9 @@ impl fmt::Display for Report {
             self.lied_syncs,
             self.failed_syncs,
         )?;
-        let mut changes = self.changes.iter();
-        changes.try_for_each(|path| writeln!(f, "  {}", path.display()))
+        self.changes
+            .iter()
+            .try_for_each(|path| writeln!(f, "  {}", path.display()))
     }
 }
 
@@ -54,8 +55,9 @@ pub(crate) fn survey(directory: &Path) -> Result<Survey> {
         let folder_path = directory.join(&folder);
         for entry in fs::read_dir(&folder_path).map_err(Error::io("listing", &folder_path))? {
             let entry = entry.map_err(Error::io("listing", &folder_path))?;
-            let metadata = entry.metadata();
-            let metadata = metadata.map_err(Error::io("reading", &entry.path()))?;
+            let metadata = entry
+                .metadata()
+                .map_err(Error::io("reading", &entry.path()))?;
             let path = folder.join(entry.file_name());
             if metadata.is_dir() {
                 folders.push(path);

@@ -218,8 +218,11 @@ fn cut_keeps_only_synced_data() {
         };
         machine = Machine::boot();
         scripts.iter().for_each(|script| machine.run(script));
-        let names = left.split(", ").map(|file| file.split(' ').next().unwrap());
-        let before: Vec<_> = names.map(|name| machine.content(name)).collect();
+        let before: Vec<_> = left
+            .split(", ")
+            .map(|file| file.split(' ').next().unwrap())
+            .map(|name| machine.content(name))
+            .collect();
         let report = machine.cut_power();
         assert_eq!(report.processes, scripts.len() as u64);
         for (expected, before) in left.split(", ").zip(before) {

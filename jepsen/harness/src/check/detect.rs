@@ -33,18 +33,25 @@ const NO_HISTORY: &str = "line 1 begins no history. Write an event on each line,
 fn is_header(input: &[u8]) -> bool {
     let mut lines = input.split(|byte| *byte == b'\n');
     // Excel writes the delimiter into a line of its own.
-    let line = lines.find(|line| !line.starts_with(b"sep="));
-    let line = line.unwrap_or_default();
+    let line = lines
+        .find(|line| !line.starts_with(b"sep="))
+        .unwrap_or_default();
     let line = String::from_utf8_lossy(line).to_ascii_lowercase();
-    let names = line.split([',', ';', '\t']);
-    let names: Vec<&str> = names.map(|name| name.trim().trim_matches('"')).collect();
-    let mut needed = ["process", "type", "f"].iter();
-    needed.all(|name| names.contains(name))
+    let names: Vec<&str> = line
+        .split([',', ';', '\t'])
+        .map(|name| name.trim().trim_matches('"'))
+        .collect();
+    ["process", "type", "f"]
+        .iter()
+        .all(|name| names.contains(name))
 }
 
 pub(crate) fn model(history: &History) -> Result<Model, String> {
-    let functions = history.operations().iter();
-    let functions: BTreeSet<&str> = functions.map(|operation| &*operation.function).collect();
+    let functions: BTreeSet<&str> = history
+        .operations()
+        .iter()
+        .map(|operation| &*operation.function)
+        .collect();
     if functions.is_empty() {
         return Err("the history has no operations; name the model with --model".to_owned());
     }
@@ -121,10 +128,12 @@ mod tests {
             (&["read", "put"], None),
             (&[], None),
         ] {
-            let lines = (0..).zip(functions).map(|(process, f)| {
-                format!("{{:process {process} :type :invoke :f :{f} :value nil}}\n")
-            });
-            let lines: String = lines.collect();
+            let lines: String = (0..)
+                .zip(functions)
+                .map(|(process, f)| {
+                    format!("{{:process {process} :type :invoke :f :{f} :value nil}}\n")
+                })
+                .collect();
             let history = Format::Edn.read(lines.as_bytes(), FailMeaning::DidNotHappen);
             let history = history.unwrap();
             let expected: Option<Model> = expected.map(|name| name.parse().unwrap());

@@ -98,16 +98,19 @@ pub(super) fn refuse_unclear_fields(
     };
     let has_modes = matches!(locks, Some(Locks::Semaphore(_) | Locks::ReadWriteLock));
     let has_holders = locks.is_some_and(|locks| locks != Locks::Mutex);
-    let unclear = fields.iter().filter(|field| {
-        let is_ignored = ignored.iter().any(|name| **name == *field.name);
-        let may_matter = match field.doubt {
-            Doubt::Mode => has_modes,
-            Doubt::Holder => has_holders,
-            Doubt::Object | Doubt::Order => true,
-        };
-        may_matter && !is_ignored
-    });
-    let unclear: Vec<&UnclearField> = unclear.unique_by(|field| &field.name).collect();
+    let unclear: Vec<&UnclearField> = fields
+        .iter()
+        .filter(|field| {
+            let is_ignored = ignored.iter().any(|name| **name == *field.name);
+            let may_matter = match field.doubt {
+                Doubt::Mode => has_modes,
+                Doubt::Holder => has_holders,
+                Doubt::Object | Doubt::Order => true,
+            };
+            may_matter && !is_ignored
+        })
+        .unique_by(|field| &field.name)
+        .collect();
     let Some(first) = unclear.first() else {
         return Ok(());
     };
@@ -261,8 +264,10 @@ pub(super) fn with_refusals(
         (!ignored.iter().any(|ignored| **ignored == *name)).then_some(name)
     };
     let is_release = |event: &Event| &*event.function == "release";
-    let mut doubtful = history.events().iter();
-    let first = doubtful.find(|event| refusal(event).is_some())?;
+    let first = history
+        .events()
+        .iter()
+        .find(|event| refusal(event).is_some())?;
     let name = refusal(first)?;
     let problem = if is_release(first) {
         format!(
@@ -306,8 +311,10 @@ fn read_again(
 ) -> Option<OtherReading> {
     let changed = |event: &Event| change(event).map(|_| event.line);
     let line = history.events().iter().find_map(changed)?;
-    let events = history.events().iter();
-    let events = events.map(|event| change(event).unwrap_or_else(|| event.clone()));
+    let events = history
+        .events()
+        .iter()
+        .map(|event| change(event).unwrap_or_else(|| event.clone()));
     Some(OtherReading {
         model: model.clone(),
         history: History::new(events, history.fail_meaning()).ok()?,
@@ -372,9 +379,12 @@ pub(super) fn find_other_readings(
     if &*stuck.function == "dequeue"
         && matches!(&stuck.outcome, OperationOutcome::Ok(Value::Integer(0 | -1)))
     {
-        let enqueued = history.operations().iter();
-        let enqueued = enqueued.filter(|operation| &*operation.function == "enqueue");
-        let enqueued: HashSet<&Value> = enqueued.map(|operation| &operation.input).collect();
+        let enqueued: HashSet<&Value> = history
+            .operations()
+            .iter()
+            .filter(|operation| &*operation.function == "enqueue")
+            .map(|operation| &operation.input)
+            .collect();
         let without_element = |event: &Event| {
             let is_empty = event.kind == EventKind::Ok
                 && &*event.function == "dequeue"
@@ -427,9 +437,11 @@ fn without_nested_acquires(model: &AnyModel, history: &History) -> Option<OtherR
         }
     }
     let line = line?;
-    let events = (0..).map(EventIndex).zip(history.events());
-    let events = events.filter(|(index, _)| !nested.contains(index));
-    let events = events.map(|(_, event)| event.clone());
+    let events = (0..)
+        .map(EventIndex)
+        .zip(history.events())
+        .filter(|(index, _)| !nested.contains(index))
+        .map(|(_, event)| event.clone());
     Some(OtherReading {
         model: model.clone(),
         history: History::new(events, history.fail_meaning()).ok()?,

@@ -88,9 +88,10 @@ fn decode(input: Vec<u8>) -> Result<Vec<u8>, String> {
     let wide = |pairs: &[u8], number: fn([u8; 2]) -> u16| {
         let (pairs, rest) = pairs.as_chunks();
         let letters: Vec<u16> = pairs.iter().map(|pair| number(*pair)).collect();
-        let text = String::from_utf16(&letters).ok();
-        let text = text.filter(|_| rest.is_empty());
-        let text = text.ok_or("it begins like UTF-16 text, but is not UTF-16 text")?;
+        let text = String::from_utf16(&letters)
+            .ok()
+            .filter(|_| rest.is_empty())
+            .ok_or("it begins like UTF-16 text, but is not UTF-16 text")?;
         Ok(text.into_bytes())
     };
     match &input[..] {

@@ -146,8 +146,8 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
             (Decision::Transactions(report, *isolation), name)
         }
         Model::Bank(total) => {
-            let report = constant_total(&history, *total, arguments.allow_negative_balances);
-            let report = report.map_err(|error| error.to_string())?;
+            let report = constant_total(&history, *total, arguments.allow_negative_balances)
+                .map_err(|error| error.to_string())?;
             (Decision::Bank(report), "bank".to_owned())
         }
         Model::Objects(model) => {
@@ -216,8 +216,11 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
 }
 
 fn describe_unclear_unit(history: &History, units: &[TimeUnit]) -> String {
-    let mut times = history.events().iter().rev();
-    let last = times.find_map(|event| Some((event.line, event.time_ns?)));
+    let last = history
+        .events()
+        .iter()
+        .rev()
+        .find_map(|event| Some((event.line, event.time_ns?)));
     let (line, time_ns) = last.unwrap_or_default();
     let (first, others) = (units[0], units[1..].iter().join(" or "));
     let seconds = time_ns as f64 / 1e9;

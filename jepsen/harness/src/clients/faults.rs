@@ -156,9 +156,14 @@ impl Injector<'_> {
     async fn find_holder(&mut self) -> Option<usize> {
         let deadline = Instant::now() + Duration::from_secs(5);
         while Instant::now() < deadline {
-            let programs = self.competition.programs.iter().enumerate();
-            let holders = programs.filter(|(_, program)| program.holds.get());
-            let holders: Vec<usize> = holders.map(|(number, _)| number).collect();
+            let holders: Vec<usize> = self
+                .competition
+                .programs
+                .iter()
+                .enumerate()
+                .filter(|(_, program)| program.holds.get())
+                .map(|(number, _)| number)
+                .collect();
             if !holders.is_empty() {
                 return Some(holders[self.rng.random_range(0..holders.len())]);
             }

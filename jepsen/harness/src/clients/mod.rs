@@ -63,8 +63,10 @@ type Result<T = ()> = std::result::Result<T, Ended>;
 pub(crate) async fn run(arguments: &ClientsArguments) -> std::result::Result<u8, String> {
     let seed = arguments.seed.unwrap_or_else(random_seed);
     message(&format!("--seed {seed}"));
-    let out = arguments.out.clone();
-    let out = out.unwrap_or_else(|| Path::new("jepsen-runs").join(format!("clients-{seed}")));
+    let out = arguments
+        .out
+        .clone()
+        .unwrap_or_else(|| Path::new("jepsen-runs").join(format!("clients-{seed}")));
     let directory = RunDirectory::create(&out)?;
     match judge(arguments, seed, &directory).await {
         Ok((happened, missing)) if missing.is_empty() => {
@@ -234,8 +236,7 @@ fn evidence(history: &History, finding: &Finding) -> String {
     for id in &finding.operations {
         let shown = history.operation(*id);
         lines += &line(shown);
-        let mut latest = history.operations().iter().rev();
-        let check = latest.find(|operation| {
+        let check = history.operations().iter().rev().find(|operation| {
             operation.client == shown.client
                 && &*operation.function == "check"
                 && operation.answer().is_some()

@@ -139,8 +139,10 @@ impl ClientProgram {
         let name = &self.name;
         let late =
             |_| Ended::Violation(format!("{name} did not answer {request} within {limit:?}"));
-        let answer = timeout(limit, answer).await.map_err(late)?;
-        let mut answer = answer.map_err(|_| ended())?;
+        let mut answer = timeout(limit, answer)
+            .await
+            .map_err(late)?
+            .map_err(|_| ended())?;
         let text = |field: &str| answer[field].as_str().unwrap_or_default().to_owned();
         let error = text("error");
         if matches!(&*error, "refused" | "usage") {

@@ -32,8 +32,10 @@ pub(super) struct Tokens {
 fn create_token(binary: &Path, name: &str, role: &str, file: &Path) -> Result<String, String> {
     let mut command = Command::new(binary);
     command.args(["token", "--name", name, "--role", role, "--token-file"]);
-    let made = command.arg(file).output();
-    let made = made.map_err(|error| error.to_string())?;
+    let made = command
+        .arg(file)
+        .output()
+        .map_err(|error| error.to_string())?;
     if made.status.success() {
         Ok(String::from_utf8_lossy(&made.stdout).into_owned())
     } else {

@@ -53,8 +53,10 @@ pub(super) fn judge_data(
 /// Looks for anomalies that the isolation level forbids. The explanation also lists the allowed anomalies.
 fn transactions(history: &History, isolation: Isolation) -> Result<CheckResult, Malformed> {
     let report = check_transactions(history)?;
-    let forbidden = report.forbidden_by(isolation);
-    let forbidden: Vec<_> = forbidden.take(CheckReport::MOST_FINDINGS).collect();
+    let forbidden: Vec<_> = report
+        .forbidden_by(isolation)
+        .take(CheckReport::MOST_FINDINGS)
+        .collect();
     let verdict = match report.conclusion(isolation) {
         Conclusion::Unknown(_) => RunVerdict::Unknown,
         Conclusion::Pass => RunVerdict::Valid,

@@ -10,11 +10,16 @@ use crate::history::map;
 /// linearizable, the recorded history is not linearizable either.
 pub(super) fn lock_history(history: &History) -> Result<History, Malformed> {
     let all = (0..).map(EventIndex).zip(history.events());
-    let nemesis_events = all.filter(|(_, event)| event.client().is_none());
-    let nemesis_events = nemesis_events.map(|(at, event)| (at, event.clone()));
+    let nemesis_events = all
+        .filter(|(_, event)| event.client().is_none())
+        .map(|(at, event)| (at, event.clone()));
     let mut events: Vec<(EventIndex, Event)> = nemesis_events.collect();
-    let clients = history.operations().iter().map(|it| it.client);
-    let mut new_process = clients.max().map_or(0, |last| last + 1);
+    let mut new_process = history
+        .operations()
+        .iter()
+        .map(|it| it.client)
+        .max()
+        .map_or(0, |last| last + 1);
     for operation in history.operations() {
         let own = operation.events();
         let recorded = own.map(|at| (at, history.event(at).clone()));
@@ -68,8 +73,7 @@ mod tests {
 {"process":0,"type":"info","f":"renew","value":null,"time":4}
 {"process":1,"type":"invoke","f":"read","key":"a","value":null,"time":5}
 {"process":1,"type":"ok","f":"read","key":"a","value":[{"lease":"LEASE"}],"time":6}
-"#;
-            let text = text.replace("LEASE", reader);
+"#.replace("LEASE", reader);
             let history = Format::JsonLines.read(text.as_bytes(), FailMeaning::Observation);
             let judged = lock_history(&history.unwrap()).unwrap();
             assert_eq!(judged.operations().len(), 2);

@@ -117,8 +117,11 @@ fn is_explained(
     match (on_locks, operation.answer()) {
         (Some(on_locks), _) => is_answered(on_locks, command, outcome),
         (None, holders) if &*operation.function == "read" => {
-            let lock = operation.key.as_ref().and_then(Value::as_str);
-            let lock = lock.and_then(|lock| LockName::new(lock).ok());
+            let lock = operation
+                .key
+                .as_ref()
+                .and_then(Value::as_str)
+                .and_then(|lock| LockName::new(lock).ok());
             lock.is_some_and(|lock| holders == Some(&holders_as_value(after, &lock)))
         }
         (None, verdict) if &*operation.function == "fence" => {
@@ -179,8 +182,11 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
         // The request still waits. The node has only read its place in the queue.
         _ if operation.answer == LockAnswer::Waiting => true,
         (LockFunction::Acquire, ..) => {
-            let tokens = operation.locks.iter().filter_map(|lock| lock.token);
-            let answered: BTreeSet<u64> = tokens.collect();
+            let answered: BTreeSet<u64> = operation
+                .locks
+                .iter()
+                .filter_map(|lock| lock.token)
+                .collect();
             let mut granted = BTreeSet::new();
             let mut refused = false;
             if let Some(acquire) = command.acquire()
@@ -217,10 +223,9 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
                 refused
             }
         }
-        (LockFunction::Renew, _, Response::Renewed(renewals)) => {
-            let mut renewals = renewals.iter();
-            renewals.any(|renewal| is_lease(&renewal.lease) && renewal.result.is_ok() == succeeded)
-        }
+        (LockFunction::Renew, _, Response::Renewed(renewals)) => renewals
+            .iter()
+            .any(|renewal| is_lease(&renewal.lease) && renewal.result.is_ok() == succeeded),
         (LockFunction::Release, Command::Release { lease, .. }, Response::Released(released)) => {
             is_lease(lease) && found(released.iter().all(|release| release.was_held))
         }
@@ -252,11 +257,14 @@ pub(super) fn position_of_known_answer(
 
 /// Checks real time: if request B was sent after A was answered, B's position must not be before A's position.
 fn check_order(history: &History, report: &mut CheckReport) {
-    let answered = history.operations().iter().filter_map(|operation| {
-        let position = position_of_known_answer(history, operation)?;
-        Some((operation.completion?, position, operation.id))
-    });
-    let mut answered: Vec<(EventIndex, Position, OperationId)> = answered.collect();
+    let mut answered: Vec<(EventIndex, Position, OperationId)> = history
+        .operations()
+        .iter()
+        .filter_map(|operation| {
+            let position = position_of_known_answer(history, operation)?;
+            Some((operation.completion?, position, operation.id))
+        })
+        .collect();
     answered.sort_unstable();
     // Replace each position with the highest position that had been answered up to that moment.
     for at in 1..answered.len() {
@@ -442,8 +450,10 @@ mod tests {
         let mut applied = AppliedLog::default();
         applied.add("n1", &record(&["a1", "a2", "a3"]));
         let commands = applied.commands();
-        let all = commands.flat_map(|records| &records[0].1.outcome.events);
-        let all: Vec<LockEvent> = all.map(lock_event).collect();
+        let all: Vec<LockEvent> = commands
+            .flat_map(|records| &records[0].1.outcome.events)
+            .map(lock_event)
+            .collect();
         let [first, second, third] = &all[..] else {
             panic!("{all:?}");
         };

@@ -158,8 +158,10 @@ pub(crate) fn judge(run: &RunRecord<'_>) -> Result<Judged, Malformed> {
     }) {
         ignore_checks_by_time(&mut checks);
     }
-    let doubt = recorded.doubt.as_ref();
-    let doubt = doubt.filter(|_| checks.iter().any(CheckResult::invalidates_run));
+    let doubt = recorded
+        .doubt
+        .as_ref()
+        .filter(|_| checks.iter().any(CheckResult::invalidates_run));
     if let Some(mistake) = recorded.mistake.as_ref().or(doubt) {
         // The history does not show what the system really answered.
         checks.iter_mut().for_each(|check| check.counts = false);
@@ -263,9 +265,10 @@ fn ignore_checks_by_time(checks: &mut [CheckResult]) {
 /// Returns the worst verdict of the checks that count, and the reason. `survived` is appended to a valid run's reason.
 fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, String) {
     let with_verdict = |verdict| {
-        let checks = checks.iter();
-        let checks = checks.filter(move |check| check.counts && check.verdict == verdict);
-        checks.collect::<Vec<_>>()
+        checks
+            .iter()
+            .filter(move |check| check.counts && check.verdict == verdict)
+            .collect::<Vec<_>>()
     };
     let invalid = with_verdict(RunVerdict::Invalid);
     let unknown = with_verdict(RunVerdict::Unknown);
@@ -286,8 +289,7 @@ fn combine_verdicts(checks: &[CheckResult], survived: &str) -> (RunVerdict, Stri
 
 /// Describes how much data the power cuts discarded, for the summary of a valid run.
 fn describe_power_cut_losses(faults: &[FaultRecord]) -> String {
-    let lost = faults.iter().filter_map(|fault| fault.lost_bytes);
-    let lost: Vec<u64> = lost.collect();
+    let lost: Vec<u64> = faults.iter().filter_map(|fault| fault.lost_bytes).collect();
     let (cuts, bytes) = (lost.len(), lost.iter().sum::<u64>());
     match (cuts, bytes) {
         (0, _) => String::new(),
@@ -357,9 +359,11 @@ fn check_nodes(run: &RunRecord<'_>) -> CheckResult {
 }
 
 fn new_finding(history: &History, words: String, operations: &[OperationId]) -> FindingRecord {
-    let operations = operations.iter();
-    let events = operations.flat_map(|id| history.operation(*id).events());
-    let lines = events.map(|event| history.event(event).line).collect();
+    let lines = operations
+        .iter()
+        .flat_map(|id| history.operation(*id).events())
+        .map(|event| history.event(event).line)
+        .collect();
     FindingRecord { words, lines }
 }
 
@@ -374,9 +378,11 @@ fn record_report(history: &History, report: &CheckReport) -> CheckResult {
             format!("{examined}; found {found}, as expected"),
         ),
         Conclusion::Fail => {
-            let findings = report.findings.iter();
-            let findings = findings.map(|finding| format!("\n  {}", finding.words));
-            let findings = findings.collect::<String>();
+            let findings = report
+                .findings
+                .iter()
+                .map(|finding| format!("\n  {}", finding.words))
+                .collect::<String>();
             let words = format!("{found} found ({examined}){findings}");
             (RunVerdict::Invalid, words)
         }
@@ -397,11 +403,16 @@ fn keep_workloads(
     is_kept: impl Fn(&str) -> bool,
     fail_meaning: FailMeaning,
 ) -> Result<History, Malformed> {
-    let operations = history.operations().iter();
-    let ignored = operations.filter(|it| workload_of(it).is_some_and(|name| !is_kept(name)));
-    let ignored: BTreeSet<_> = ignored.flat_map(|operation| operation.events()).collect();
-    let events = (0..).map(EventIndex).zip(history.events());
-    let events = events.filter(|(index, _)| !ignored.contains(index));
+    let ignored: BTreeSet<_> = history
+        .operations()
+        .iter()
+        .filter(|it| workload_of(it).is_some_and(|name| !is_kept(name)))
+        .flat_map(|operation| operation.events())
+        .collect();
+    let events = (0..)
+        .map(EventIndex)
+        .zip(history.events())
+        .filter(|(index, _)| !ignored.contains(index));
     History::new(events.map(|(_, event)| event.clone()), fail_meaning)
 }
 
@@ -412,8 +423,11 @@ fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
     let (mut absent, mut details) = (Vec::new(), Vec::new());
     for name in run.expected_faults {
         // Any fault of a group is enough.
-        let faults = run.recorded.faults.iter();
-        let mut expected = faults.filter(|fault| fault.group == *name || fault.fault == *name);
+        let mut expected = run
+            .recorded
+            .faults
+            .iter()
+            .filter(|fault| fault.group == *name || fault.fault == *name);
         let is_installed = |fault: &&FaultRecord| fault.outcome == FaultOutcome::Installed;
         if !expected.clone().any(|fault| is_installed(&fault)) {
             absent.push(format!("`{name}`"));
@@ -434,14 +448,20 @@ fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
     }
     let least = (run.time.as_secs() / 2).clamp(5, 50);
     let counts = count_operations(run.history);
-    let workloads = run.workloads.iter();
-    let functions = workloads.flat_map(|workload| workload.required_functions());
-    let functions: BTreeSet<&str> = functions.copied().collect();
+    let functions: BTreeSet<&str> = run
+        .workloads
+        .iter()
+        .flat_map(|workload| workload.required_functions())
+        .copied()
+        .collect();
     let (mut rare_functions, mut few_grants, mut few_successes) =
         (Vec::new(), Vec::new(), Vec::new());
     for function in &functions {
-        let of_function = counts.iter().filter(|count| count.function == **function);
-        let succeeded: u64 = of_function.map(|count| count.ok).sum();
+        let succeeded: u64 = counts
+            .iter()
+            .filter(|count| count.function == **function)
+            .map(|count| count.ok)
+            .sum();
         if succeeded < least {
             rare_functions.push(format!("{succeeded} of `{function}`"));
         }
@@ -450,8 +470,10 @@ fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
     for workload in run.workloads {
         let name = workload.into_str();
         if workload.data_check().is_none() {
-            let mut of_workload = counts.iter().filter(|count| count.workload == name);
-            let acquires = of_workload.find(|count| count.function == "acquire");
+            let acquires = counts
+                .iter()
+                .filter(|count| count.workload == name)
+                .find(|count| count.function == "acquire");
             let grants = acquires.map_or(0, |count| count.ok);
             if grants < MIN_GRANTS {
                 few_grants.push(format!("{grants} in `{name}`"));
@@ -459,12 +481,16 @@ fn check_coverage(run: &RunRecord<'_>, cut_short: Vec<String>) -> CheckResult {
             continue;
         }
         let before = |end: EventIndex| healed.is_none_or(|healed| end < healed);
-        let under_faults = run.history.operations().iter().filter(|operation| {
-            operation.answer().is_some()
-                && workload_of(operation) == Some(name)
-                && operation.completion.is_some_and(before)
-        });
-        let count = under_faults.count();
+        let count = run
+            .history
+            .operations()
+            .iter()
+            .filter(|operation| {
+                operation.answer().is_some()
+                    && workload_of(operation) == Some(name)
+                    && operation.completion.is_some_and(before)
+            })
+            .count();
         if count < MIN_SUCCESSES_UNDER_FAULTS {
             few_successes.push(format!("{count} in `{name}`"));
         }

@@ -87,8 +87,7 @@ mod tests {
 {"process":0,"type":"ok","f":"acquire","key":"a","value":{"token":7},"time":2}
 {"process":1,"type":"invoke","f":"read","key":"a","value":null,"time":3}
 {"process":1,"type":"ok","f":"read","key":"a","value":HOLDERS,"time":END}
-"#;
-            let text = text.replace("HOLDERS", holders).replace("END", end_ns);
+"#.replace("HOLDERS", holders).replace("END", end_ns);
             let history = Format::JsonLines.read(text.as_bytes(), FailMeaning::Observation);
             let report = check_reads(&GrantHistory::read(&history.unwrap()).unwrap());
             assert_eq!(report.conclusion, conclusion, "{holders} at {end_ns}");

@@ -41,12 +41,14 @@ pub(super) fn search(
         return Ok((searched, None));
     };
     let stuck = violation.stuck;
-    let partials = violation.partial_linearizations.iter();
-    let mut alternatives = partials.flat_map(|partial| &partial.alternatives);
-    let why = alternatives.find_map(|alternative| match &alternative.leads_to {
-        Err(reason) if alternative.origin.operation() == stuck => Some(format!(": {reason}")),
-        _ => None,
-    });
+    let why = violation
+        .partial_linearizations
+        .iter()
+        .flat_map(|partial| &partial.alternatives)
+        .find_map(|alternative| match &alternative.leads_to {
+            Err(reason) if alternative.origin.operation() == stuck => Some(format!(": {reason}")),
+            _ => None,
+        });
     let mut operation = operation_words(history, stuck);
     if returns_nothing(history.operation(stuck)) {
         operation += " -> nil";

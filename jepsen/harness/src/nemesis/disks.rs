@@ -43,8 +43,12 @@ async fn lose_unsynced(disk: &Cut, mut kept: impl FnMut(u64) -> u64) -> Result<R
 }
 
 fn describe_loss(report: &Report) -> String {
-    let files = report.changes.iter().take(MAX_LISTED_FILES);
-    let mut files: Vec<String> = files.map(|path| path.display().to_string()).collect();
+    let mut files: Vec<String> = report
+        .changes
+        .iter()
+        .take(MAX_LISTED_FILES)
+        .map(|path| path.display().to_string())
+        .collect();
     if report.changes.len() > MAX_LISTED_FILES {
         files.push(format!("{} more", report.changes.len() - MAX_LISTED_FILES));
     }
@@ -141,8 +145,7 @@ impl Injector<'_> {
 
     /// Adds up one counter of the disks of these nodes.
     fn sum(&self, nodes: &[usize], count: impl Fn(&Cut) -> u64) -> Result<u64> {
-        let counts = nodes.iter().map(|node| self.disk(*node).map(&count));
-        counts.sum()
+        nodes.iter().map(|node| self.disk(*node).map(&count)).sum()
     }
 
     /// Says how many syncs were slow or failed since their count was `before`. Fails if there were none.

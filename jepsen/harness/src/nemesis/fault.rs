@@ -165,8 +165,11 @@ pub(crate) fn select(names: &[String]) -> Result<Vec<Fault>, String> {
         let before = selected.len();
         selected.extend(Fault::ALL.iter().filter(is_chosen));
         if selected.len() == before && name != "none" {
-            let groups = Fault::ALL.iter().map(|fault| fault.group()).dedup();
-            let groups = groups.format(", ");
+            let groups = Fault::ALL
+                .iter()
+                .map(|fault| fault.group())
+                .dedup()
+                .format(", ");
             return Err(format!(
                 "unknown fault {name:?}; choose from {groups}, all, none, or the single faults that \
                  `palisade-jepsen list` shows"

@@ -157,8 +157,10 @@ impl<'r> Nemesis<'r> {
             if is_replacing && *fault == Fault::ReplaceMember {
                 return self.active.is_empty();
             }
-            let mut active = self.active.iter().map(|active| active.fault.class());
-            active.all(|class| fault.class().is_compatible_with(class))
+            self.active
+                .iter()
+                .map(|active| active.fault.class())
+                .all(|class| fault.class().is_compatible_with(class))
         };
         let at = self.queue.iter().position(is_compatible)?;
         if at == 0 {
@@ -225,8 +227,10 @@ impl<'r> Nemesis<'r> {
         }
         match injected {
             Ok(injected) => {
-                let nodes = injected.nodes.iter();
-                let nodes = nodes.map(|node| self.injector.cluster.name(*node).to_owned());
+                let nodes = injected
+                    .nodes
+                    .iter()
+                    .map(|node| self.injector.cluster.name(*node).to_owned());
                 record.nodes = nodes.collect();
                 record.target = injected.target;
                 if injected.doubt.is_some() {
@@ -304,12 +308,14 @@ fn shuffle_faults(faults: &[Fault], rng: &mut StdRng) -> VecDeque<Fault> {
     let mut faults = faults.to_vec();
     faults.shuffle(rng);
     let mut rounds: BTreeMap<&str, usize> = BTreeMap::new();
-    let numbered = faults.into_iter().map(|fault| {
-        let round = rounds.entry(fault.group()).or_default();
-        *round += 1;
-        (*round, fault)
-    });
-    let order = numbered.sorted_by_key(|(round, _)| *round);
+    let order = faults
+        .into_iter()
+        .map(|fault| {
+            let round = rounds.entry(fault.group()).or_default();
+            *round += 1;
+            (*round, fault)
+        })
+        .sorted_by_key(|(round, _)| *round);
     order.map(|(_, fault)| fault).collect()
 }
 

@@ -176,8 +176,10 @@ impl Injector<'_> {
         let both_ways = matches!(fault, Fault::LinksDelayed | Fault::LinksClients);
         let mut rules = Rules::new();
         for node in nodes.iter().map(|node| End::Node(*node)) {
-            let others = members.iter().map(|other| End::Node(*other));
-            let others = others.filter(|other| between_nodes && *other != node);
+            let others = members
+                .iter()
+                .map(|other| End::Node(*other))
+                .filter(|other| between_nodes && *other != node);
             for other in others.chain(clients.clone().map(End::Client)) {
                 rules.insert((other, node), rule);
                 if both_ways {

@@ -119,8 +119,10 @@ impl Injector<'_> {
         let leader = self.leader().await?;
         let mut others = self.running_members()?;
         others.retain(|node| *node != leader);
-        let to = others.first().filter(|_| self.rng.random_bool(0.7));
-        let to = to.map(|node| self.cluster.name(*node).to_owned());
+        let to = others
+            .first()
+            .filter(|_| self.rng.random_bool(0.7))
+            .map(|node| self.cluster.name(*node).to_owned());
         let (from, new) = (self.cluster.name(leader), to.as_deref());
         let target = format!("from {from} to {}", new.unwrap_or("any node"));
         let request = AdminRequest::TransferLeadership(to);
@@ -134,8 +136,10 @@ impl Injector<'_> {
     /// Lets a spare node join the cluster, and then removes an old member permanently.
     pub(super) async fn replace_member(&mut self) -> Result<Injected> {
         self.members(3)?;
-        let spare = self.cluster.find_unused_node();
-        let spare = spare.ok_or("no spare node is left")?;
+        let spare = self
+            .cluster
+            .find_unused_node()
+            .ok_or("no spare node is left")?;
         let leaving = self.running_members()?[0];
         let (new, old) = (self.cluster.name(spare), self.cluster.name(leaving));
         let target = format!("{new} replaces {old}");

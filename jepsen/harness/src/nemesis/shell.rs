@@ -71,8 +71,11 @@ impl<'r> Shell<'r> {
         if ended.is_some_and(|status| status.success()) {
             return Ok(());
         }
-        let last = output.lines().rfind(|line| !line.trim().is_empty());
-        let last = last.map(|line| format!(": {line}")).unwrap_or_default();
+        let last = output
+            .lines()
+            .rfind(|line| !line.trim().is_empty())
+            .map(|line| format!(": {line}"))
+            .unwrap_or_default();
         Err(format!("`{shown}` {end}{last}"))
     }
 

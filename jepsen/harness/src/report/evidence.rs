@@ -37,8 +37,10 @@ pub(super) fn evidence(sources: &Sources) -> Vec<Evidence<'_>> {
     let (Some(results), Some(history)) = (&sources.results, &sources.history) else {
         return Vec::new();
     };
-    let not_passed = results.checks.iter();
-    let not_passed = not_passed.filter(|check| check.verdict != RunVerdict::Valid);
+    let not_passed = results
+        .checks
+        .iter()
+        .filter(|check| check.verdict != RunVerdict::Valid);
     let context = |check| Evidence::new(check, sources, history);
     not_passed.filter_map(context).collect()
 }
@@ -69,8 +71,9 @@ impl<'r> Evidence<'r> {
                 || locks(event).iter().any(|lock| own_locks.contains(lock))
         };
         let before = (0..=last).rev().take(SEARCHED_EVENTS).filter(is_related);
-        let after = (last + 1..events.len()).take(SEARCHED_EVENTS);
-        let after = after.filter(is_related);
+        let after = (last + 1..events.len())
+            .take(SEARCHED_EVENTS)
+            .filter(is_related);
         let mut shown: BTreeSet<usize> = own.iter().copied().take(EVENTS_BEFORE).collect();
         shown.extend(before.take(EVENTS_BEFORE).chain(after.take(EVENTS_AFTER)));
         let row = |index: usize| EventRow::new(events, index, own.contains(&index));
@@ -129,12 +132,17 @@ impl EventRow {
 
 /// Describes the faults and the leader at `time_ns`, and the faults since `begin_ns`.
 fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
-    let faults = sources.faults.iter();
-    let faults = faults.filter(|fault| fault.outcome != FaultOutcome::Skipped);
+    let faults = sources
+        .faults
+        .iter()
+        .filter(|fault| fault.outcome != FaultOutcome::Skipped);
     let begun: Vec<_> = faults.filter(|fault| fault.begin_ns <= time_ns).collect();
     let name = |fault: &&FaultRecord| format!("{} ({})", fault.fault, fault.target);
-    let active = begun.iter().filter(|fault| fault.end_ns >= time_ns);
-    let active: Vec<String> = active.map(name).collect();
+    let active: Vec<String> = begun
+        .iter()
+        .filter(|fault| fault.end_ns >= time_ns)
+        .map(name)
+        .collect();
     let last = begun.iter().max_by_key(|fault| fault.end_ns);
     let faults = match (&active[..], last) {
         ([], None) => "No fault had begun.".to_owned(),
@@ -145,8 +153,11 @@ fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
         ),
         (active, _) => format!("Active faults: {}.", active.join(", ")),
     };
-    let since = begun.iter().filter(|fault| fault.end_ns >= begin_ns);
-    let since: Vec<String> = since.map(name).collect();
+    let since: Vec<String> = begun
+        .iter()
+        .filter(|fault| fault.end_ns >= begin_ns)
+        .map(name)
+        .collect();
     let faults = if since.len() > active.len() {
         format!(
             "{faults} Faults since the first marked event: {}.",
@@ -156,8 +167,12 @@ fn circumstances(sources: &Sources, begin_ns: u64, time_ns: u64) -> String {
         faults
     };
     let leaders = |sample: &ClusterSample| -> Vec<String> {
-        let leaders = sample.nodes.iter().filter(|node| node.leads);
-        leaders.map(|node| node.node.clone()).collect()
+        sample
+            .nodes
+            .iter()
+            .filter(|node| node.leads)
+            .map(|node| node.node.clone())
+            .collect()
     };
     let samples = &sources.samples;
     if samples.iter().all(|sample| leaders(sample).is_empty()) {

@@ -36,9 +36,12 @@ pub(super) fn holds(record: &GrantHistory<'_>, end_ns: u64) -> Vec<Hold> {
             .filter_map(|release| record.history.time_ns(release.completed?))
             .filter(|time_ns| *time_ns >= from_ns)
             .min();
-        let renewals = renewals.get(&grant.holder).into_iter().flatten().copied();
-        let renewed_ns =
-            renewals.filter(|time_ns| released_ns.is_none_or(|released_ns| *time_ns < released_ns));
+        let renewed_ns = renewals
+            .get(&grant.holder)
+            .into_iter()
+            .flatten()
+            .copied()
+            .filter(|time_ns| released_ns.is_none_or(|released_ns| *time_ns < released_ns));
         let begin_ns = record.history.time_ns(grant.invoked).unwrap_or(from_ns);
         let lease_begin_ns = renewed_ns.max().unwrap_or(begin_ns).max(begin_ns);
         let ttl_ms = grant.ttl_ms.unwrap_or(DEFAULT_TTL_MS);
@@ -98,8 +101,9 @@ mod tests {
         let history = Format::JsonLines.read(history.as_bytes(), FailMeaning::Observation);
         let history = history.unwrap();
         let record = GrantHistory::read(&history).unwrap();
-        let holds = holds(&record, 5_000_000).into_iter();
-        let periods = holds.map(|hold| (hold.from_ns, hold.until_ns, hold.end));
+        let periods = holds(&record, 5_000_000)
+            .into_iter()
+            .map(|hold| (hold.from_ns, hold.until_ns, hold.end));
         let expected = [
             (2_000, 6_000, "released"),
             (8_000, 1_009_000, "expired"),

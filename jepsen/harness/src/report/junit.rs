@@ -24,8 +24,10 @@ struct Case {
 
 impl JUnit {
     fn count(&self, problem: &str) -> usize {
-        let cases = self.cases.iter();
-        cases.filter(|case| case.problem == Some(problem)).count()
+        self.cases
+            .iter()
+            .filter(|case| case.problem == Some(problem))
+            .count()
     }
 }
 
@@ -51,10 +53,11 @@ pub(crate) fn write_junit(
     results: &Result<Results, String>,
 ) -> Result<(), String> {
     let cases = match results {
-        Ok(results) => {
-            let checks = results.checks.iter();
-            checks.map(|check| new_case(check, command)).collect()
-        }
+        Ok(results) => results
+            .checks
+            .iter()
+            .map(|check| new_case(check, command))
+            .collect(),
         Err(why) => vec![Case {
             name: "run".to_owned(),
             problem: Some("error"),
@@ -78,8 +81,11 @@ fn new_case(check: &CheckResult, command: &str) -> Case {
         (RunVerdict::Invalid, true) => Some("failure"),
         (RunVerdict::Unknown, true) => Some("error"),
     };
-    let findings = check.findings.iter().map(|finding| &*finding.words);
-    let mut text = findings.chain(["To repeat:", command]);
+    let mut text = check
+        .findings
+        .iter()
+        .map(|finding| &*finding.words)
+        .chain(["To repeat:", command]);
     Case {
         name: check.check.clone(),
         problem,

@@ -72,16 +72,19 @@ impl Sources {
         };
         let results = directory.read(RESULTS);
         let results = results.map_err(|error| problem(RESULTS, &error));
-        let faults = directory.read_lines(NEMESIS);
-        let faults = faults.map_err(|error| problem(NEMESIS, &error));
-        let samples = directory.read_lines(CLUSTER);
-        let samples = samples.map_err(|error| problem(CLUSTER, &error));
+        let faults = directory
+            .read_lines(NEMESIS)
+            .map_err(|error| problem(NEMESIS, &error));
+        let samples = directory
+            .read_lines(CLUSTER)
+            .map_err(|error| problem(CLUSTER, &error));
         let history = std::fs::read(directory.path(HISTORY)).map_err(|error| error.to_string());
-        let history = history.and_then(|text| {
-            let history = Format::JsonLines.read(&text[..], FailMeaning::Observation);
-            history.map_err(|error| error.to_string())
-        });
-        let history = history.map_err(|error| problem(HISTORY, &error));
+        let history = history
+            .and_then(|text| {
+                let history = Format::JsonLines.read(&text[..], FailMeaning::Observation);
+                history.map_err(|error| error.to_string())
+            })
+            .map_err(|error| problem(HISTORY, &error));
         Ok(Sources {
             directory: directory.clone(),
             run,
@@ -134,15 +137,20 @@ impl<'r> Page<'r> {
         let results = sources.results.as_ref();
         let verdict = results.map_or(RunVerdict::Unknown, |results| results.verdict);
         let evidence = evidence(sources);
-        let findings = evidence.iter().flat_map(|it| &it.check.findings);
-        let lines: BTreeSet<u64> = findings.flat_map(|finding| finding.lines.clone()).collect();
+        let lines: BTreeSet<u64> = evidence
+            .iter()
+            .flat_map(|it| &it.check.findings)
+            .flat_map(|finding| finding.lines.clone())
+            .collect();
         let record = sources.history.as_ref().map(GrantHistory::read);
         let holds = match record {
             Some(Ok(record)) => holds::holds(&record, sources.end_ns()),
             _ => Vec::new(),
         };
-        let doubtful = sources.faults.iter();
-        let doubtful = doubtful.filter(|fault| fault.outcome != FaultOutcome::Installed);
+        let doubtful = sources
+            .faults
+            .iter()
+            .filter(|fault| fault.outcome != FaultOutcome::Installed);
         let history = sources.history.as_ref();
         Page {
             run,
@@ -208,16 +216,17 @@ fn latencies(history: &History) -> Vec<(&str, usize, [String; 4])> {
             latencies.push(end - begin);
         }
     }
-    let functions = functions.into_iter();
-    let latencies = functions.map(|(function, mut sorted)| {
-        sorted.sort_unstable();
-        let percentiles = [50, 90, 99, 100].map(|percent| {
-            let rank = (sorted.len() * percent).div_ceil(100);
-            duration_text(sorted[rank - 1])
-        });
-        (function, sorted.len(), percentiles)
-    });
-    latencies.collect()
+    functions
+        .into_iter()
+        .map(|(function, mut sorted)| {
+            sorted.sort_unstable();
+            let percentiles = [50, 90, 99, 100].map(|percent| {
+                let rank = (sorted.len() * percent).div_ceil(100);
+                duration_text(sorted[rank - 1])
+            });
+            (function, sorted.len(), percentiles)
+        })
+        .collect()
 }
 
 /// The most frequent reasons for which operations failed or have an unknown outcome.
@@ -245,11 +254,14 @@ fn errors(history: &History) -> Vec<(FailedOperations<'_>, usize)> {
 }
 
 fn list_names(directory: &RunDirectory, folder: &str) -> Vec<String> {
-    let entries = std::fs::read_dir(directory.path(folder));
-    let entries = entries.into_iter().flatten().flatten();
-    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    let names = names.filter(|name| name != REPORT && name != NODES);
-    names.sorted().collect()
+    std::fs::read_dir(directory.path(folder))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| name != REPORT && name != NODES)
+        .sorted()
+        .collect()
 }
 
 pub(crate) fn shorten(text: &str, most: usize) -> String {

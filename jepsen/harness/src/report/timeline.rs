@@ -176,8 +176,10 @@ impl Timeline {
     fn time_ticks(&self) -> Vec<(f64, String)> {
         let steps_s = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1_800, 3_600, 7_200];
         let end_s = self.end_ns / 1_000_000_000;
-        let step_s = steps_s.into_iter().find(|step| end_s / step <= 15);
-        let step_s = step_s.unwrap_or(end_s / 15);
+        let step_s = steps_s
+            .into_iter()
+            .find(|step| end_s / step <= 15)
+            .unwrap_or(end_s / 15);
         let tick = |number| {
             let at_s = number * step_s;
             (self.x(at_s * 1_000_000_000), format!("{at_s} s"))
@@ -245,17 +247,21 @@ impl Timeline {
 
     fn add_cluster(&mut self, samples: &[ClusterSample]) {
         let leader = |sample: &ClusterSample| {
-            let leaders = sample.nodes.iter().filter(|node| node.leads);
-            let leader = leaders.max_by_key(|node| node.term)?;
+            let leader = sample
+                .nodes
+                .iter()
+                .filter(|node| node.leads)
+                .max_by_key(|node| node.term)?;
             Some((leader.node.clone(), leader.term))
         };
-        let leaders = find_periods(samples, leader).into_iter();
-        let leaders = leaders.map(|((name, term), from, until)| {
-            let class = format!("leader t{}", term.unwrap_or(0) % 2);
-            let label = with_term(name, term);
-            Span::new(from, until, class, label.clone(), &label)
-        });
-        let leaders: Vec<Span> = leaders.collect();
+        let leaders: Vec<Span> = find_periods(samples, leader)
+            .into_iter()
+            .map(|((name, term), from, until)| {
+                let class = format!("leader t{}", term.unwrap_or(0) % 2);
+                let label = with_term(name, term);
+                Span::new(from, until, class, label.clone(), &label)
+            })
+            .collect();
         self.has_leaders = !leaders.is_empty();
         if self.has_leaders {
             self.add_spans("leader", true, leaders);
@@ -269,11 +275,13 @@ impl Timeline {
                 let node = sample.nodes.iter().find(|node| node.node == name);
                 node.map(node_state)
             };
-            let pieces = find_periods(samples, node).into_iter();
-            let pieces = pieces.map(|((class, label), from, until)| {
-                let title = format!("{name}: {label}");
-                Span::new(from, until, format!("node {class}"), label, &title)
-            });
+            let pieces =
+                find_periods(samples, node)
+                    .into_iter()
+                    .map(|((class, label), from, until)| {
+                        let title = format!("{name}: {label}");
+                        Span::new(from, until, format!("node {class}"), label, &title)
+                    });
             self.add_spans(name, number == 0 && !self.has_leaders, pieces.collect());
         }
     }
@@ -303,8 +311,8 @@ impl Timeline {
             points[outcome].push((self.x(end), y_of(ms)));
         }
         let [ok, fail, info] = points.map(|points| points_path(&points));
-        let ticks = [1_u64, 10, 100, 1_000];
-        let ticks = ticks.map(|ms| (y_of(ms as f64), duration_text(ms * 1_000_000)));
+        let ticks =
+            [1_u64, 10, 100, 1_000].map(|ms| (y_of(ms as f64), duration_text(ms * 1_000_000)));
         let lane = self.add_lane("latency", true, LATENCY_HEIGHT);
         lane.points = vec![("ok", ok), ("fail", fail), ("info", info)];
         lane.y_ticks = ticks.into();
@@ -333,18 +341,24 @@ impl Timeline {
             let lock = holds[0].lock.to_plain_text();
             let workload = lock.split('/').next().unwrap_or_default().to_owned();
             let lanes = workloads.entry(workload).or_default();
-            let free = lanes.iter().position(|(end, _)| *end <= holds[0].from_ns);
-            let free = free.unwrap_or(lanes.len());
+            let free = lanes
+                .iter()
+                .position(|(end, _)| *end <= holds[0].from_ns)
+                .unwrap_or(lanes.len());
             lanes.resize(lanes.len().max(free + 1), (0, Vec::new()));
             let end = holds.iter().map(|hold| hold.until_ns).max();
             lanes[free].0 = end.unwrap_or(0);
             lanes[free].1.extend(holds);
         }
-        let lanes = workloads.iter().flat_map(|(workload, lanes)| {
-            let lanes = lanes.iter().enumerate();
-            lanes.map(move |(number, (_, holds))| (workload, number == 0, holds))
-        });
-        let lanes: Vec<_> = lanes.collect();
+        let lanes: Vec<_> = workloads
+            .iter()
+            .flat_map(|(workload, lanes)| {
+                lanes
+                    .iter()
+                    .enumerate()
+                    .map(move |(number, (_, holds))| (workload, number == 0, holds))
+            })
+            .collect();
         if lanes.len() > MAX_LOCK_LANES {
             let count = lanes.len();
             self.notes.push(format!(
@@ -415,8 +429,10 @@ fn points_path(points: &[(f64, f64)]) -> String {
         let is_new = |(x, y): &&(f64, f64)| seen.insert(((x / cell) as u32, (y / cell) as u32));
         let kept: Vec<&(f64, f64)> = points.iter().filter(is_new).collect();
         if kept.len() <= MAX_POINTS {
-            let mut points = kept.iter().map(|(x, y)| format!("M{x:.1} {y:.1}h0"));
-            return points.join("");
+            return kept
+                .iter()
+                .map(|(x, y)| format!("M{x:.1} {y:.1}h0"))
+                .join("");
         }
         cell *= 1.5;
     }
@@ -438,8 +454,8 @@ mod tests {
                 term: Some(term),
             }],
         };
-        let samples = [(0, true, 1), (10, true, 1), (20, false, 1), (30, true, 3)];
-        let samples = samples.map(|(time_ns, leads, term)| sample(time_ns, leads, term));
+        let samples = [(0, true, 1), (10, true, 1), (20, false, 1), (30, true, 3)]
+            .map(|(time_ns, leads, term)| sample(time_ns, leads, term));
         let periods = find_periods(&samples, |sample| Some(node_state(&sample.nodes[0]).1));
         let periods = periods.iter();
         let words = periods.map(|(state, from, until)| format!("{state}: {from} to {until}"));

@@ -51,8 +51,8 @@ impl Clients {
         let handles: Vec<ClientHandle> = processes.iter().map(ClientProcess::handle).collect();
         let (stop, stopping) = watch::channel(false);
         let features = plan.system.features.clone();
-        let history = std::fs::File::create(directory.path(HISTORY));
-        let history = history.map_err(|error| format!("{HISTORY}: {error}"))?;
+        let history = std::fs::File::create(directory.path(HISTORY))
+            .map_err(|error| format!("{HISTORY}: {error}"))?;
         let recorder = Recorder::new(history);
         let shared = Shared::new(recorder, features, handles, members, stopping);
         let shared = Arc::new(shared);

@@ -20,12 +20,14 @@ const SECRET_WORDS: [&str; 6] = ["PASS", "SECRET", "TOKEN", "KEY", "CREDENTIAL",
 
 /// Returns a shell assignment `NAME=value` for the planted bug, and for each set variable that the adapter mentions.
 pub(super) fn assignments(system: &System) -> Vec<String> {
-    let planted = std::env::var(PLANTED_BUG).ok();
-    let planted = planted.map(|bug| assignment(PLANTED_BUG, &bug));
+    let planted = std::env::var(PLANTED_BUG)
+        .ok()
+        .map(|bug| assignment(PLANTED_BUG, &bug));
     let is_small = |file: &&Path| file.metadata().is_ok_and(|m| m.len() <= MAX_ADAPTER_BYTES);
     let adapter = system.adapter().filter(is_small);
-    let text = adapter.and_then(|adapter| std::fs::read(adapter).ok());
-    let text = text.unwrap_or_default();
+    let text = adapter
+        .and_then(|adapter| std::fs::read(adapter).ok())
+        .unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let all = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));

@@ -85,8 +85,11 @@ const DEFAULT_NEMESIS: [&str; 3] = ["partition", "kill", "pause"];
 fn choose_workloads(name: Option<&str>, system: &System) -> Result<Vec<Workload>, String> {
     let is_possible = |workload: &Workload| workload.missing_feature(&system.features).is_none();
     let Some(name) = name else {
-        let first = Workload::ALL.iter().copied().find(is_possible);
-        let first = first.ok_or("the adapter offers nothing that a workload could use")?;
+        let first = Workload::ALL
+            .iter()
+            .copied()
+            .find(is_possible)
+            .ok_or("the adapter offers nothing that a workload could use")?;
         return Ok(vec![first]);
     };
     let mut workloads = workload::by_name(name)?;
@@ -179,11 +182,17 @@ impl Plan {
         }
         // A fault can be injected if the system promises to survive it, and if this machine has what the fault needs.
         let workloads = choose_workloads(arguments.workload.as_deref(), &system)?;
-        let possible = system.faults.as_deref().map(nemesis::select).transpose();
-        let possible = possible.map_err(|why| format!("the faults of {name}: {why}"))?;
+        let possible = system
+            .faults
+            .as_deref()
+            .map(nemesis::select)
+            .transpose()
+            .map_err(|why| format!("the faults of {name}: {why}"))?;
         let offered = |fault: Fault| {
-            let mut needed = fault.needed_features().iter();
-            let missing = needed.find(|feature| !features.contains(feature));
+            let missing = fault
+                .needed_features()
+                .iter()
+                .find(|feature| !features.contains(feature));
             match (missing, &possible) {
                 (Some(missing), _) => Err(format!("{name} has no {}", missing.description())),
                 (None, Some(possible)) if !possible.contains(&fault) => {
@@ -214,8 +223,10 @@ impl Plan {
             nemesis = DEFAULT_NEMESIS.map(String::from).to_vec();
             // Leave out default faults that are impossible here. The user has not asked for them, so this is no error.
             nemesis.retain(|group| {
-                let mut faults = Fault::ALL.iter().filter(|fault| fault.group() == group);
-                faults.any(|fault| usable(*fault).is_ok())
+                Fault::ALL
+                    .iter()
+                    .filter(|fault| fault.group() == group)
+                    .any(|fault| usable(*fault).is_ok())
             });
             if nemesis.is_empty() {
                 nemesis.push("none".to_owned());
@@ -301,8 +312,9 @@ impl Plan {
     }
 
     fn needs(&self, library: Library) -> bool {
-        let mut faults = self.faults.iter();
-        faults.any(|fault| fault.library() == Some(library))
+        self.faults
+            .iter()
+            .any(|fault| fault.library() == Some(library))
     }
 
     fn command(&self, arguments: &RunArguments) -> String {
@@ -427,15 +439,18 @@ fn quote_for_shell(word: &str) -> String {
 
 fn default_folder(plan: &Plan) -> PathBuf {
     let now = std::time::UNIX_EPOCH + Duration::from_millis(unix_ms());
-    let now = humantime::format_rfc3339_seconds(now).to_string();
-    let now = now.replace(':', "");
+    let now = humantime::format_rfc3339_seconds(now)
+        .to_string()
+        .replace(':', "");
     let name = format!("{}-{}-{}-{now}", plan.system.name, plan.workload, plan.seed);
     Path::new("jepsen-runs").join(name)
 }
 
 async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results, String> {
-    let folder = arguments.out.clone();
-    let folder = folder.unwrap_or_else(|| default_folder(plan));
+    let folder = arguments
+        .out
+        .clone()
+        .unwrap_or_else(|| default_folder(plan));
     let directory = RunDirectory::create(&folder)?;
     let file_error = |error: io::Error| format!("{}: {error}", directory.root().display());
     let mut description = plan.describe(arguments);
@@ -502,8 +517,8 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
             .deadline(Phase::Search, Instant::now())
             .into_std(),
         is_remote: plan.remote.is_some(),
-    });
-    let judged = judged.map_err(|error| format!("the history cannot be judged: {error}"))?;
+    })
+    .map_err(|error| format!("the history cannot be judged: {error}"))?;
     // Write the results and the report. The nodes' data is deleted if the run is valid.
     if let Some(locks) = &judged.locks {
         write_file(&directory, CHECKED, |out| write_json_lines(locks, out))?;
@@ -585,9 +600,11 @@ fn print_results(
         info += count.info;
     }
     writeln!(out, "  operations: {ok} ok, {fail} failed, {info} unknown")?;
-    let faults = results.faults.iter();
-    let mut faults = faults.map(|fault| format!("{} {}", fault.installed, fault.fault));
-    let faults = faults.join(", ");
+    let faults = results
+        .faults
+        .iter()
+        .map(|fault| format!("{} {}", fault.installed, fault.fault))
+        .join(", ");
     let faults = if faults.is_empty() { "none" } else { &faults };
     writeln!(out, "  faults: {faults}")?;
     for what in left_out {

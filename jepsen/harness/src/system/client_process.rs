@@ -182,8 +182,11 @@ impl ClientProcess {
         };
         command.arg(SUBCOMMAND);
         let mut process = spawn_line_process(command, Stdio::piped())?;
-        let stderr = process.child.stderr.take();
-        let stderr = stderr.ok_or(io::ErrorKind::BrokenPipe)?;
+        let stderr = process
+            .child
+            .stderr
+            .take()
+            .ok_or(io::ErrorKind::BrokenPipe)?;
         Ok(ClientProcess {
             handle: ClientHandle {
                 state: Arc::new(Mutex::new(State::Running(process.pid))),
@@ -258,8 +261,9 @@ impl ClientProcess {
             }
             Ok(completion)
         };
-        let answer = self.exchange(line, timeout, read).await;
-        let answer = answer
+        let answer = self
+            .exchange(line, timeout, read)
+            .await
             .unwrap_or_else(|why| Completion::unknown(&format!("the client's process: {why}")));
         let Some(remote) = remote else {
             return answer;
@@ -366,8 +370,10 @@ impl ClientProcess {
             Err(other) => format!("{error}, {other}"),
         };
         // The timeout is needed because children of the process may keep its standard error open.
-        let last = self.stderr_reader.take();
-        let last = last.map(|last| tokio::time::timeout(STDERR_TIMEOUT, last));
+        let last = self
+            .stderr_reader
+            .take()
+            .map(|last| tokio::time::timeout(STDERR_TIMEOUT, last));
         let why = match futures::future::OptionFuture::from(last).await {
             Some(Ok(Ok(Some(last)))) => format!("{last} ({why})"),
             _ => why,

@@ -47,8 +47,10 @@ impl LockRequest {
 pub(crate) type HeldLock = (String, Option<u64>);
 
 pub(crate) fn held_locks(requested: &[LockRequest], answer: &Value) -> Vec<HeldLock> {
-    let several = answer.field("locks").and_then(Value::as_list);
-    let several = several.unwrap_or_default();
+    let several = answer
+        .field("locks")
+        .and_then(Value::as_list)
+        .unwrap_or_default();
     let held = |request: &LockRequest| {
         let is_it = |of: &&Value| of.field("name").and_then(Value::as_str) == Some(&request.lock);
         let granted = several.iter().find(is_it).unwrap_or(answer);
@@ -136,9 +138,9 @@ impl Lease {
         if let [(lock, of_lock)] = held {
             return self.request("release", Some(lock), vec![token(*of_lock)]);
         }
-        let locks = held.iter();
-        let locks =
-            locks.map(|(lock, of_lock)| map([("name", Value::text(lock)), token(*of_lock)]));
+        let locks = held
+            .iter()
+            .map(|(lock, of_lock)| map([("name", Value::text(lock)), token(*of_lock)]));
         self.request("release", None, vec![("locks", Value::list(locks))])
     }
 
@@ -179,8 +181,9 @@ pub(crate) fn request_line<'a>(
         ("node", Value::text(&node.to_string())),
         ("timeout_ms", number(timeout.as_millis() as u64 + wait_ms)),
     ];
-    let more = more.into_iter();
-    let more = more.map(|(name, text)| (name, Value::text(text)));
+    let more = more
+        .into_iter()
+        .map(|(name, text)| (name, Value::text(text)));
     let options = request.options.iter();
     let more = more.chain(options.map(|(name, text)| (*name, Value::text(text))));
     let mut line = Vec::new();
@@ -264,8 +267,10 @@ fn check_names(function: &str, answer: &Value) -> Result<(), String> {
 /// Whether a register or queue returned 0 or -1, as some languages do for "no value". Written values start at 1.
 fn is_default_for_nothing(request: &Invocation, value: &Json) -> bool {
     let key = request.key.as_deref().unwrap_or_default();
-    let has_values = ["register/", "cas-register/", "queue/"].iter();
-    let has_values = has_values.copied().any(|name| key.starts_with(name));
+    let has_values = ["register/", "cas-register/", "queue/"]
+        .iter()
+        .copied()
+        .any(|name| key.starts_with(name));
     has_values
         && matches!(request.function, "read" | "dequeue")
         && matches!(value.as_i64(), Some(0 | -1))

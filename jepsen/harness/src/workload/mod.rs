@@ -91,8 +91,10 @@ workloads! {
 
 impl Workload {
     pub(crate) fn missing_feature(self, features: &[Feature]) -> Option<Feature> {
-        let mut needed = self.needed_features().iter().copied();
-        needed.find(|feature| !features.contains(feature))
+        self.needed_features()
+            .iter()
+            .copied()
+            .find(|feature| !features.contains(feature))
     }
 
     /// Returns how the workload's data is judged, or `None` for a workload on locks.

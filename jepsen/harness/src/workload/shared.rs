@@ -96,8 +96,11 @@ impl Shared {
         verb: &str,
         describe: impl Fn(&ClientHandle) -> Option<String>,
     ) -> Option<String> {
-        let clients = self.processes.iter().enumerate();
-        let mut known = clients.filter_map(|(client, process)| Some((client, describe(process)?)));
+        let mut known = self
+            .processes
+            .iter()
+            .enumerate()
+            .filter_map(|(client, process)| Some((client, describe(process)?)));
         let (client, description) = known.next()?;
         Some(match known.count() {
             0 => format!("client {client}{verb}: {description}"),

@@ -37,14 +37,15 @@ impl Node {
     /// Returns one `Node` for each endpoint of the connection.
     pub(super) fn all(connection: &Connection) -> Result<Arc<[Self]>, String> {
         let connector = if connection.uses_tls() {
-            let config = tls_config(connection.authorities.as_deref());
-            let config = config.map_err(|error| error.to_string())?;
+            let config =
+                tls_config(connection.authorities.as_deref()).map_err(|error| error.to_string())?;
             Some(TlsConnector::from(Arc::new(config)))
         } else {
             None
         };
-        let nodes = connection.endpoints.iter();
-        nodes
+        connection
+            .endpoints
+            .iter()
             .map(|node| Self::new(node, connection.token.as_deref(), connector.as_ref()))
             .collect()
     }
@@ -156,11 +157,14 @@ impl LockClient {
                 let node = self.next_node % self.nodes.len();
                 self.next_node += 1;
                 let connecting = timeout(CONNECT_TIMEOUT, self.nodes[node].connect());
-                let connected = connecting.await.map_err(io::Error::from).flatten();
-                let connected = connected.map_err(|error| {
-                    let address = &self.nodes[node].authority;
-                    io::Error::other(format!("cannot connect to {address}: {error}"))
-                })?;
+                let connected = connecting
+                    .await
+                    .map_err(io::Error::from)
+                    .flatten()
+                    .map_err(|error| {
+                        let address = &self.nodes[node].authority;
+                        io::Error::other(format!("cannot connect to {address}: {error}"))
+                    })?;
                 (node, connected)
             }
         };

@@ -88,8 +88,9 @@ pub(crate) async fn run(
     if let Some(path) = &arguments.plot {
         draw(&results, path).map_err(Failure::cannot_write(path))?;
     }
-    let shown = output.show(&results, |results| table(results, output));
-    let shown = shown.unwrap_or_else(Failure::report);
+    let shown = output
+        .show(&results, |results| table(results, output))
+        .unwrap_or_else(Failure::report);
     for run in &results.runs {
         run.print_warnings();
     }
@@ -118,8 +119,10 @@ impl<'a> Bench<'a> {
         }
         let clients = arguments.clients.iter().max().copied().unwrap_or(1);
         raise_file_limit(u64::from(clients) + OTHER_FILES)?;
-        let endpoints = connection.endpoints.iter();
-        let clients = endpoints.map(|one| connection.client_of(std::slice::from_ref(one)));
+        let clients = connection
+            .endpoints
+            .iter()
+            .map(|one| connection.client_of(std::slice::from_ref(one)));
         Ok(Self {
             arguments,
             nodes: Node::all(connection)?,

@@ -70,8 +70,7 @@ pub(super) async fn run(
     report: impl FnMut(Progress),
 ) -> io::Result<Measured> {
     let began = Instant::now();
-    let watchers = clients.iter().cycle().take(watchers);
-    let watchers = watchers.map(|client| Watcher {
+    let watchers = clients.iter().cycle().take(watchers).map(|client| Watcher {
         client: client.clone(),
         lock: lock.clone(),
         began,

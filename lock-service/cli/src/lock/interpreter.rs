@@ -25,8 +25,9 @@ pub(super) fn find_problem(program: &OsStr) -> Option<String> {
             "its lines end as on Windows (CRLF); convert it, for example with dos2unix".to_owned(),
         );
     }
-    let mut words = line.split(u8::is_ascii_whitespace);
-    let interpreter = words.find(|word| !word.is_empty())?;
+    let interpreter = line
+        .split(u8::is_ascii_whitespace)
+        .find(|word| !word.is_empty())?;
     let interpreter = String::from_utf8_lossy(interpreter);
     Some(format!("its interpreter {interpreter} does not exist"))
 }

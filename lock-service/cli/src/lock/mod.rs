@@ -331,8 +331,10 @@ fn describe_delay(reason: Option<&BlockReason>, remaining_ms: Option<u64>) -> Op
 /// Returns `user@host:pid`, if that is a valid owner.
 fn default_owner() -> Option<Owner> {
     // cron sets only LOGNAME.
-    let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
-    let user = user.map(|user| user + "@").unwrap_or_default();
+    let user = std::env::var("USER")
+        .or_else(|_| std::env::var("LOGNAME"))
+        .map(|user| user + "@")
+        .unwrap_or_default();
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     Owner::new(format!("{user}{}:{}", host.trim(), std::process::id())).ok()
 }
@@ -356,8 +358,13 @@ mod tests {
     fn grace_names_the_smallest_ttl_that_has_room() {
         for asked in [None, Some(ms(0)), Some(ms(2_000)), Some(ms(30_000))] {
             let message = grace(ms(100), asked).unwrap_err();
-            let smallest = message.split("the smallest is ").nth(1).unwrap();
-            let smallest = smallest.split(", ").next().unwrap();
+            let smallest = message
+                .split("the smallest is ")
+                .nth(1)
+                .unwrap()
+                .split(", ")
+                .next()
+                .unwrap();
             let smallest = duration::parse(smallest).unwrap();
             assert!(grace(smallest, asked).is_ok(), "{message}");
             assert!(smallest >= DEFAULT_MIN_TTL, "{message}");

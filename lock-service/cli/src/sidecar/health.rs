@@ -129,8 +129,9 @@ struct HttpCheck {
 impl HttpCheck {
     fn new(uri: Uri, timeout: Duration) -> Self {
         // Each check opens a new connection, so that an app that accepts no connections counts as unhealthy.
-        let mut client = Client::builder(TokioExecutor::new());
-        let client = client.pool_max_idle_per_host(0).build_http();
+        let client = Client::builder(TokioExecutor::new())
+            .pool_max_idle_per_host(0)
+            .build_http();
         Self {
             client,
             uri,
@@ -145,8 +146,9 @@ impl HttpCheck {
         loop {
             ticks.tick().await;
             let late = |_| Err(format!("no answer within {}", duration::show(self.timeout)));
-            let checked = tokio::time::timeout(self.timeout, self.check()).await;
-            let checked = checked.unwrap_or_else(late);
+            let checked = tokio::time::timeout(self.timeout, self.check())
+                .await
+                .unwrap_or_else(late);
             let now = match &checked {
                 Ok(()) => {
                     failures = 0;
@@ -170,8 +172,11 @@ impl HttpCheck {
     async fn check(&self) -> Result<(), String> {
         let mut uri = self.uri.clone();
         for _ in 0..=MAX_REDIRECTS {
-            let response = self.client.get(uri.clone()).await;
-            let response = response.map_err(|error| root_cause(&error))?;
+            let response = self
+                .client
+                .get(uri.clone())
+                .await
+                .map_err(|error| root_cause(&error))?;
             let (head, body) = response.into_parts();
             tokio::spawn(tokio::time::timeout(self.timeout, async {
                 // Read and discard the body. Only the status decides the result.

@@ -43,11 +43,10 @@ pub fn run(server: &FakeServer, line: &str) -> Output {
 
 /// The lock `a` as `GET /v1/locks` shows it, held by these owners under fencing token 7.
 pub fn held_by(owners: &[&str]) -> Value {
-    let holders = owners.iter().enumerate().map(|(number, owner)| {
+    let holders: Value = owners.iter().enumerate().map(|(number, owner)| {
         json!({"owner": owner, "lease_id": format!("{number:032x}"), "mode": "shared", "token": 7,
                "value": null, "age_ms": 4_200, "remaining_ms": 3_000_000})
-    });
-    let holders: Value = holders.collect();
+    }).collect();
     json!({"lock": "a", "holders": holders, "queue": [], "position": "9.0"})
 }
 
@@ -155,8 +154,10 @@ pub fn is_alive(pid: u32) -> bool {
 pub fn children(pid: u32) -> Vec<u32> {
     let path = format!("/proc/{pid}/task/{pid}/children");
     let children = std::fs::read_to_string(path).unwrap_or_default();
-    let pids = children.split_whitespace();
-    pids.map(|pid| pid.parse().unwrap()).collect()
+    children
+        .split_whitespace()
+        .map(|pid| pid.parse().unwrap())
+        .collect()
 }
 
 pub fn descendants(pid: u32) -> Vec<u32> {

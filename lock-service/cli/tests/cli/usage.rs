@@ -81,11 +81,14 @@ fn manual_has_a_page_for_each_command() {
     assert!(said.starts_with(&count), "{said}");
     // The help lists the commands after the heading "Commands:", each indented by two spaces.
     let commands_of = |help: String| {
-        let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-        let commands = commands.take_while(|line| !line.is_empty());
-        let names = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-        let names = names.filter(|name| !name.is_empty() && *name != "help");
-        names.map(str::to_owned).collect::<Vec<_>>()
+        help.lines()
+            .skip_while(|line| *line != "Commands:")
+            .skip(1)
+            .take_while(|line| !line.is_empty())
+            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+            .filter(|name| !name.is_empty() && *name != "help")
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
     let mut expected = BTreeSet::from(["palisade.1".to_owned()]);
     for command in commands_of(print(&["--help"])) {
@@ -459,8 +462,10 @@ fn wrong_gateway_options_are_named_without_secrets() {
             "needs an endpoint with https",
         ),
     ] {
-        let output = palisade(NOBODY).args(["locks", option, value]).output();
-        let output = output.unwrap();
+        let output = palisade(NOBODY)
+            .args(["locks", option, value])
+            .output()
+            .unwrap();
         assert_ends(&output, 2, &[words]);
         assert!(!stderr(&output).contains("sesame"), "{output:?}");
     }

@@ -193,8 +193,9 @@ impl User {
             }
             Ok::<_, Error>(cycles)
         });
-        let cycles = futures::future::try_join_all(workers).await;
-        let cycles = cycles.map_err(|error| failed(&error))?;
+        let cycles = futures::future::try_join_all(workers)
+            .await
+            .map_err(|error| failed(&error))?;
         Ok(json!({"cycles": cycles.iter().sum::<u64>()}))
     }
 

@@ -63,8 +63,11 @@ fn run(seed: u64, slowest: f64, fastest: f64) -> Seen {
         while Instant::now() < end {
             sleep(CHECK_INTERVAL).await;
             let holders = held.lock().unwrap();
-            let holders = holders.iter().flatten().filter(|guard| guard.is_held());
-            let count = holders.count();
+            let count = holders
+                .iter()
+                .flatten()
+                .filter(|guard| guard.is_held())
+                .count();
             if count > 1 {
                 seen.lock().unwrap().violations += 1;
             }

@@ -78,8 +78,11 @@ impl FakeServer {
     /// Returns all requests for this path so far.
     pub fn requests(&self, path: &str) -> Vec<Request> {
         let requests = self.log.requests.lock().unwrap();
-        let of_path = requests.iter().filter(|request| request.path == path);
-        of_path.cloned().collect()
+        requests
+            .iter()
+            .filter(|request| request.path == path)
+            .cloned()
+            .collect()
     }
 
     /// Waits until the server has received `count` requests for this path.
@@ -140,8 +143,11 @@ async fn react(
     handler: Arc<Handler>,
 ) -> Result<Response<String>, &'static str> {
     let (head, body) = request.into_parts();
-    let body = body.collect().await.map_err(|_| "the client has gone")?;
-    let body = body.to_bytes();
+    let body = body
+        .collect()
+        .await
+        .map_err(|_| "the client has gone")?
+        .to_bytes();
     let header = |name: &str| Some(head.headers.get(name)?.to_str().unwrap().to_owned());
     let request = Request {
         path: head.uri.to_string(),

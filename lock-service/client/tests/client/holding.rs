@@ -147,9 +147,13 @@ async fn session_renews_all_its_guards_together() {
         })),
         other => panic!("nobody should ask for {other}"),
     });
-    let session = client(&[&server.endpoint]).session();
-    let session = session.ttl(TTL).stop_time(Duration::from_millis(100));
-    let session = session.open().await.unwrap();
+    let session = client(&[&server.endpoint])
+        .session()
+        .ttl(TTL)
+        .stop_time(Duration::from_millis(100))
+        .open()
+        .await
+        .unwrap();
     let first = session.lock("a").acquire().await.unwrap();
     // Each renewal after the grant must list the fencing token. Otherwise the guard would report a loss.
     let mut watch = first.watch();

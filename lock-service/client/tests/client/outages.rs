@@ -84,8 +84,10 @@ async fn acquire_leaves_a_node_that_hangs() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         grants.store(true, Ordering::SeqCst);
-        let waiting = nodes.iter().filter(|node| waits(node));
-        waiting.for_each(FakeServer::freeze);
+        nodes
+            .iter()
+            .filter(|node| waits(node))
+            .for_each(FakeServer::freeze);
         Instant::now()
     };
     let (guard, frozen) = tokio::join!(wait, freeze);

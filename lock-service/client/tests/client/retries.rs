@@ -219,8 +219,9 @@ async fn client_avoids_endpoints_that_never_serve() {
 #[tokio::test]
 async fn bearer_token_is_sent_and_not_shown() {
     let server = server(|_, request| granted(request, true));
-    let builder = Client::builder().endpoints([&server.endpoint]);
-    let builder = builder.bearer_token("sesame-7");
+    let builder = Client::builder()
+        .endpoints([&server.endpoint])
+        .bearer_token("sesame-7");
     assert!(!format!("{builder:?}").contains("sesame"));
     let client = builder.build().unwrap();
     assert!(!format!("{client:?}").contains("sesame"));

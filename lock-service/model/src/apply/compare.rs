@@ -21,8 +21,10 @@ impl Transition<'_> {
         position: Position,
     ) -> Result<Response, Refusal> {
         self.check_compared(locks)?;
-        let holders = locks.iter().map(|compared| self.check_change(compared));
-        let holders: Vec<Option<LeaseId>> = holders.collect::<Result<_, _>>()?;
+        let holders: Vec<Option<LeaseId>> = locks
+            .iter()
+            .map(|compared| self.check_change(compared))
+            .collect::<Result<_, _>>()?;
         self.check_grants(owner, locks)?;
         for (compared, holder) in locks.iter().zip(holders) {
             let lock = &compared.lock;

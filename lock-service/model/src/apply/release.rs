@@ -25,8 +25,12 @@ impl Transition<'_> {
             wanted.to_mut().sort_unstable();
         }
         let is_wanted = |hold: &Hold| wanted.binary_search(&hold.token).is_ok();
-        let held = lease.holds.iter().filter(|hold| is_wanted(hold));
-        let mut held: Vec<Token> = held.map(|hold| hold.token).collect();
+        let mut held: Vec<Token> = lease
+            .holds
+            .iter()
+            .filter(|hold| is_wanted(hold))
+            .map(|hold| hold.token)
+            .collect();
         held.sort_unstable();
         let is_held = |token: &Token| held.binary_search(token).is_ok();
         for &token in tokens {
@@ -34,11 +38,13 @@ impl Transition<'_> {
                 return Err(Refusal::TokenStale { token });
             }
         }
-        let released = tokens.iter().map(|token| Released {
-            token: *token,
-            was_held: is_held(token),
-        });
-        let released = released.collect();
+        let released = tokens
+            .iter()
+            .map(|token| Released {
+                token: *token,
+                was_held: is_held(token),
+            })
+            .collect();
         self.release_holds(id, ReleasedBy::Release, is_wanted);
         self.end_lease_if_unused(id);
         Ok(Response::Released(released))

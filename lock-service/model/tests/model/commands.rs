@@ -210,8 +210,10 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
         },
         ["tick"] => Command::Tick,
         ["open", id, ref metadata @ ..] => {
-            let entries = metadata.iter().map(|entry| entry.split_once(':').unwrap());
-            let entries = entries.map(|(key, value)| (key.to_owned(), value.to_owned()));
+            let entries = metadata
+                .iter()
+                .map(|entry| entry.split_once(':').unwrap())
+                .map(|(key, value)| (key.to_owned(), value.to_owned()));
             let metadata = Metadata::new(entries.collect()).unwrap();
             let ttl_ms = words.number("ttl").expect("open needs ttl=MS");
             let (lease, owner) = (lease(id), words.owner());
@@ -271,8 +273,11 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
             principal: words.principal(),
             owner: words.owner(),
             locks: {
-                let changes = locks.split(|it| *it == "+").filter(|it| !it.is_empty());
-                changes.map(compared).collect()
+                locks
+                    .split(|it| *it == "+")
+                    .filter(|it| !it.is_empty())
+                    .map(compared)
+                    .collect()
             },
         },
         ["quota"] => {
@@ -303,8 +308,11 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
         ["end-restore-hold"] => Command::EndRestoreHold,
         ["attempts", state, ref attempts @ ..] => Command::ReportAttempts {
             attempts: {
-                let attempts = attempts.split(|word| *word == "+");
-                attempts.filter(|it| !it.is_empty()).map(attempt).collect()
+                attempts
+                    .split(|word| *word == "+")
+                    .filter(|it| !it.is_empty())
+                    .map(attempt)
+                    .collect()
             },
             state: match state {
                 "ended" => AttemptState::Ended,

@@ -41,10 +41,15 @@ impl Coverage {
     }
 
     fn check(&self) {
-        let refusals = REFUSALS.split_whitespace();
-        let refusals = refusals.map(|name| format!("Refused({name}"));
-        let all = ALL.split_whitespace().map(String::from).chain(refusals);
-        let missing: Vec<String> = all.filter(|it| !self.0.contains_key(it)).collect();
+        let refusals = REFUSALS
+            .split_whitespace()
+            .map(|name| format!("Refused({name}"));
+        let missing: Vec<String> = ALL
+            .split_whitespace()
+            .map(String::from)
+            .chain(refusals)
+            .filter(|it| !self.0.contains_key(it))
+            .collect();
         let seen = &self.0;
         assert!(missing.is_empty(), "{missing:?} never happened: {seen:#?}");
     }
@@ -113,14 +118,19 @@ fn apply_answers_random_logs_as_specified() {
             STEPS_PER_LOG,
             |judged, entry, command, outcome| {
                 coverage.count(&outcome.response);
-                let events = outcome.events.iter();
-                events.for_each(|event| coverage.count(&event.kind));
+                outcome
+                    .events
+                    .iter()
+                    .for_each(|event| coverage.count(&event.kind));
                 if entry.index % 16 == 0 {
                     check_reads(judged).unwrap();
                 }
                 let tokens = judged.table.access_tokens();
-                let all = tokens.iter().chain(tokens_before.iter());
-                let all: BTreeSet<&Principal> = all.map(|(name, _)| name).collect();
+                let all: BTreeSet<&Principal> = tokens
+                    .iter()
+                    .chain(tokens_before.iter())
+                    .map(|(name, _)| name)
+                    .collect();
                 let differs = |name: &&Principal| tokens.get(name) != tokens_before.get(name);
                 let different = all.into_iter().filter(differs);
                 assert!(tokens.changed_since(&tokens_before).eq(different));

@@ -27,8 +27,10 @@ pub fn check_reads(judged: &Judged) -> Result<(), String> {
     check_leases(table, expected)?;
     check_locks(table, expected)?;
 
-    let tokens = table.access_tokens().iter();
-    let tokens = tokens.map(|(name, token)| (name, &**token));
+    let tokens = table
+        .access_tokens()
+        .iter()
+        .map(|(name, token)| (name, &**token));
     ensure(tokens.eq(&expected.access_tokens), "access tokens")?;
 
     ensure(table.events().eq(&expected.events), "events")?;
@@ -44,9 +46,12 @@ pub fn check_reads(judged: &Judged) -> Result<(), String> {
 }
 
 fn check_leases(table: &LockTable, expected: &Specification) -> Result<(), String> {
-    let live = expected.leases.iter();
-    let live = live.filter(|(_, lease)| lease.deadline > expected.clock);
-    let live: Vec<LeaseId> = live.map(|(id, _)| *id).collect();
+    let live: Vec<LeaseId> = expected
+        .leases
+        .iter()
+        .filter(|(_, lease)| lease.deadline > expected.clock)
+        .map(|(id, _)| *id)
+        .collect();
     for after in std::iter::once(None).chain(live.iter().copied().map(Some)) {
         let rest = live.iter().copied().filter(|id| Some(*id) > after);
         let leases = table.leases(after).map(|lease| lease.lease);
@@ -60,8 +65,11 @@ fn check_locks(table: &LockTable, expected: &Specification) -> Result<(), String
     for lock in expected.lock_names() {
         let (holders, queue) = (expected.live_holders(&lock), expected.queue(&lock));
         let away = expected.passed_over(&lock);
-        let waits = queue.iter().chain(&away);
-        let waits: Vec<_> = waits.filter(|wait| expected.is_live(wait)).collect();
+        let waits: Vec<_> = queue
+            .iter()
+            .chain(&away)
+            .filter(|wait| expected.is_live(wait))
+            .collect();
         let delay = expected.delays.get(&lock);
         let is_delayed = delay.is_some_and(|delay| delay.until > expected.clock);
         let exists = !holders.is_empty() || !waits.is_empty() || is_delayed;
@@ -71,8 +79,10 @@ fn check_locks(table: &LockTable, expected: &Specification) -> Result<(), String
         let shown = view.holders.iter().map(|it| (it.token, &it.value));
         let held = holders.iter().map(|hold| (hold.token, &hold.acquire.value));
         ensure(shown.eq(held), "holders")?;
-        let shown = view.queue.iter();
-        let shown = shown.map(|waiter| (waiter.queued_position, waiter.is_client_away));
+        let shown = view
+            .queue
+            .iter()
+            .map(|waiter| (waiter.queued_position, waiter.is_client_away));
         let waits = waits.iter().map(|wait| (wait.place, wait.is_passed_over()));
         ensure(shown.eq(waits), "queue")?;
         for (ahead, wait) in queue.iter().enumerate() {

@@ -89,11 +89,11 @@ impl Runner {
                 let usage = table.usage();
                 usage.map(|(name, it)| format!("{name}: {it:?}")).collect()
             }
-            ["access-tokens"] => {
-                let tokens = table.access_tokens().iter();
-                let tokens = tokens.map(|(name, token)| format!("{name}: {}", words(&**token)));
-                tokens.collect()
-            }
+            ["access-tokens"] => table
+                .access_tokens()
+                .iter()
+                .map(|(name, token)| format!("{name}: {}", words(&**token)))
+                .collect(),
             ["needed-restore-hold"] => vec![format!("{} ms", table.needed_restore_hold_ms())],
             ["tokens"] => vec![format!("the last is {}", table.token_counter())],
             ["events"] => table.events().map(event).collect(),
@@ -148,10 +148,14 @@ fn plain(value: &serde_json::Value) -> String {
         Value::Object(fields) => {
             let says_nothing = [json!(null), json!(false), json!(""), json!([]), json!({})];
             let fields: BTreeMap<&String, &Value> = fields.iter().collect();
-            let fields = fields.into_iter();
-            let fields = fields.filter(|(_, value)| !says_nothing.contains(value));
-            let fields = fields.map(|(name, value)| format!("{name} {}", plain(value)));
-            fields.collect::<Vec<_>>().join(" ").trim_end().to_owned()
+            fields
+                .into_iter()
+                .filter(|(_, value)| !says_nothing.contains(value))
+                .map(|(name, value)| format!("{name} {}", plain(value)))
+                .collect::<Vec<_>>()
+                .join(" ")
+                .trim_end()
+                .to_owned()
         }
         other => other.to_string(),
     }
@@ -178,8 +182,10 @@ fn run(script: &str) -> String {
         match line {
             "---" => in_results = true,
             "" if in_results => {
-                let results = commands.drain(..).flat_map(|command| runner.run(command));
-                let results: Vec<String> = results.collect();
+                let results: Vec<String> = commands
+                    .drain(..)
+                    .flat_map(|command| runner.run(command))
+                    .collect();
                 written += &format!("---\n{}\n\n", results.join("\n"));
                 in_results = false;
             }

@@ -354,8 +354,10 @@ impl Workload {
             932..=949 => self.attempts(table),
             950..=979 => {
                 let count = self.random.from(&[1, 1, 1, 2, 2, 3, 0]);
-                let changes = (0..count).map(|_| self.change(table));
-                let changes = changes.collect::<Vec<_>>().join(" + ");
+                let changes = (0..count)
+                    .map(|_| self.change(table))
+                    .collect::<Vec<_>>()
+                    .join(" + ");
                 let by = if self.random.one_in(2) { " by=p" } else { "" };
                 format!("change {changes} owner={}{by}", self.owner())
             }

@@ -196,8 +196,10 @@ impl Connections {
     /// the user has no idle connection, it closes the connections with the longest requests.
     fn make_room(&mut self) -> bool {
         let mut of_user: HashMap<u64, usize> = HashMap::new();
-        let users = self.open.values().map(|(activity, _)| activity.user());
-        users.for_each(|user| *of_user.entry(user).or_default() += 1);
+        self.open
+            .values()
+            .map(|(activity, _)| activity.user())
+            .for_each(|user| *of_user.entry(user).or_default() += 1);
         let most = of_user.values().copied().max().unwrap_or_default();
         let closable = |(id, (activity, _)): (&Id, &(Arc<Activity>, _))| {
             let (is_idle, time) = activity.state();

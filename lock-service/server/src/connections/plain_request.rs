@@ -52,9 +52,10 @@ fn answer(request: &str, address: &str) -> Option<String> {
 /// The host and port to which the client has connected, perhaps through a port that is forwarded.
 fn find_host(request: &str) -> Option<&str> {
     // The last line may be cut.
-    let lines = request.split_inclusive('\n');
-    let mut headers = lines.filter_map(|line| line.strip_suffix("\r\n")?.split_once(':'));
-    let (_, host) = headers.find(|(name, _)| name.eq_ignore_ascii_case("host"))?;
+    let (_, host) = request
+        .split_inclusive('\n')
+        .filter_map(|line| line.strip_suffix("\r\n")?.split_once(':'))
+        .find(|(name, _)| name.eq_ignore_ascii_case("host"))?;
     let host = host.trim();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-:[]_".contains(c);
     (!host.is_empty() && host.chars().all(is_plain)).then_some(host)

@@ -211,8 +211,12 @@ impl EventBroadcaster {
 
     pub fn watches(&self) -> usize {
         let topics = self.topics.lock();
-        let all = topics.by_lock.values().chain(topics.by_prefix.values());
-        all.map(|topic| topic.watches).sum()
+        topics
+            .by_lock
+            .values()
+            .chain(topics.by_prefix.values())
+            .map(|topic| topic.watches)
+            .sum()
     }
 
     /// Passes events on until the future is dropped.

@@ -154,8 +154,12 @@ impl Watch {
             size += event.text.len();
             is_first || size <= TURN_BYTES
         };
-        let events = topic.events.range(first..).take_while(fits);
-        let events: Vec<Encoded> = events.cloned().collect();
+        let events: Vec<Encoded> = topic
+            .events
+            .range(first..)
+            .take_while(fits)
+            .cloned()
+            .collect();
         drop(topics);
         self.seen = events.last()?.position;
         let texts: Vec<&[u8]> = events.iter().map(|event| event.text.as_ref()).collect();

@@ -22,8 +22,7 @@ fn hold(grant: &Grant) -> LeaseHold {
 
 /// Lists the access tokens. `required` says whether this node rejects requests without an access token.
 pub fn tokens(table: &LockTable, required: bool) -> TokensResponse {
-    let tokens = table.access_tokens().iter();
-    let tokens = tokens.map(|(name, token)| TokenView {
+    let tokens = table.access_tokens().iter().map(|(name, token)| TokenView {
         name: name.clone(),
         role: token.role.as_str().into(),
         prefixes: token.prefixes.clone(),

@@ -130,8 +130,10 @@ impl Unsent {
         let mut users = self.of_user.lock();
         let of_user = users
             .entry(user)
-            .or_insert_with(|| Arc::new(Semaphore::new(MAX_UNSENT_BYTES)));
-        let of_user = of_user.clone().try_acquire_many_owned(bytes).ok()?;
+            .or_insert_with(|| Arc::new(Semaphore::new(MAX_UNSENT_BYTES)))
+            .clone()
+            .try_acquire_many_owned(bytes)
+            .ok()?;
         let of_all = self.of_all.clone().try_acquire_many_owned(bytes).ok()?;
         Some([of_user, of_all])
     }

@@ -134,15 +134,15 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         }
     };
     // Write the data directory. If that fails, remove the file with the new access token, which is of no use then.
-    let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref());
-    let data_dir = data_dir.map_err(StartError::Configuration)?;
+    let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref())
+        .map_err(StartError::Configuration)?;
     let _owner = FileOwner::of(&data_dir);
-    let restored = raft_core::restore(&args.backup, &data_dir, &machine, prepare);
-    let restored = restored.inspect_err(|_| {
-        if let Some(tokens) = &tokens {
-            tokens.remove(&args.admin_token);
-        }
-    })?;
+    let restored =
+        raft_core::restore(&args.backup, &data_dir, &machine, prepare).inspect_err(|_| {
+            if let Some(tokens) = &tokens {
+                tokens.remove(&args.admin_token);
+            }
+        })?;
     // Tell the operator what to do next, and what to be careful about.
     tracing::info!(
         cluster = %restored.cluster,

@@ -29,8 +29,10 @@ impl RestoredTokens {
         let is_kept = |name: &Principal| keep.iter().any(|kept| kept.trim() == name.as_str());
         let (kept, mut ended): (Vec<_>, Vec<_>) =
             all.iter().map(|(name, _)| name.clone()).partition(is_kept);
-        let missing = keep.iter().map(|name| name.trim());
-        let mut missing = missing.filter(|name| !kept.iter().any(|kept| kept.as_str() == *name));
+        let mut missing = keep
+            .iter()
+            .map(|name| name.trim())
+            .filter(|name| !kept.iter().any(|kept| kept.as_str() == *name));
         if let Some(missing) = missing.find(|name| !name.is_empty()) {
             return Err(format!(
                 "--keep-tokens: the backup has no access token `{missing}`, only {}",

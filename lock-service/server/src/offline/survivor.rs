@@ -33,8 +33,8 @@ pub struct BackUpArgs {
 
 /// Writes the backup, and prints what it contains and what to do next. A failed backup leaves no file. Blocking.
 pub fn back_up(args: &BackUpArgs, out: &mut dyn Write) -> Result<(), StartError> {
-    let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref());
-    let data_dir = data_dir.map_err(StartError::Configuration)?;
+    let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref())
+        .map_err(StartError::Configuration)?;
     let _owner = FileOwner::of(&data_dir);
     let path = &args.backup;
     let named = |error: io::Error| {
@@ -68,8 +68,11 @@ fn explain(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let voters = seen.membership.as_ref().map_or(1, |known| {
-        let members = known.members.keys();
-        members.filter(|node| known.is_voter(**node)).count()
+        known
+            .members
+            .keys()
+            .filter(|node| known.is_voter(**node))
+            .count()
     });
     let (path, data_dir) = (args.backup.display(), data_dir.display());
     writeln!(

@@ -153,8 +153,11 @@ fn purpose(seen: &Inspection) -> String {
     let Some(membership) = seen.membership.as_ref().filter(|_| seen.cluster.is_some()) else {
         return "the first start of its node, because nothing is stored yet".to_owned();
     };
-    let voters = membership.members.keys();
-    let voters = voters.filter(|node| membership.is_voter(**node)).count();
+    let voters = membership
+        .members
+        .keys()
+        .filter(|node| membership.is_voter(**node))
+        .count();
     match voters {
         _ if !membership.is_voter(seen.node) => {
             "a start of its node, which has no vote, beside a majority of the voters".to_owned()

@@ -79,8 +79,9 @@ pub fn keys_of<'a>(command: &str, arguments: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
 }
 
 pub fn lock_name(key: &[u8]) -> Result<LockName, String> {
-    let name = std::str::from_utf8(key).map_err(|error| error.to_string());
-    let name = name.and_then(|text| LockName::new(text).map_err(|error| error.to_string()));
+    let name = std::str::from_utf8(key)
+        .map_err(|error| error.to_string())
+        .and_then(|text| LockName::new(text).map_err(|error| error.to_string()));
     name.map_err(|error| format!("the key cannot be a lock's name: {error}"))
 }
 
@@ -131,8 +132,11 @@ impl<'a> Keys<'a> {
     pub fn run_with(&mut self, keys: &[Vec<u8>], run: impl FnOnce(&mut Self) -> Reply) -> Reply {
         let usable = keys.iter().filter_map(|key| self.index_of(key));
         self.usable = usable.sorted_unstable().dedup().collect();
-        let before = self.usable.iter().map(|at| self.changes[*at].clone());
-        let before: Vec<_> = before.collect();
+        let before: Vec<_> = self
+            .usable
+            .iter()
+            .map(|at| self.changes[*at].clone())
+            .collect();
         let reply = run(self);
         if matches!(reply, Reply::Error(_)) {
             for (at, change) in self.usable.iter().zip(before) {
@@ -150,10 +154,11 @@ impl<'a> Keys<'a> {
     fn command(&mut self, name: &str, arguments: &[Vec<u8>]) -> CommandResult {
         match (name, arguments) {
             ("GET", [key]) => Ok(self.value(self.find(key)?)),
-            ("MGET", [_, ..]) => {
-                let values = arguments.iter().map(|key| Ok(self.value(self.find(key)?)));
-                values.collect::<Result<_, _>>().map(Reply::Array)
-            }
+            ("MGET", [_, ..]) => arguments
+                .iter()
+                .map(|key| Ok(self.value(self.find(key)?)))
+                .collect::<Result<_, _>>()
+                .map(Reply::Array),
             ("EXISTS", [_, ..]) => self.count(arguments, |keys, at| {
                 Ok(keys.entry(at).is_some() || keys.is_unavailable(at))
             }),
@@ -293,8 +298,9 @@ impl<'a> Keys<'a> {
     }
 
     fn find(&self, key: &[u8]) -> Result<usize, String> {
-        let place = self.index_of(key);
-        let place = place.filter(|at| self.usable.binary_search(at).is_ok());
+        let place = self
+            .index_of(key)
+            .filter(|at| self.usable.binary_search(at).is_ok());
         place.ok_or_else(|| {
             let key = String::from_utf8_lossy(key);
             format!("the script uses the key '{key}', which is not in its KEYS")

@@ -43,8 +43,10 @@ impl LateCommands {
 
     /// Whether `changes` must not be proposed. Call this after the locks in `seen` were read.
     pub fn is_too_late(&self, seen: &[SeenLock], changes: &[Option<LockChange>]) -> bool {
-        let mut locks = seen.iter().zip(changes);
-        locks.any(|(lock, change)| self.is_risky(lock, change.as_ref())) && !self.is_client_there()
+        seen.iter()
+            .zip(changes)
+            .any(|(lock, change)| self.is_risky(lock, change.as_ref()))
+            && !self.is_client_there()
     }
 
     /// Remembers the holders of locks that this connection has just changed. Call this after the locks were read.

@@ -40,8 +40,10 @@ impl Operation {
         hash: String,
         arguments: &[Vec<u8>],
     ) -> Result<Self, String> {
-        let keys = arguments.first().map(Vec::as_slice);
-        let keys = keys.and_then(|number| std::str::from_utf8(number).ok()?.parse().ok());
+        let keys = arguments
+            .first()
+            .map(Vec::as_slice)
+            .and_then(|number| std::str::from_utf8(number).ok()?.parse().ok());
         match keys.filter(|keys| *keys < arguments.len()) {
             Some(keys) => Ok(Self {
                 name: hash,

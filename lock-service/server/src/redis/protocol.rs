@@ -94,8 +94,11 @@ fn parse_command(
 
 /// Removes a line from `input`, and returns it without the line break; `None` if the line is not complete.
 fn take_line<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, ProtocolError> {
-    let mut bytes = input.iter().take(MAX_LINE_BYTES);
-    let Some(end) = bytes.position(|byte| *byte == b'\n') else {
+    let Some(end) = input
+        .iter()
+        .take(MAX_LINE_BYTES)
+        .position(|byte| *byte == b'\n')
+    else {
         return if input.len() < MAX_LINE_BYTES {
             Ok(None)
         } else {

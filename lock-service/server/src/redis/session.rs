@@ -104,11 +104,11 @@ impl Session {
         loop {
             let freed = self.subscriptions.next(&self.shared.service).await?;
             let caller = self.caller()?;
-            let freed = freed
+            let messages: Vec<Reply> = freed
                 .iter()
-                .filter(|lock| caller.may(Role::Read, lock.as_str()));
-            let messages = freed.flat_map(|lock| self.subscriptions.messages(lock));
-            let messages: Vec<Reply> = messages.collect();
+                .filter(|lock| caller.may(Role::Read, lock.as_str()))
+                .flat_map(|lock| self.subscriptions.messages(lock))
+                .collect();
             if !messages.is_empty() {
                 return Some(Reply::Batch(messages));
             }
@@ -252,8 +252,11 @@ impl Session {
                 return match command? {
                     Queued::Done(reply) => Ok(reply),
                     Queued::Operation(operation) => {
-                        let replies = self.commit(caller, &Watched::new(), &[operation]).await?;
-                        let mut replies = replies.into_iter().flatten();
+                        let mut replies = self
+                            .commit(caller, &Watched::new(), &[operation])
+                            .await?
+                            .into_iter()
+                            .flatten();
                         Ok(replies.next().unwrap_or(Reply::Nil))
                     }
                 };
@@ -366,8 +369,9 @@ impl Session {
             return Ok(Reply::NilArray);
         };
         let mut changed = changed.into_iter();
-        let replies = replies.into_iter();
-        let replies = replies.filter_map(|reply| reply.or_else(|| changed.next()));
+        let replies = replies
+            .into_iter()
+            .filter_map(|reply| reply.or_else(|| changed.next()));
         Ok(Reply::Array(replies.collect()))
     }
 
@@ -483,8 +487,10 @@ fn authorize(caller: &Caller, operation: Result<Operation, String>) -> Result<Qu
 
 /// Checks that the caller has `role` on all keys. Returns their lock names, sorted and without duplicates.
 fn allowed_locks(caller: &Caller, role: Role, keys: &[Vec<u8>]) -> Result<Vec<LockName>, Reply> {
-    let names = keys.iter().map(|key| lock_name(key).map_err(Reply::error));
-    let mut names: Vec<LockName> = names.collect::<Result<_, _>>()?;
+    let mut names: Vec<LockName> = keys
+        .iter()
+        .map(|key| lock_name(key).map_err(Reply::error))
+        .collect::<Result<_, _>>()?;
     names.sort_unstable();
     names.dedup();
     match names.iter().find(|name| !caller.may(role, name.as_str())) {
@@ -514,8 +520,10 @@ impl From<Failure> for Reply {
 }
 
 fn all_commands() -> impl Iterator<Item = &'static str> {
-    let of_connections = CONNECTION_COMMANDS.into_iter().chain(CHANNEL_COMMANDS);
-    of_connections.chain(commands::names())
+    CONNECTION_COMMANDS
+        .into_iter()
+        .chain(CHANNEL_COMMANDS)
+        .chain(commands::names())
 }
 
 fn not_authenticated() -> Reply {

@@ -41,9 +41,11 @@ impl Subscriptions {
         }
         let ends = command.ends_with("UNSUBSCRIBE");
         let names: Vec<Vec<u8>> = if ends && names.is_empty() {
-            let alike = self.channels.iter();
-            let alike = alike.filter(|channel| channel.is_pattern == is_pattern);
-            alike.map(|channel| channel.name.clone()).collect()
+            self.channels
+                .iter()
+                .filter(|channel| channel.is_pattern == is_pattern)
+                .map(|channel| channel.name.clone())
+                .collect()
         } else {
             names.to_vec()
         };
@@ -133,8 +135,10 @@ fn watch(service: &Service) -> Watch {
 /// Parses server-sent events, and returns the locks that a holder has released or lost.
 fn freed_locks(events: &[u8]) -> Vec<LockName> {
     let text = std::str::from_utf8(events).unwrap_or_default();
-    let bodies = text.lines().filter_map(|line| line.strip_prefix("data: "));
-    let events = bodies.filter_map(|body| LockEvent::decode(body.as_bytes()).ok());
+    let events = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("data: "))
+        .filter_map(|body| LockEvent::decode(body.as_bytes()).ok());
     let ends = [EventType::Released, EventType::Expired, EventType::Forced];
     let ended = events.filter(|event| ends.contains(&event.event_type));
     ended.map(|event| event.lock).collect()

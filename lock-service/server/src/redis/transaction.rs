@@ -104,8 +104,9 @@ impl Transaction {
 /// Whether the locks have the holders and deadlines that they had when they were watched. `seen` is sorted by name.
 pub fn are_unchanged(watched: &Watched, seen: &[SeenLock]) -> bool {
     watched.iter().all(|(lock, holder)| {
-        let now = seen.binary_search_by(|seen| seen.lock.cmp(lock));
-        let now = now.map(|at| seen[at].holder.as_ref().map(|holder| holder.seen));
+        let now = seen
+            .binary_search_by(|seen| seen.lock.cmp(lock))
+            .map(|at| seen[at].holder.as_ref().map(|holder| holder.seen));
         now == Ok(*holder)
     })
 }

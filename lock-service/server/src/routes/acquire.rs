@@ -65,8 +65,9 @@ pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
 }
 
 fn check_lock_role(caller: &Caller, targets: &[(LockName, Mode)]) -> Result<(), Failure> {
-    let mut locks = targets.iter();
-    locks.try_for_each(|(lock, _)| caller.check(Role::Lock, lock.as_str()))
+    targets
+        .iter()
+        .try_for_each(|(lock, _)| caller.check(Role::Lock, lock.as_str()))
 }
 
 /// If a failure only says that other requests are ahead in the queue, adds what blocks the locks now.
@@ -124,11 +125,13 @@ pub async fn release(call: Call<ReleaseRequest>) -> Reply<ReleaseResponse> {
     let (Response::Released(released), position) = call.propose(&command).await? else {
         return Err(unexpected(&command));
     };
-    let tokens = released.into_iter().map(|released| ReleasedToken {
-        token: released.token,
-        was_held: released.was_held,
-    });
-    let tokens: Vec<_> = tokens.collect();
+    let tokens: Vec<_> = released
+        .into_iter()
+        .map(|released| ReleasedToken {
+            token: released.token,
+            was_held: released.was_held,
+        })
+        .collect();
     let body = ReleaseResponse {
         was_held: tokens.iter().all(|released| released.was_held),
         tokens,

@@ -64,8 +64,10 @@ impl Api {
         self.router = self.router.route(path, methods);
         // `handler` is a path like `lock_service::routes::leases::renew`. Its last parts become tag and operation id.
         let mut names = handler.rsplit("::");
-        let content = operation.content.operation_id(names.next());
-        let content = content.tags(names.next().map(|module| [module]));
+        let content = operation
+            .content
+            .operation_id(names.next())
+            .tags(names.next().map(|module| [module]));
         let paths = &mut self.document.paths;
         paths.add_path_operation(path, vec![method], content);
         let components = self.document.components.get_or_insert_default();

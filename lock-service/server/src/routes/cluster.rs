@@ -92,8 +92,11 @@ fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
             purged_index: progress.and_then(|progress| progress.purged_index),
             low_on_space: progress.is_some_and(|progress| progress.low_on_space),
             cannot_connect_to: progress.map_or(Vec::new(), |progress| {
-                let nodes = progress.cannot_connect_to.iter();
-                nodes.map(|node| NodeId(node.0)).collect()
+                progress
+                    .cannot_connect_to
+                    .iter()
+                    .map(|node| NodeId(node.0))
+                    .collect()
             }),
             sickness: progress
                 .and_then(|progress| sickness_of(member.node, progress))

@@ -11,9 +11,10 @@ use crate::http::problem::unavailable;
 pub async fn compare(call: Call<CompareRequest>) -> Reply<CompareResponse> {
     call.require_version(ModelVersion::V8).await?;
     let raft = call.service()?.node();
-    let comparison = raft.compare_states(call.options.deadline()).await;
-    let comparison =
-        comparison.map_err(|error| unavailable(ErrorCode::NoLeader, &format!("{error}. Retry")))?;
+    let comparison = raft
+        .compare_states(call.options.deadline())
+        .await
+        .map_err(|error| unavailable(ErrorCode::NoLeader, &format!("{error}. Retry")))?;
     let (members, diverged) = (raft.membership().members, raft.diverged_members());
     let members = members.into_iter().map(|(node, member)| {
         let hash = comparison.hashes.get(&node).copied().flatten();

@@ -57,8 +57,9 @@ fn file(kind: &'static str, content: &'static str) -> MethodRouter<App> {
 }
 
 async fn page(State(app): State<App>, headers: HeaderMap) -> Response {
-    let accept = headers.get(header::ACCEPT);
-    let accept = accept.and_then(|accept| accept.to_str().ok());
+    let accept = headers
+        .get(header::ACCEPT)
+        .and_then(|accept| accept.to_str().ok());
     if !accept.is_some_and(|accept| accept.contains("text/html")) {
         return not_found().await.into_response();
     }

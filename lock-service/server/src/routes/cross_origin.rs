@@ -23,9 +23,14 @@ pub fn member_addresses(app: &App) -> Vec<String> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".:-[]".contains(&byte);
         !address.is_empty() && address.bytes().all(allowed)
     };
-    let members = service.node().status().members.into_iter();
-    let addresses = members.map(|member| member.member.service_address);
-    addresses.filter(is_address).collect()
+    service
+        .node()
+        .status()
+        .members
+        .into_iter()
+        .map(|member| member.member.service_address)
+        .filter(is_address)
+        .collect()
 }
 
 pub fn allow_member_pages(app: App) -> CorsLayer {

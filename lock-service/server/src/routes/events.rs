@@ -62,8 +62,7 @@ pub async fn events(headers: HeaderMap, call: Call<EventsQuery>) -> Result<Respo
         filter,
         cluster_id,
     };
-    let stream = stream::unfold(Some(stream), async |stream| stream?.next().await);
-    let stream = stream.take_until(end);
+    let stream = stream::unfold(Some(stream), async |stream| stream?.next().await).take_until(end);
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-cache"),

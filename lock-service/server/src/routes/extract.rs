@@ -93,8 +93,9 @@ async fn read_json(headers: &HeaderMap, body: Body) -> Result<Vec<u8>, Failure> 
     let read = tokio::time::timeout(BODY_TIMEOUT, read_body(body))
         .await
         .map_err(|_| invalid("the body did not arrive within 10 s"))?;
-    let content_type = headers.get(header::CONTENT_TYPE);
-    let content_type = content_type.and_then(|value| value.to_str().ok()?.split(';').next());
+    let content_type = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok()?.split(';').next());
     if !content_type.is_some_and(|kind| kind.trim().eq_ignore_ascii_case(JSON_CONTENT_TYPE)) {
         return Err(Failure::new(
             ErrorCode::UnsupportedMediaType,
@@ -173,8 +174,9 @@ fn query_error(text: &str) -> Failure {
     );
     let named = detail.split_once(": ").map(|(field, _)| field);
     let is_name = |field: &&str| {
-        let mut bytes = field.bytes();
-        bytes.all(|byte| byte.is_ascii_lowercase() || byte == b'_')
+        field
+            .bytes()
+            .all(|byte| byte.is_ascii_lowercase() || byte == b'_')
     };
     let quoted = || detail.split('`').nth(1);
     let field = named.filter(is_name).or_else(quoted);
@@ -204,8 +206,10 @@ impl RequestOptions {
 
     fn of(headers: &HeaderMap) -> Result<Self, Failure> {
         let timeout_ms = parse_header(headers, TIMEOUT_HEADER, |value| {
-            let timeout_ms = value.parse().ok();
-            let timeout_ms = timeout_ms.filter(|ms| (1..=MAX_TIMEOUT_MS).contains(ms));
+            let timeout_ms = value
+                .parse()
+                .ok()
+                .filter(|ms| (1..=MAX_TIMEOUT_MS).contains(ms));
             timeout_ms.ok_or_else(|| format!("expected 1 to {MAX_TIMEOUT_MS}"))
         })?;
         Ok(Self {
@@ -234,8 +238,9 @@ pub fn parse_header<T, E: Display>(
     let Some(value) = headers.get(name) else {
         return Ok(None);
     };
-    let text = value.to_str();
-    let text = text.map_err(|_| invalid_field(name, "must be ASCII"))?;
+    let text = value
+        .to_str()
+        .map_err(|_| invalid_field(name, "must be ASCII"))?;
     let parsed = parse(text).map_err(|error| invalid_field(name, error));
     parsed.map(Some)
 }

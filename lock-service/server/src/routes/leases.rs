@@ -35,8 +35,10 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
     let service = call.service()?;
     if secrets.len() > 1 {
         let table = service.table();
-        let held = secrets.iter().map(|secret| table.held_bytes(secret.id()));
-        let held_bytes: usize = held.sum();
+        let held_bytes: usize = secrets
+            .iter()
+            .map(|secret| table.held_bytes(secret.id()))
+            .sum();
         if held_bytes > PAGE_BYTES {
             let why =
                 "they hold too many locks to list in one response; renew fewer leases at once";
@@ -60,18 +62,19 @@ pub async fn renew(call: Call<RenewRequest>) -> Reply<Renewed> {
         };
         return Ok(Json::at(position, &response).into_one_of());
     }
-    let leases = answers.map(|(lease_id, renewal)| {
-        let (renewal, problem) = match renewal {
-            Ok(renewal) => (Some(renewal), None),
-            Err(Failure(problem)) => (None, Some(*problem)),
-        };
-        RenewAnswer {
-            lease_id,
-            renewal,
-            problem,
-        }
-    });
-    let leases = leases.collect();
+    let leases = answers
+        .map(|(lease_id, renewal)| {
+            let (renewal, problem) = match renewal {
+                Ok(renewal) => (Some(renewal), None),
+                Err(Failure(problem)) => (None, Some(*problem)),
+            };
+            RenewAnswer {
+                lease_id,
+                renewal,
+                problem,
+            }
+        })
+        .collect();
     let response = RenewManyResponse { leases, position };
     Ok(Json::at(position, &response).into_one_of())
 }
@@ -257,12 +260,16 @@ pub async fn list(call: Call<LeasesQuery>) -> Reply<LeasePage> {
     // The caller needs the role on all lock names, because the response names all locks of each lease.
     call.caller.check(Role::Read, "")?;
     let size = page_size(query.page_size)?;
-    let after = query.cursor.as_deref();
-    let after = after.map(|cursor| lease_id("cursor", cursor)).transpose()?;
+    let after = query
+        .cursor
+        .as_deref()
+        .map(|cursor| lease_id("cursor", cursor))
+        .transpose()?;
     let (service, stale_by_ms) = service_for_read(app, options, query.consistency).await?;
     super::build_listing(app, service, options.deadline(), move |table| {
-        let leases = table.leases(after);
-        let leases = leases.map(|lease| view_lease(lease, table.clock()));
+        let leases = table
+            .leases(after)
+            .map(|lease| view_lease(lease, table.clock()));
         let (leases, has_more) = fill_page(leases, size, |lease| {
             let entries = lease.holds.len() + lease.waits.len();
             (entries, lease.metadata.bytes())

@@ -36,8 +36,11 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
     let name = query.name.as_ref();
     let shown = name.map_or(prefix.as_str(), LockName::as_str);
     caller.check(Role::Read, shown)?;
-    let after = query.cursor.map(LockName::new).transpose();
-    let after = after.map_err(|error| invalid_field("cursor", error))?;
+    let after = query
+        .cursor
+        .map(LockName::new)
+        .transpose()
+        .map_err(|error| invalid_field("cursor", error))?;
     let (service, stale_by_ms) = service_for_read(&app, &options, query.consistency).await?;
     // With a name: one lock. A free lock is shown without holders.
     if let Some(name) = query.name {
@@ -73,8 +76,9 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
     }
     // With a prefix: a page of locks. The page is shorter if the locks have many holders or long values.
     build_listing(&app, service, options.deadline(), move |table| {
-        let locks = table.locks(&prefix, after.as_ref(), MAX_SHOWN_ENTRIES);
-        let locks = locks.map(|lock| view_lock(lock, table, &caller));
+        let locks = table
+            .locks(&prefix, after.as_ref(), MAX_SHOWN_ENTRIES)
+            .map(|lock| view_lock(lock, table, &caller));
         let (locks, has_more) = fill_page(locks, size, |lock| {
             let bytes = lock.holders.iter().map(value_bytes).sum();
             (lock.holders.len() + lock.queue.len(), bytes)
@@ -127,20 +131,23 @@ pub async fn end_delay(call: Call<EndDelayRequest>) -> Reply<EndDelayResponse> {
 /// Builds the view of a lock that the caller may read. Hides other locks that the caller may not read.
 fn view_lock(lock: lock_model::LockView, table: &LockTable, caller: &Caller) -> LockView {
     let clock = table.clock();
-    let queue = lock.queue.into_iter().zip(1..);
-    let queue = queue.map(|(waiter, place)| WaiterView {
-        place,
-        owner: waiter.owner.named(),
-        lease_id: waiter.lease,
-        request_id: waiter.request,
-        mode: waiter.mode.name(),
-        permits: waiter.mode.permits(),
-        queued_position: waiter.queued_position,
-        waiting_ms: waiter.queued_at.map(|at| at.ms_until(clock)),
-        wait_remaining_ms: clock.ms_until(waiter.deadline),
-        away: waiter.is_client_away,
-    });
-    let queue: Vec<_> = queue.collect();
+    let queue: Vec<_> = lock
+        .queue
+        .into_iter()
+        .zip(1..)
+        .map(|(waiter, place)| WaiterView {
+            place,
+            owner: waiter.owner.named(),
+            lease_id: waiter.lease,
+            request_id: waiter.request,
+            mode: waiter.mode.name(),
+            permits: waiter.mode.permits(),
+            queued_position: waiter.queued_position,
+            waiting_ms: waiter.queued_at.map(|at| at.ms_until(clock)),
+            wait_remaining_ms: clock.ms_until(waiter.deadline),
+            away: waiter.is_client_away,
+        })
+        .collect();
     let holders = lock.holders.into_iter().map(|holder| HolderView {
         owner: holder.owner.named(),
         lease_id: holder.lease,
@@ -165,8 +172,10 @@ fn view_lock(lock: lock_model::LockView, table: &LockTable, caller: &Caller) -> 
     });
     // The first waiter may be blocked by another lock, which the caller may not be allowed to read.
     let may_see = |obstacle: &ObstacleView| caller.may(Role::Read, obstacle.lock.as_str());
-    let first_waits_for = lock.first_waits_for.filter(may_see);
-    let first_waits_for = first_waits_for.map(|found| obstacle(found, table));
+    let first_waits_for = lock
+        .first_waits_for
+        .filter(may_see)
+        .map(|found| obstacle(found, table));
     let blocked_by = match (&first_waits_for, holders.is_empty(), &delay) {
         (Some(obstacle), _, _) => Some(obstacle.reason.clone()),
         (None, false, _) => Some(BlockReason::Held),

@@ -114,11 +114,12 @@ async fn build_listing<R: Send + 'static>(
     deadline: Instant,
     build: impl FnOnce(&LockTable) -> R + Send + 'static,
 ) -> Result<R, Failure> {
-    let turn = timeout_at(deadline.into(), app.listing.clone().lock_owned());
-    let turn = turn.await.map_err(|_| {
-        let detail = "too many lists are requested at the same time; retry later";
-        unavailable(ErrorCode::Overloaded, detail)
-    })?;
+    let turn = timeout_at(deadline.into(), app.listing.clone().lock_owned())
+        .await
+        .map_err(|_| {
+            let detail = "too many lists are requested at the same time; retry later";
+            unavailable(ErrorCode::Overloaded, detail)
+        })?;
     let table = service.table();
     let built = spawn_blocking(move || {
         let _turn = turn;
@@ -212,8 +213,9 @@ fn authenticated_api() -> Api {
     let backup = "The backup. An incomplete response is not a valid backup.";
     let events = "A stream of LockEvent, HeartbeatEvent, or Problem as data.";
     let backup = file::<Vec<u8>>("application/octet-stream", backup);
-    let events = file::<String>("text/event-stream", events);
-    let events = events.with::<LastEventId>().with::<EventsQuery>();
+    let events = file::<String>("text/event-stream", events)
+        .with::<LastEventId>()
+        .with::<EventsQuery>();
     let metrics =
         "Prometheus's text format. Also answers before this node is a member of a cluster.";
     let metrics = file::<String>("text/plain", metrics);
@@ -298,9 +300,10 @@ async fn observe_request(
 }
 
 fn document() -> utoipa::openapi::OpenApi {
-    let document = administrators_api().document;
-    let document = document.merge_from(locking_api().document);
-    let document = document.merge_from(authenticated_api().document);
+    let document = administrators_api()
+        .document
+        .merge_from(locking_api().document)
+        .merge_from(authenticated_api().document);
     document.merge_from(public_api().document)
 }
 

@@ -82,8 +82,10 @@ pub fn fence_check() -> Operation {
 pub fn change<B: ToSchema, T: ToSchema>() -> Operation {
     let mut operation = public::<T>().with_errors(CHANGE_ERRORS);
     let content = Content::new(Some(operation.refer_to::<B>()));
-    let body = RequestBodyBuilder::new().content(JSON_CONTENT_TYPE, content);
-    let body = body.required(Some(Required::True)).build();
+    let body = RequestBodyBuilder::new()
+        .content(JSON_CONTENT_TYPE, content)
+        .required(Some(Required::True))
+        .build();
     operation.content = operation.content.request_body(Some(body));
     operation
 }
@@ -113,8 +115,9 @@ impl Operation {
         kind: &str,
         schema: RefOr<Schema>,
     ) -> Self {
-        let response = ResponseBuilder::new().description(description);
-        let response = response.content(kind, Content::new(Some(schema)));
+        let response = ResponseBuilder::new()
+            .description(description)
+            .content(kind, Content::new(Some(schema)));
         self.content = self.content.response(status.to_string(), response);
         self
     }
@@ -123,8 +126,11 @@ impl Operation {
     fn with_errors(self, statuses: &[u16]) -> Self {
         let operation = self.with::<OptionHeaders>();
         statuses.iter().fold(operation, |operation, status| {
-            let codes = ErrorCode::ALL.iter().filter(|it| it.status() == *status);
-            let codes: Vec<_> = codes.map(|code| format!("`{code}`")).collect();
+            let codes: Vec<_> = ErrorCode::ALL
+                .iter()
+                .filter(|it| it.status() == *status)
+                .map(|code| format!("`{code}`"))
+                .collect();
             let problem = Ref::from_schema_name("Problem").into();
             operation.responds(*status, &codes.join(", "), PROBLEM_CONTENT_TYPE, problem)
         })
@@ -145,8 +151,11 @@ mod tests {
     fn document_names_each_operation_once() {
         let document = serde_json::to_value(document()).unwrap();
         assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
-        let paths = document["paths"].as_object().unwrap().values();
-        let operations = paths.flat_map(|methods| methods.as_object().unwrap().values());
+        let operations = document["paths"]
+            .as_object()
+            .unwrap()
+            .values()
+            .flat_map(|methods| methods.as_object().unwrap().values());
         let mut ids = BTreeSet::new();
         for operation in operations {
             let id = operation["operationId"].as_str().unwrap();

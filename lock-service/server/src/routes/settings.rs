@@ -114,8 +114,7 @@ pub(super) fn quota_usage(table: &LockTable) -> QuotaResponse {
 }
 
 pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<ModelVersionResponse> {
-    let model_version = ModelVersion::try_from(call.request.model_version);
-    let model_version = model_version.map_err(|error| {
+    let model_version = ModelVersion::try_from(call.request.model_version).map_err(|error| {
         invalid_field("model_version", format_args!("{error}, on every member"))
     })?;
     let command = Command::RaiseModelVersion { model_version };

@@ -47,8 +47,10 @@ impl Served {
     }
 
     async fn post(&self, path: &str, body: &Value) -> Value {
-        let request = Request::post(path).header(CONTENT_TYPE, JSON_CONTENT_TYPE);
-        let request = request.body(Body::from(body.to_string())).unwrap();
+        let request = Request::post(path)
+            .header(CONTENT_TYPE, JSON_CONTENT_TYPE)
+            .body(Body::from(body.to_string()))
+            .unwrap();
         self.exchange(request).await.1
     }
 

@@ -36,12 +36,13 @@ pub async fn tokens(State(app): State<App>, options: RequestOptions) -> Reply<To
 
 pub async fn add(call: Call<AddTokenRequest>) -> Reply<TokensChangedResponse> {
     let request = &call.request;
-    let mut roles = Role::ALL.into_iter();
-    let role = roles.find(|role| role.as_str() == request.role.as_str());
-    let role = role.ok_or_else(|| {
-        let why = format!("`{}` is unknown; use read, lock or admin", request.role);
-        invalid_field("role", why)
-    })?;
+    let role = Role::ALL
+        .into_iter()
+        .find(|role| role.as_str() == request.role.as_str())
+        .ok_or_else(|| {
+            let why = format!("`{}` is unknown; use read, lock or admin", request.role);
+            invalid_field("role", why)
+        })?;
     if request.prefixes.as_ref().is_some_and(Vec::is_empty) {
         let why = "an empty list would allow no lock; omit it to allow all";
         return Err(invalid_field("prefixes", why));
@@ -120,19 +121,22 @@ async fn change_and_confirm<T>(
 /// Waits until the other members have applied the entry `index`. Returns the names of the members that time out.
 async fn find_late_members(node: &Node<LockMachine>, index: u64) -> Vec<String> {
     let status = node.status();
-    let others = status.members.iter().filter(|it| it.node != status.node);
-    let asked = others.map(async |member| {
-        let progress = || node.progress_of(member.node, CONFIRM_TIMEOUT);
-        let applied = async {
-            while progress()
-                .await
-                .is_none_or(|progress| progress.applied_index < Some(index))
-            {
-                sleep(CONFIRM_INTERVAL).await;
-            }
-        };
-        let late = timeout(CONFIRM_TIMEOUT, applied).await.is_err();
-        late.then(|| member.member.name.clone())
-    });
+    let asked = status
+        .members
+        .iter()
+        .filter(|it| it.node != status.node)
+        .map(async |member| {
+            let progress = || node.progress_of(member.node, CONFIRM_TIMEOUT);
+            let applied = async {
+                while progress()
+                    .await
+                    .is_none_or(|progress| progress.applied_index < Some(index))
+                {
+                    sleep(CONFIRM_INTERVAL).await;
+                }
+            };
+            let late = timeout(CONFIRM_TIMEOUT, applied).await.is_err();
+            late.then(|| member.member.name.clone())
+        });
     join_all(asked).await.into_iter().flatten().collect()
 }

@@ -67,20 +67,21 @@ impl SeenLock {
         let view = table.lock(name, 1);
         let is_unavailable = view.as_ref().is_some_and(|view| view.holders.is_empty())
             && table.obstacle([(name, Mode::Exclusive)]).is_some();
-        let holder = view.and_then(|view| view.holders.into_iter().next());
-        let holder = holder.map(|holder| Holder {
-            lease: holder.lease,
-            seen: SeenHolder {
-                token: holder.token,
-                deadline: holder.deadline,
-            },
-            remaining_ms: table.clock().ms_until(holder.deadline),
-            has_secret: holder.mode != Mode::Exclusive
-                || table
-                    .lease(holder.lease)
-                    .is_none_or(|lease| lease.origin != Origin::Compared),
-            value: holder.value,
-        });
+        let holder = view
+            .and_then(|view| view.holders.into_iter().next())
+            .map(|holder| Holder {
+                lease: holder.lease,
+                seen: SeenHolder {
+                    token: holder.token,
+                    deadline: holder.deadline,
+                },
+                remaining_ms: table.clock().ms_until(holder.deadline),
+                has_secret: holder.mode != Mode::Exclusive
+                    || table
+                        .lease(holder.lease)
+                        .is_none_or(|lease| lease.origin != Origin::Compared),
+                value: holder.value,
+            });
         Self {
             lock: name.clone(),
             holder,
@@ -149,12 +150,14 @@ impl Service {
                 is_fresh = true;
                 continue;
             }
-            let compared = locks.into_iter().zip(changes);
-            let compared = compared.map(|(seen, change)| ComparedLock {
-                lock: seen.lock,
-                holder: seen.holder.map(|holder| holder.seen),
-                change,
-            });
+            let compared = locks
+                .into_iter()
+                .zip(changes)
+                .map(|(seen, change)| ComparedLock {
+                    lock: seen.lock,
+                    holder: seen.holder.map(|holder| holder.seen),
+                    change,
+                });
             let command = Command::CompareAndChange {
                 principal: taker.principal.clone(),
                 owner: taker.owner.clone(),

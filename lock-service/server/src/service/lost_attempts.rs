@@ -104,8 +104,10 @@ impl Service {
 /// report would reach the next leader later, and the waiters at healthy nodes would lose their turns.
 fn silent_members(status: &Status) -> impl Iterator<Item = NodeId> {
     let is_heard = |node: &&NodeId| {
-        let mut members = status.members.iter();
-        members.any(|member| member.node == **node && member.heard == Some(true))
+        status
+            .members
+            .iter()
+            .any(|member| member.node == **node && member.heard == Some(true))
     };
     let is_majority_heard =
         |voters: &BTreeSet<NodeId>| 2 * voters.iter().filter(is_heard).count() > voters.len();

@@ -307,8 +307,9 @@ impl ServeArgs {
             flags.push(format!("--{name}={value}"));
         }
         let without_variables = command.mut_args(|arg| arg.env(None::<&str>));
-        let settings = without_variables.try_get_matches_from(flags);
-        let settings = settings.and_then(|settings| Self::from_arg_matches(&settings));
+        let settings = without_variables
+            .try_get_matches_from(flags)
+            .and_then(|settings| Self::from_arg_matches(&settings));
         settings.map_err(|error| {
             let error = error.to_string();
             let first_line = error.lines().next().unwrap_or_default();
@@ -332,10 +333,12 @@ impl ServeArgs {
         };
         let settings = self.merge_with_file(file);
         let on_loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let listen_http = settings.listen_http;
-        let listen_http = listen_http.unwrap_or_else(|| on_loopback(DEFAULT_HTTP_PORT));
-        let listen_peer = settings.listen_peer;
-        let listen_peer = listen_peer.unwrap_or_else(|| on_loopback(DEFAULT_PEER_PORT));
+        let listen_http = settings
+            .listen_http
+            .unwrap_or_else(|| on_loopback(DEFAULT_HTTP_PORT));
+        let listen_peer = settings
+            .listen_peer
+            .unwrap_or_else(|| on_loopback(DEFAULT_PEER_PORT));
         // Check the settings that depend on each other.
         let security = peer_security(&settings)?;
         let http_certificate = match (&settings.http_cert, &settings.http_key) {
@@ -461,8 +464,10 @@ impl ServeArgs {
         let as_localhost = format!("localhost:{}", listen_peer.port());
         let listed_as_localhost = listen_peer.ip().is_loopback()
             && initial_peers.is_some_and(|peers| peers.contains(&as_localhost));
-        let advertise_peer = self.advertise_peer.clone();
-        let advertise_peer = advertise_peer.or_else(|| listed_as_localhost.then_some(as_localhost));
+        let advertise_peer = self
+            .advertise_peer
+            .clone()
+            .or_else(|| listed_as_localhost.then_some(as_localhost));
         let peer_address = advertised_address("--advertise-peer", advertise_peer, listen_peer)?;
         let service_address =
             advertised_address("--advertise-http", self.advertise_http.clone(), listen_http)?;
@@ -535,8 +540,11 @@ fn peer_security(settings: &ServeArgs) -> Result<PeerSecurity, String> {
             ca: Pem::File(ca.clone()),
         })),
         _ => {
-            let missing = files.iter().filter(|(_, file)| file.is_none());
-            let missing = missing.map(|(flag, _)| flag).join(" and ");
+            let missing = files
+                .iter()
+                .filter(|(_, file)| file.is_none())
+                .map(|(flag, _)| flag)
+                .join(" and ");
             error(format!(
                 "{missing} missing: TLS between peers requires --peer-cert, --peer-key and --peer-ca"
             ))
@@ -688,14 +696,17 @@ mod tests {
                 Some((help, default)) => (help, default.trim_end_matches(']')),
                 None => (help.as_str(), ""),
             };
-            let words = help.split(' ').map(|word| match word.strip_prefix("--") {
-                Some(flag) => {
-                    let end = flag.trim_end_matches([',', ':', '.']).len();
-                    format!("`{}`{}", flag[..end].replace('-', "_"), &flag[end..])
-                }
-                None => word.to_owned(),
-            });
-            let help = words.collect::<Vec<_>>().join(" ");
+            let help = help
+                .split(' ')
+                .map(|word| match word.strip_prefix("--") {
+                    Some(flag) => {
+                        let end = flag.trim_end_matches([',', ':', '.']).len();
+                        format!("`{}`{}", flag[..end].replace('-', "_"), &flag[end..])
+                    }
+                    None => word.to_owned(),
+                })
+                .collect::<Vec<_>>()
+                .join(" ");
             format!("| `{name}` | {help} | {default} |\n")
         });
         rows.collect()

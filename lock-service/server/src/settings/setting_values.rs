@@ -54,8 +54,8 @@ pub(crate) fn time_limit(text: &str) -> Result<SystemTime, &'static str> {
     let expected = "expected a date with a time, for example 2027-01-31T08:00:00Z";
     let parsed: Datetime = unquote(text).parse().map_err(|_| expected)?;
     let date = parsed.date.ok_or(expected)?;
-    let start_of_day = humantime::parse_rfc3339(&format!("{date}T00:00:00Z"));
-    let start_of_day = start_of_day.map_err(|_| expected)?;
+    let start_of_day =
+        humantime::parse_rfc3339(&format!("{date}T00:00:00Z")).map_err(|_| expected)?;
     let minutes = |count: u64| Duration::from_secs(60 * count);
     let Some(time) = parsed.time else {
         return Ok(start_of_day + minutes(24 * 60));
@@ -135,8 +135,11 @@ pub(crate) fn host_port(text: &str) -> Result<String, String> {
 
 /// Parses a list of HOST:PORT addresses. Returns `None` if the list is empty.
 pub(crate) fn host_ports(entries: &[String]) -> Result<Option<Vec<String>>, String> {
-    let entries = entries.iter().flat_map(|entry| split_list(entry));
-    let addresses: Result<Vec<_>, _> = entries.map(host_port).collect();
+    let addresses: Result<Vec<_>, _> = entries
+        .iter()
+        .flat_map(|entry| split_list(entry))
+        .map(host_port)
+        .collect();
     addresses.map(|addresses| (!addresses.is_empty()).then_some(addresses))
 }
 

@@ -116,8 +116,11 @@ fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Resul
 /// Warns if a file's time is in the future. Certificates and `bootstrap_until` need a correct system time.
 fn check_system_time(args: &ServeArgs, config: &ServeConfig) -> Option<String> {
     let now = UNIX_EPOCH + Duration::from_millis(unix_ms());
-    let files = args.config.iter().chain([&config.node.data_directory]);
-    let changed = files.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file)));
+    let changed = args
+        .config
+        .iter()
+        .chain([&config.node.data_directory])
+        .filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file)));
     let (changed, file) = changed.max()?;
     (changed > now + CLOCK_TOLERANCE).then(|| {
         format!(
@@ -133,8 +136,9 @@ fn check_files(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> 
     let directory = &config.node.data_directory;
     let absolute = std::path::absolute(directory)?;
     let existing = existing_part(&absolute).unwrap_or(Path::new("/"));
-    let writable = access(existing, Access::WRITE_OK | Access::EXEC_OK);
-    let writable = writable.map(|()| None).map_err(|error| error.to_string());
+    let writable = access(existing, Access::WRITE_OK | Access::EXEC_OK)
+        .map(|()| None)
+        .map_err(|error| error.to_string());
     report.add(&format!("data directory {}", directory.display()), writable)?;
     report.add("disk space", check_disk_space(existing, config))?;
     let member = &config.node.member;
@@ -187,14 +191,15 @@ fn check_certificate_for_peers(tls: &MutualTls, address: &str) -> Finding {
 fn check_ports(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> {
     let addresses = [config.listen_http, config.listen_peer];
     for address in addresses.into_iter().chain(config.listen_redis) {
-        let free = TcpListener::bind(address).map(|_| None);
-        let free = free.map_err(|error| match error.kind() {
-            ErrorKind::AddrInUse => {
-                "another process uses this port. Does the node run already?".to_owned()
-            }
-            ErrorKind::AddrNotAvailable => "this machine does not have this address".to_owned(),
-            _ => error.to_string(),
-        });
+        let free = TcpListener::bind(address)
+            .map(|_| None)
+            .map_err(|error| match error.kind() {
+                ErrorKind::AddrInUse => {
+                    "another process uses this port. Does the node run already?".to_owned()
+                }
+                ErrorKind::AddrNotAvailable => "this machine does not have this address".to_owned(),
+                _ => error.to_string(),
+            });
         report.add(&format!("listen on {address}"), free)?;
     }
     Ok(())
@@ -257,10 +262,10 @@ fn check_clock_rate(etc: &Path) -> Option<String> {
         .iter()
         .filter_map(|file| Some((file, fs::read_to_string(file).ok()?)));
     let (file, _) = settings.find(|(_, settings)| {
-        let lines = settings.lines().map(str::trim);
-        let mut rates =
-            lines.filter_map(|line| line.strip_prefix("maxslewrate")?.trim().parse().ok());
-        rates
+        settings
+            .lines()
+            .map(str::trim)
+            .filter_map(|line| line.strip_prefix("maxslewrate")?.trim().parse().ok())
             .next_back()
             .is_none_or(|rate: f64| rate > MAX_SLEW_RATE)
     })?;

@@ -44,8 +44,12 @@ pub fn parse_node(text: &str) -> Result<NodeHosts, String> {
             "the folder `{OPERATOR}` is not for a node; use another name"
         ));
     }
-    let hosts = hosts.split(',').map(str::trim).filter(|it| !it.is_empty());
-    let hosts: Vec<String> = hosts.map(parse_host).collect::<Result<_, _>>()?;
+    let hosts: Vec<String> = hosts
+        .split(',')
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .map(parse_host)
+        .collect::<Result<_, _>>()?;
     if hosts.is_empty() {
         return Err(format!(
             "`{name}` has no host, for example {name}=db1.example"
@@ -146,9 +150,11 @@ impl Cluster {
             }
             self.nodes.insert(name.clone(), hosts.clone());
         }
-        let first_hosts = self.nodes.values().filter_map(|hosts| hosts.first());
-        let (loopback_hosts, network_hosts): (Vec<_>, Vec<_>) =
-            first_hosts.partition(|host| is_loopback(host));
+        let (loopback_hosts, network_hosts): (Vec<_>, Vec<_>) = self
+            .nodes
+            .values()
+            .filter_map(|hosts| hosts.first())
+            .partition(|host| is_loopback(host));
         match loopback_hosts.first() {
             Some(host) if !network_hosts.is_empty() => Err(format!(
                 "the nodes on other machines cannot reach `{host}`, which means their own machine. Give an address of the \
@@ -181,8 +187,11 @@ impl Cluster {
 
     pub fn addresses(&self, purpose: Purpose) -> Vec<String> {
         let port = port(purpose);
-        let hosts = self.nodes.values().filter_map(|hosts| hosts.first());
-        hosts.map(|host| address(host, port)).collect()
+        self.nodes
+            .values()
+            .filter_map(|hosts| hosts.first())
+            .map(|host| address(host, port))
+            .collect()
     }
 }
 

@@ -39,8 +39,10 @@ pub fn grant_read(config: &Path) -> io::Result<()> {
     else {
         return Ok(());
     };
-    let named = named_files(&settings).into_iter().map(std::path::absolute);
-    let named: Vec<PathBuf> = named.collect::<io::Result<_>>()?;
+    let named: Vec<PathBuf> = named_files(&settings)
+        .into_iter()
+        .map(std::path::absolute)
+        .collect::<io::Result<_>>()?;
     let beside = named.iter().filter(|file| file.parent() == Some(folder));
     let all = [folder, config.as_path()]
         .into_iter()

@@ -263,8 +263,11 @@ fn next_steps(args: &SetupArgs, cluster: &Cluster) -> String {
 }
 
 fn login_command(out: &Path, cluster: &Cluster) -> String {
-    let endpoints = cluster.addresses(Purpose::Http).into_iter();
-    let endpoints: Vec<_> = endpoints.map(|it| format!("https://{it}")).collect();
+    let endpoints: Vec<_> = cluster
+        .addresses(Purpose::Http)
+        .into_iter()
+        .map(|it| format!("https://{it}"))
+        .collect();
     let operator = out.join(OPERATOR);
     let operator = operator.display();
     format!(

@@ -56,8 +56,9 @@ fn setup_writes_settings_that_a_node_accepts() {
     let printed = setup(&out, &format!("{nodes} --config-dir {config_dir}")).unwrap();
     let names_target = printed.contains("scp -r") && printed.contains("root@[fd00::3]:");
     assert!(names_target, "{printed}");
-    let settings = ServeArgs::with_config_file(&out.join("b/palisaded.toml"));
-    let settings = settings.resolve().unwrap();
+    let settings = ServeArgs::with_config_file(&out.join("b/palisaded.toml"))
+        .resolve()
+        .unwrap();
     assert_eq!(settings.node.member.name, "b");
     assert_eq!(settings.node.member.peer_address, "db2.example:7201");
     let (chain, key) = settings.http_certificate.unwrap();
@@ -95,8 +96,10 @@ fn add_node_copies_the_tokens_of_an_older_folder() {
     let (_folder, out) = new_cluster("a=10.0.0.1 --single");
     let operator = out.join(OPERATOR);
     let cluster = fs::read_to_string(operator.join("cluster.toml")).unwrap();
-    let lines = cluster.lines().filter(|it| !it.contains("initial_admin"));
-    let lines: Vec<&str> = lines.collect();
+    let lines: Vec<&str> = cluster
+        .lines()
+        .filter(|it| !it.contains("initial_admin"))
+        .collect();
     fs::write(operator.join("cluster.toml"), lines.join("\n")).unwrap();
     let (_, entry) = auth::make_token("operator", Role::Admin, &[]);
     fs::write(operator.join(TOKENS), &entry).unwrap();

@@ -56,14 +56,16 @@ pub fn run_child() -> Outcome {
         name.parse()
             .unwrap_or_else(|_| panic!("{BUG}={name} is not a bug of `ServiceBug`"))
     });
-    let faults = env::var(FAULTS).ok().filter(|names| names != ANY_FAULTS);
-    let faults = faults.map(|names| {
-        let parse = |name: &str| {
-            name.parse()
-                .unwrap_or_else(|_| panic!("{FAULTS}: {name} is not a `Fault`"))
-        };
-        names.split(',').map(parse).collect()
-    });
+    let faults = env::var(FAULTS)
+        .ok()
+        .filter(|names| names != ANY_FAULTS)
+        .map(|names| {
+            let parse = |name: &str| {
+                name.parse()
+                    .unwrap_or_else(|_| panic!("{FAULTS}: {name} is not a `Fault`"))
+            };
+            names.split(',').map(parse).collect()
+        });
     let seed = seeds(1).start;
     let folder = tempfile::tempdir().unwrap();
     env::set_current_dir(&folder).unwrap();
@@ -111,15 +113,17 @@ pub struct Run {
 
 impl Run {
     pub async fn of(seed: u64, options: Options) -> Self {
-        let variables = [
+        let variables: Vec<_> = [
             Some((FIRST_SEED, seed.to_string())),
             env::var(FAULTS)
                 .ok()
                 .or(options.faults.map(str::to_owned))
                 .map(|faults| (FAULTS, faults)),
             options.bug.map(|bug| (BUG, bug.to_owned())),
-        ];
-        let variables: Vec<_> = variables.into_iter().flatten().collect();
+        ]
+        .into_iter()
+        .flatten()
+        .collect();
         let replay = format!(
             "{} cargo test --release --workspace --lib {CHILD} -- --ignored --nocapture",
             variables
@@ -137,8 +141,8 @@ impl Run {
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();
-        let output = timeout(REAL_TIME_LIMIT, child).await;
-        let output = output
+        let output = timeout(REAL_TIME_LIMIT, child)
+            .await
             .unwrap_or_else(|_| panic!("the run does not end: {replay}"))
             .unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);

@@ -241,8 +241,10 @@ impl Network {
         }
         let state = &mut *self.0.lock();
         let id = state.new_id();
-        let backlog = state.listeners.get_mut(&(to, port));
-        let backlog = backlog.ok_or(ErrorKind::ConnectionRefused)?;
+        let backlog = state
+            .listeners
+            .get_mut(&(to, port))
+            .ok_or(ErrorKind::ConnectionRefused)?;
         state.pipes.insert(id, Pipe::new((from, to)));
         state.pipes.insert(id ^ 1, Pipe::new((to, from)));
         let socket = |writes| {

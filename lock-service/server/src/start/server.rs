@@ -263,12 +263,14 @@ struct Protection {
 
 impl Protection {
     fn open(config: &ServeConfig) -> Result<Self, ServeError> {
-        let auth = Auth::open(config.auth_file.as_deref(), config.initial_admin);
-        let auth = auth.map_err(ServeError::Settings)?;
+        let auth = Auth::open(config.auth_file.as_deref(), config.initial_admin)
+            .map_err(ServeError::Settings)?;
         let address = &config.node.member.service_address;
         let files = config.http_certificate.as_ref();
-        let certificate = files.map(|(chain, key)| Certificate::open(chain, key, address));
-        let certificate = certificate.transpose().map_err(ServeError::Settings)?;
+        let certificate = files
+            .map(|(chain, key)| Certificate::open(chain, key, address))
+            .transpose()
+            .map_err(ServeError::Settings)?;
         Ok(Self {
             auth: Arc::new(auth),
             certificate: certificate.map(Arc::new),
@@ -358,8 +360,12 @@ async fn start_node(
     if let Some(planted) = planted_bugs::sync_policy() {
         settings.sync = planted;
     }
-    let record = config.record_applied.as_deref().map(AppliedRecord::open);
-    let record = record.transpose().map_err(StartError::Storage)?;
+    let record = config
+        .record_applied
+        .as_deref()
+        .map(AppliedRecord::open)
+        .transpose()
+        .map_err(StartError::Storage)?;
     let context = NodeContext {
         check_invariants: config.check_invariants,
         record,

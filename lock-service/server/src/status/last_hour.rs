@@ -66,8 +66,11 @@ impl Requests {
     /// bucket. Returns `None` if there were no writes.
     fn write_p99_seconds(&self, earlier: &Self) -> Option<f64> {
         let writes = self.writes - earlier.writes;
-        let within = self.writes_within.iter().zip(earlier.writes_within);
-        let mut within = within.map(|(now, before)| now - before);
+        let mut within = self
+            .writes_within
+            .iter()
+            .zip(earlier.writes_within)
+            .map(|(now, before)| now - before);
         let bucket = within.position(|within| within * 100 >= writes * 99);
         (writes > 0).then(|| SECONDS[bucket.unwrap_or(SECONDS.len() - 1)])
     }

@@ -21,10 +21,7 @@ impl OldestLock {
     /// How long the oldest lock has been held, in milliseconds; 0 if none is held.
     pub async fn held_ms(&self, node: &Node<LockMachine>) -> u64 {
         let mut oldest = self.0.lock().await;
-        let known = node.read(|machine| {
-            let mut holds = oldest.iter();
-            holds.find_map(|held| machine.table.held_ms(held))
-        });
+        let known = node.read(|machine| oldest.iter().find_map(|held| machine.table.held_ms(held)));
         if let Some(held_ms) = known {
             return held_ms;
         }

@@ -88,22 +88,26 @@ fn log_filter(wanted: &str) -> (Targets, Option<String>) {
         wanted => wanted,
     };
     let mut only_modules = Vec::new();
-    let directives = wanted.split(',').map(str::trim).filter(|it| !it.is_empty());
-    let directives = directives.map(|directive| match directive.split_once('=') {
-        Some((module, level)) => format!(
-            "{}={}",
-            current_path(module.trim()),
-            level_name(level.trim())
-        ),
-        None => {
-            let level = level_name(directive);
-            if level.parse::<LevelFilter>().is_err() {
-                only_modules.push(directive);
+    let directives = wanted
+        .split(',')
+        .map(str::trim)
+        .filter(|it| !it.is_empty())
+        .map(|directive| match directive.split_once('=') {
+            Some((module, level)) => format!(
+                "{}={}",
+                current_path(module.trim()),
+                level_name(level.trim())
+            ),
+            None => {
+                let level = level_name(directive);
+                if level.parse::<LevelFilter>().is_err() {
+                    only_modules.push(directive);
+                }
+                current_path(level)
             }
-            current_path(level)
-        }
-    });
-    let directives = directives.collect::<Vec<_>>().join(",");
+        })
+        .collect::<Vec<_>>()
+        .join(",");
     let (filter, problem) = match directives.parse::<Targets>() {
         Ok(filter) if only_modules.is_empty() || filter.default_level().is_some() => (filter, None),
         Ok(filter) => {

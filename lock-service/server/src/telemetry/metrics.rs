@@ -202,8 +202,10 @@ pub(crate) fn set_request_gauges(waiting_requests: usize, watches: usize) {
 /// file.
 #[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
 pub(crate) fn auth_file_loaded(hash: [u8; 32]) {
-    let first = hash.iter().take(6);
-    let number = first.fold(0u64, |number, byte| (number << 8) | u64::from(*byte));
+    let number = hash
+        .iter()
+        .take(6)
+        .fold(0u64, |number, byte| (number << 8) | u64::from(*byte));
     gauge!(AUTH_FILE_HASH).set(number as f64);
 }
 

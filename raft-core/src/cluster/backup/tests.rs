@@ -61,8 +61,11 @@ async fn restore_can_be_repeated_after_an_interruption() {
     let folder = tempfile::tempdir().unwrap();
     let [backup, directory] = ["backup", "new"].map(|name| folder.path().join(name));
     let file = File::create(&backup).unwrap();
-    let info = group.node(0).backup(file, 1_700_000_000_000, deadline());
-    let info = info.await.unwrap();
+    let info = group
+        .node(0)
+        .backup(file, 1_700_000_000_000, deadline())
+        .await
+        .unwrap();
     group.stop(0).await;
 
     fs::create_dir_all(directory.join("restore.partial")).unwrap();

@@ -31,8 +31,10 @@ pub(crate) enum Refusal {
 
 /// The log ids that an append shows to be in the leader's log.
 pub(crate) fn log_ids(request: &AppendEntriesRequest<TypeConfig>) -> impl Iterator<Item = LogId> {
-    let entries = request.entries.iter().map(|entry| entry.log_id);
-    entries
+    request
+        .entries
+        .iter()
+        .map(|entry| entry.log_id)
         .chain(request.prev_log_id)
         .chain(request.leader_commit)
 }

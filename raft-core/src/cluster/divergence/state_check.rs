@@ -61,8 +61,11 @@ impl StateComparison {
             .map(|node| self.hashes.get(node).copied().flatten())
             .collect();
         of_voters.iter().flatten().copied().find(|hash| {
-            let same = of_voters.iter().filter(|other| **other == Some(*hash));
-            same.count() > of_voters.len() / 2
+            of_voters
+                .iter()
+                .filter(|other| **other == Some(*hash))
+                .count()
+                > of_voters.len() / 2
         })
     }
 
@@ -125,8 +128,9 @@ impl Divergence {
         if self.coordinator.machine.freeze_for_comparison().is_none() {
             return Err(CompareError::Unsupported);
         }
-        let index = timeout_at(deadline, self.request_checkpoint()).await;
-        let index = index.map_err(|_| CompareError::NoLeader)??;
+        let index = timeout_at(deadline, self.request_checkpoint())
+            .await
+            .map_err(|_| CompareError::NoLeader)??;
         let limit = deadline.saturating_duration_since(Instant::now());
         let others = self
             .ask_for_hashes(index, limit)

@@ -196,8 +196,10 @@ fn log_changes(before: &Health, now: &Health, status: &Status) {
 fn set_voter_gauges(status: &Status, health: &Health, findings: &Findings) {
     let mut own = status.progress.clone();
     own.health = health.clone();
-    let reports = findings.reports.iter().chain([(&status.node, &own)]);
-    let working = reports
+    let working = findings
+        .reports
+        .iter()
+        .chain([(&status.node, &own)])
         .filter(|(node, report)| report.sickness(**node, health).is_none())
         .map(|(node, _)| *node)
         .collect();

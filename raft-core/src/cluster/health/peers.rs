@@ -155,8 +155,10 @@ impl LargeRequests {
 }
 
 fn others(status: &Status) -> impl Iterator<Item = &MemberStatus> {
-    let members = status.members.iter();
-    members.filter(|member| member.node != status.node)
+    status
+        .members
+        .iter()
+        .filter(|member| member.node != status.node)
 }
 
 /// Returns whose links drop large packets. If several members were asked and all are failing, it is the leader's link.

@@ -52,10 +52,10 @@ impl Group {
         for _ in 0..size {
             listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
         }
-        let listen = listeners
+        let listen: Vec<SocketAddr> = listeners
             .iter()
-            .map(|listener| listener.local_addr().unwrap());
-        let listen: Vec<SocketAddr> = listen.collect();
+            .map(|listener| listener.local_addr().unwrap())
+            .collect();
         let group = Self {
             folder: tempfile::tempdir().unwrap(),
             advertised: listen.iter().map(ToString::to_string).collect(),
@@ -72,8 +72,9 @@ impl Group {
         let starting = listeners.into_iter().enumerate();
         let starting =
             join_all(starting.map(|(number, listener)| self.start_node(number, listener)));
-        let started = timeout(LONG, starting).await;
-        let started = started.expect("the group is bootstrapped in time");
+        let started = timeout(LONG, starting)
+            .await
+            .expect("the group is bootstrapped in time");
         self.nodes = started
             .into_iter()
             .map(|node| Some(node.unwrap()))

@@ -209,8 +209,8 @@ impl Shared {
                 (end_on_disk, state.removals)
             };
             let shared = self.clone();
-            let read = Tokio::blocking(move || read_from_disk(&shared.db, start, end_on_disk));
-            let read = read.await;
+            let read =
+                Tokio::blocking(move || read_from_disk(&shared.db, start, end_on_disk)).await;
             if self.state.read().removals == removals {
                 return read;
             }
@@ -223,8 +223,8 @@ fn read_from_disk(db: &DB, start: u64, end: u64) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     let mut bytes = 0;
     for index in start..end {
-        let entry = keys::read_entry(db, index)?;
-        let entry = entry.ok_or_else(|| corrupt_data(format!("log entry {index} is missing")))?;
+        let entry = keys::read_entry(db, index)?
+            .ok_or_else(|| corrupt_data(format!("log entry {index} is missing")))?;
         bytes += tail::size(&entry);
         entries.push(entry);
         if bytes >= MAX_READ_BYTES {

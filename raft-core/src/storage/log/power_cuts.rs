@@ -178,17 +178,20 @@ async fn use_log_until_power_cut() {
         print_line(&Line::Does(step.clone()));
         match step {
             Step::Append(entries) => {
-                let entries = entries.into_iter().zip(commands);
-                let entries = entries.map(|((index, term, _), command)| {
-                    let proposal = Proposal {
-                        command,
-                        ..Proposal::default()
-                    };
-                    Entry::new(
-                        log_id((term, index)),
-                        openraft::EntryPayload::Normal(proposal),
-                    )
-                });
+                let entries =
+                    entries
+                        .into_iter()
+                        .zip(commands)
+                        .map(|((index, term, _), command)| {
+                            let proposal = Proposal {
+                                command,
+                                ..Proposal::default()
+                            };
+                            Entry::new(
+                                log_id((term, index)),
+                                openraft::EntryPayload::Normal(proposal),
+                            )
+                        });
                 let permit = room.clone().acquire_owned().await.unwrap();
                 let (flushed, wait) = <TypeConfig as TypeConfigExt>::oneshot();
                 let entries: Vec<Entry> = entries.collect();

@@ -80,8 +80,10 @@ fn check_table(file: &File) -> io::Result<()> {
     };
     let index = block(&footer[1..])?;
     let name = b"rocksdb.properties";
-    let found = index.windows(name.len()).position(|window| window == name);
-    let found = found.ok_or_else(|| corrupt_data("the table has no properties"))?;
+    let found = index
+        .windows(name.len())
+        .position(|window| window == name)
+        .ok_or_else(|| corrupt_data("the table has no properties"))?;
     block(&index[found + name.len()..]).map(drop)
 }
 

@@ -92,8 +92,9 @@ mod tests {
                 let mut strict = Options::default();
                 strict.set_wal_recovery_mode(DBRecoveryMode::AbsoluteConsistency);
                 let after = DB::open(&strict, crashed.path()).unwrap();
-                let found = after.iterator(IteratorMode::Start);
-                let found = found.map(|record| record.unwrap().0.to_vec());
+                let found = after
+                    .iterator(IteratorMode::Start)
+                    .map(|record| record.unwrap().0.to_vec());
                 assert!(found.eq((1..=number).map(|number| number.to_be_bytes().to_vec())));
             }
         }

@@ -90,8 +90,11 @@ impl Backlog {
 
     /// The shortest of the last syncs, so that one slow sync of an idle node does not count for long.
     pub fn usual_sync(&self) -> Duration {
-        let syncs = self.last_syncs_us.iter();
-        let shortest = syncs.map(|us| us.load(Ordering::Relaxed)).min();
+        let shortest = self
+            .last_syncs_us
+            .iter()
+            .map(|us| us.load(Ordering::Relaxed))
+            .min();
         Duration::from_micros(shortest.unwrap_or(0))
     }
 

@@ -29,9 +29,11 @@ impl Etcd {
     /// Starts the nodes with etcd's default settings, and waits until they have a leader.
     pub async fn start(binary: &Path, folder: &Path) -> io::Result<Self> {
         let ports = Ports::free(2 * NODES)?;
-        let addresses = ports.numbers().iter();
-        let addresses = addresses.map(|port| SocketAddr::from(([127, 0, 0, 1], *port)));
-        let addresses: Vec<SocketAddr> = addresses.collect();
+        let addresses: Vec<SocketAddr> = ports
+            .numbers()
+            .iter()
+            .map(|port| SocketAddr::from(([127, 0, 0, 1], *port)))
+            .collect();
         let (clients, peers) = addresses.split_at(NODES);
         let member = |(number, peer): (usize, &SocketAddr)| format!("e{number}=http://{peer}");
         let members: Vec<String> = peers.iter().enumerate().map(member).collect();

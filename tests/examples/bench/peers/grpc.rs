@@ -27,8 +27,8 @@ impl Grpc {
         let request = Request::post(format!("http://{}{path}", self.address))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
-            .body(());
-        let request = request.map_err(io::Error::other)?;
+            .body(())
+            .map_err(io::Error::other)?;
         let length = u32::try_from(message.len()).map_err(io::Error::other)?;
         let data = [&[0][..], &length.to_be_bytes(), message].concat();
         let exchange = async {

@@ -117,8 +117,9 @@ pub async fn run(arguments: &Arguments) -> io::Result<()> {
     let mut results = Results::new();
     let clients = [1, 16, 64, 256];
     let waiters = [4, 16, 64];
-    let series = clients.map(|clients| Series::Own { clients }).into_iter();
-    let series = series
+    let series = clients
+        .map(|clients| Series::Own { clients })
+        .into_iter()
         .chain([Series::Read { clients: CLIENTS }])
         .chain(waiters.map(|clients| Series::Shared { clients }));
     for series in series {
@@ -219,8 +220,11 @@ impl Both {
             let problem = format!("{} errors, such as {error}", measured.errors);
             return Err(io::Error::other(problem));
         }
-        let whole = measured.steps.last().map(|(_, whole)| whole.quantiles());
-        let whole = whole.ok_or_else(|| io::Error::other("nothing was measured"))?;
+        let whole = measured
+            .steps
+            .last()
+            .map(|(_, whole)| whole.quantiles())
+            .ok_or_else(|| io::Error::other("nothing was measured"))?;
         let noticed = Noticed {
             per_second: measured.per_second(),
             p50_ms: whole.p50_ms,
@@ -244,8 +248,9 @@ impl Both {
     async fn hold(&self, locks: std::ops::Range<usize>) -> io::Result<()> {
         self.etcd.hold(locks.clone()).await?;
         let leader = self.palisade.http(self.palisade.leader().await);
-        let locks = locks.map(|lock| json!({"name": format!("held/{lock:08}")}));
-        let locks: Vec<_> = locks.collect();
+        let locks: Vec<_> = locks
+            .map(|lock| json!({"name": format!("held/{lock:08}")}))
+            .collect();
         for some in locks.chunks(LOCKS_PER_REQUEST) {
             let body = json!({"locks": some, "lease": new_secret(), "ttl_ms": 3_600_000});
             let reply = leader.try_post(lock_api::path::ACQUIRE, &body).await?;

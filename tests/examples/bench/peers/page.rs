@@ -165,10 +165,11 @@ fn text(machine: &Machine, seconds: f64, results: &Results) -> String {
         ("follower_us", number(others_us / 2.0)),
         ("plan", plan.join("\n")),
     ]);
-    let facts = facts.iter();
-    facts.fold(TEMPLATE.to_owned(), |text, (name, value)| {
-        text.replace(&format!("{{{name}}}"), value)
-    })
+    facts
+        .iter()
+        .fold(TEMPLATE.to_owned(), |text, (name, value)| {
+            text.replace(&format!("{{{name}}}"), value)
+        })
 }
 
 /// Rounds to two significant digits.

@@ -36,11 +36,13 @@ pub(super) fn expirations(
     }
     let mut expirations = Vec::new();
     for (holder, calls) in by_lease {
-        let acquired = calls.iter().filter_map(|timed| match &timed.call.action {
-            Action::Acquire { grants, .. } => Some(grants.len()),
-            _ => None,
-        });
-        let acquired: Vec<usize> = acquired.collect();
+        let acquired: Vec<usize> = calls
+            .iter()
+            .filter_map(|timed| match &timed.call.action {
+                Action::Acquire { grants, .. } => Some(grants.len()),
+                _ => None,
+            })
+            .collect();
         for (at, timed) in calls.iter().enumerate() {
             let (Action::Acquire { deadline_ns, .. } | Action::Renew { deadline_ns }) =
                 timed.call.action
@@ -66,8 +68,9 @@ pub(super) fn expirations(
                     .is_some_and(|returned| returned < later.invoked);
                 does && follows && later.returned.is_some_and(|returned| returned < may_expire)
             };
-            let later = calls[at + 1..].iter();
-            let mut in_time = later.take_while(|call| call.invoked < may_expire);
+            let mut in_time = calls[at + 1..]
+                .iter()
+                .take_while(|call| call.invoked < may_expire);
             if !in_time.any(makes_it_impossible) {
                 expirations.push(TimedLockCall {
                     call: LockCall {
@@ -86,9 +89,10 @@ pub(super) fn expirations(
 
 /// The events of these operations, with their times. An event is left out unless it is later than all events before it.
 fn rising_times(history: &History, operations: &[OperationId]) -> Vec<(u64, EventIndex)> {
-    let operations = operations.iter();
-    let events = operations.flat_map(|id| history.operation(*id).events());
-    let mut events: Vec<EventIndex> = events.collect();
+    let mut events: Vec<EventIndex> = operations
+        .iter()
+        .flat_map(|id| history.operation(*id).events())
+        .collect();
     events.sort_unstable();
     let mut rising: Vec<(u64, EventIndex)> = Vec::new();
     for event in events {

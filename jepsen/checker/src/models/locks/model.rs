@@ -173,8 +173,10 @@ impl Model for Locks {
             let expirations = expirations(history, operations, &calls);
             calls.extend(expirations);
             translator.specification.single_use = find_single_use_leases(&calls);
-            let renewals = calls.iter().map(|timed| &timed.call);
-            let renewals = renewals.filter(|call| matches!(call.action, Action::Renew { .. }));
+            let renewals = calls
+                .iter()
+                .map(|timed| &timed.call)
+                .filter(|call| matches!(call.action, Action::Renew { .. }));
             translator.specification.renewed = renewals.map(|call| call.holder).collect();
         }
         Ok(Problem {
@@ -223,9 +225,11 @@ impl Translator {
         };
         Ok(Some(match operation.function {
             LockFunction::Acquire => {
-                let locks = operation.locks.iter();
-                let grants = locks.map(|lock| self.translate_grant(lock));
-                let mut grants = grants.collect::<Result<Vec<_>, _>>()?;
+                let mut grants = operation
+                    .locks
+                    .iter()
+                    .map(|lock| self.translate_grant(lock))
+                    .collect::<Result<Vec<_>, _>>()?;
                 grants.sort_by_key(|grant| grant.lock);
                 match (code, reason) {
                     _ if !has_failed => Action::Acquire {
@@ -275,8 +279,11 @@ impl Translator {
                     let holder = operation.holder.clone();
                     self.last_acquire.insert(holder, operation.id);
                 }
-                let last = self.last_acquire.get(&operation.holder);
-                let last = last.copied().filter(|_| !is_acquire);
+                let last = self
+                    .last_acquire
+                    .get(&operation.holder)
+                    .copied()
+                    .filter(|_| !is_acquire);
                 LockHolder::LeaseOf(last.unwrap_or(operation.id))
             }
         };

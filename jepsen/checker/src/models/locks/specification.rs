@@ -286,10 +286,12 @@ impl LockSpecification {
         holder: u32,
         returned: &Returned,
     ) -> Result<LockTable, String> {
-        let mut locks = returned.locks.iter();
-        locks.try_fold(table.clone(), |after, lock| {
-            self.release(&after, holder, *lock, returned.permits)
-        })
+        returned
+            .locks
+            .iter()
+            .try_fold(table.clone(), |after, lock| {
+                self.release(&after, holder, *lock, returned.permits)
+            })
     }
 
     fn forget_if_single_use(&self, mut table: LockTable, holder: u32) -> LockTable {

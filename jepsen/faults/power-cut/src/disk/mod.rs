@@ -334,8 +334,8 @@ fn flags_and_position(descriptor: &Path) -> Option<(i32, u64)> {
     let process = descriptor.parent()?.parent()?;
     let info = fs::read_to_string(process.join("fdinfo").join(descriptor.file_name()?)).ok()?;
     let field = |name: &str| {
-        let mut lines = info.lines();
-        lines.find_map(|line| Some(line.strip_prefix(name)?.trim()))
+        info.lines()
+            .find_map(|line| Some(line.strip_prefix(name)?.trim()))
     };
     let flags = i32::from_str_radix(field("flags:")?, 8).ok()?;
     Some((flags, field("pos:")?.parse().ok()?))

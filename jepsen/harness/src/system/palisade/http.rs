@@ -107,8 +107,9 @@ impl Http {
             request = request.header("authorization", format!("Bearer {secret}"));
         }
         let body = body.map(Json::to_string).unwrap_or_default();
-        let request = request.body(Full::from(body));
-        let request = request.map_err(|error| NoAnswer::new(true, &error))?;
+        let request = request
+            .body(Full::from(body))
+            .map_err(|error| NoAnswer::new(true, &error))?;
         let sent = match &self.client {
             Connections::Plain(client) => client.request(request).await,
             Connections::Remote(client) => client.request(request).await,
@@ -129,8 +130,10 @@ impl Http {
         let exchange = async {
             let response = self.send(node, path_and_query, header, body).await?;
             let (head, body) = response.into_parts();
-            let body = body.collect().await;
-            let body = body.map_err(|error| NoAnswer::new(false, &error))?;
+            let body = body
+                .collect()
+                .await
+                .map_err(|error| NoAnswer::new(false, &error))?;
             let body = serde_json::from_slice(&body.to_bytes()).unwrap_or(Json::Null);
             Ok((head, body))
         };

@@ -47,8 +47,10 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
         None => own.ancestors().skip(1).take(2).map(PathBuf::from).collect(),
     };
     let found = binary.or_else(|| {
-        let mut candidates = folders.iter().map(|folder| folder.join("palisaded"));
-        candidates.find(|program| program.is_file())
+        folders
+            .iter()
+            .map(|folder| folder.join("palisaded"))
+            .find(|program| program.is_file())
     });
     let program = found.ok_or_else(|| {
         let mut folders = folders.iter().map(|folder| folder.display());
@@ -80,8 +82,10 @@ fn version(program: &Path) -> Result<String, String> {
     let shown = program.display();
     let mut command = Command::new(program);
     crate::children::bind_to_this_thread(&mut command);
-    let output = command.arg("--version").output();
-    let output = output.map_err(|error| format!("{shown} cannot be started: {error}"))?;
+    let output = command
+        .arg("--version")
+        .output()
+        .map_err(|error| format!("{shown} cannot be started: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     match text.lines().next() {
         Some(line) if output.status.success() => Ok(line.trim().to_owned()),
@@ -156,8 +160,10 @@ impl Palisade {
     async fn member_id(&self, node: &NodeSpec, name: &str) -> Result<String, String> {
         let answer = self.get(node, "/v1/cluster").await;
         let (_, cluster) = answer.ok_or_else(|| format!("{} does not answer", node.name))?;
-        let mut members = cluster["members"].as_array().into_iter().flatten();
-        members
+        cluster["members"]
+            .as_array()
+            .into_iter()
+            .flatten()
             .find(|member| member["name"] == name)
             .and_then(|member| member["node_id"].as_str().map(String::from))
             .ok_or_else(|| format!("{name} is not a member"))
@@ -195,8 +201,11 @@ impl Palisade {
 
     pub(super) async fn status(&self, node: &NodeSpec) -> Option<NodeStatus> {
         let cluster = self.get_ok(node, "/v1/cluster").await?;
-        let mut members = cluster["members"].as_array().into_iter().flatten();
-        let own = members.find(|member| member["node_id"] == cluster["answered_by"]);
+        let own = cluster["members"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|member| member["node_id"] == cluster["answered_by"]);
         Some(NodeStatus {
             leads: own.is_some_and(|own| own["role"] == "leader"),
             term: cluster["term"].as_u64(),
@@ -291,8 +300,10 @@ impl Palisade {
             Err(error) => return json!({"type": "info", "error": error.reason}),
         };
         let mut answer = outcome_of_response(&line.f, head.status, &body);
-        let header = head.headers.get("palisade-position");
-        let header = header.and_then(|header| header.to_str().ok());
+        let header = head
+            .headers
+            .get("palisade-position")
+            .and_then(|header| header.to_str().ok());
         answer["position"] = json!(body["position"].as_str().or(header));
         if line.secret.is_none() && body["lease"].is_string() {
             answer["ids"] = json!({"lease": body["lease"], "lease_id": body["lease_id"], "request_id": body["request_id"]});
@@ -327,8 +338,9 @@ impl Palisade {
         let mut body = response.into_body();
         let mut received = Vec::new();
         loop {
-            let piece = next_piece(&mut body).await?;
-            let piece = piece.ok_or_else(|| WatchEnd::Failed("the stream ended".to_owned()))?;
+            let piece = next_piece(&mut body)
+                .await?
+                .ok_or_else(|| WatchEnd::Failed("the stream ended".to_owned()))?;
             received.extend_from_slice(&piece);
             while let Some(event) = take_event(&mut received) {
                 read_event(event, into)?;

@@ -27,8 +27,9 @@ pub(crate) struct Refusal {
 
 impl Palisade {
     pub(crate) fn with_access(access: &Access) -> Result<Self, String> {
-        let tls = access.tls_config();
-        let tls = tls.map_err(|error| format!("--ca cannot be used: {error}"))?;
+        let tls = access
+            .tls_config()
+            .map_err(|error| format!("--ca cannot be used: {error}"))?;
         Ok(Palisade {
             http: Http::with_access(tls, access.token.clone()),
             access: None,
@@ -116,7 +117,8 @@ fn describe_refusal(status: StatusCode, problem: &Json) -> String {
         }
         _ => "",
     };
-    let detail = problem["detail"].as_str();
-    let detail = detail.unwrap_or("this is no answer of Palisade");
+    let detail = problem["detail"]
+        .as_str()
+        .unwrap_or("this is no answer of Palisade");
     format!("{status}: {detail}{advice}")
 }

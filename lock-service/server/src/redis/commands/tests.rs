@@ -48,16 +48,18 @@ fn run_again(locks: &str, repeated: &[LeaseId], commands: &str) -> (String, Stri
         keys.run(&name, &words[1..]).write(Version::Two, &mut reply);
     }
     let ms = |ms: Option<u64>| ms.map_or("ever".to_owned(), |ms| ms.to_string());
-    let changes = seen.iter().zip(keys.changes);
-    let mut changes = changes.filter_map(|(SeenLock { lock, .. }, change)| {
-        Some(match change? {
-            LockChange::Release => format!("release {lock}"),
-            LockChange::SetTtl { ttl_ms } => format!("keep {lock} {}", ms(ttl_ms)),
-            LockChange::Grant { ttl_ms, value, .. } => {
-                format!("take {lock}={value} {}", ms(ttl_ms))
-            }
-        })
-    });
+    let mut changes =
+        seen.iter()
+            .zip(keys.changes)
+            .filter_map(|(SeenLock { lock, .. }, change)| {
+                Some(match change? {
+                    LockChange::Release => format!("release {lock}"),
+                    LockChange::SetTtl { ttl_ms } => format!("keep {lock} {}", ms(ttl_ms)),
+                    LockChange::Grant { ttl_ms, value, .. } => {
+                        format!("take {lock}={value} {}", ms(ttl_ms))
+                    }
+                })
+            });
     let reply = String::from_utf8(reply).unwrap().replace("\r\n", " ");
     (reply.trim_end().to_owned(), changes.join(", "))
 }

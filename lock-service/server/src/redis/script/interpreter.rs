@@ -98,8 +98,10 @@ impl Interpreter<'_> {
     fn statement(&mut self, statement: &Statement) -> Result<(), Stop> {
         match statement {
             Statement::Local(names, expressions) => {
-                let values = self.eval_all(expressions)?;
-                let values = values.into_iter().chain(std::iter::repeat(Value::Nil));
+                let values = self
+                    .eval_all(expressions)?
+                    .into_iter()
+                    .chain(std::iter::repeat(Value::Nil));
                 self.count_steps(names.len())?;
                 self.variables.extend(names.iter().cloned().zip(values));
                 if self.variables.len() > MAX_VARIABLES {

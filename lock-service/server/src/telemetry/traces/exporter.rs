@@ -219,8 +219,9 @@ impl Sender {
         })?;
         let status = response.status();
         let retry_after = retry_after(status, response.headers());
-        let body = to_bytes(Body::new(response.into_body()), MAX_ANSWER_BYTES).await;
-        let body = body.map_err(|error| (root_cause(&error).to_string(), None))?;
+        let body = to_bytes(Body::new(response.into_body()), MAX_ANSWER_BYTES)
+            .await
+            .map_err(|error| (root_cause(&error).to_string(), None))?;
         let body = String::from_utf8_lossy(&body).into_owned();
         if status.is_success() {
             Ok(body)
@@ -250,8 +251,9 @@ fn retry_after(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
     if !matches!(status.as_u16(), 429 | 502 | 503 | 504) {
         return None;
     }
-    let seconds = headers.get(header::RETRY_AFTER);
-    let seconds = seconds.and_then(|value| value.to_str().ok()?.trim().parse().ok());
+    let seconds = headers
+        .get(header::RETRY_AFTER)
+        .and_then(|value| value.to_str().ok()?.trim().parse().ok());
     let asked = seconds.map_or(Duration::ZERO, Duration::from_secs);
     Some(asked.min(MAX_RETRY_AFTER))
 }
@@ -282,11 +284,13 @@ fn encode_span(span: &RecordedSpan, (now, unix_time): (Instant, SystemTime)) -> 
 }
 
 fn encode_attributes(attributes: &[(&str, Value)]) -> Value {
-    let attributes = attributes.iter().map(|(key, value)| match value {
-        Value::String(text) => json!({"key": key, "value": {"stringValue": text}}),
-        number => json!({"key": key, "value": {"intValue": number.to_string()}}),
-    });
-    attributes.collect()
+    attributes
+        .iter()
+        .map(|(key, value)| match value {
+            Value::String(text) => json!({"key": key, "value": {"stringValue": text}}),
+            number => json!({"key": key, "value": {"intValue": number.to_string()}}),
+        })
+        .collect()
 }
 
 /// Returns the innermost error, such as "Connection refused" instead of "client error (Connect)".

@@ -25,8 +25,10 @@ pub fn request_span(request: &Request, ratio: f64) -> Span {
         return Span::none();
     };
     let route = route.as_str();
-    let parent = request.headers().get(TRACE_PARENT_HEADER);
-    let parent = parent.and_then(|value| value.to_str().ok()?.parse::<TraceParent>().ok());
+    let parent = request
+        .headers()
+        .get(TRACE_PARENT_HEADER)
+        .and_then(|value| value.to_str().ok()?.parse::<TraceParent>().ok());
     let method = request.method();
     let is_traced = match (method, &parent) {
         (&Method::GET | &Method::POST, Some(parent)) => parent.is_sampled,
