@@ -265,7 +265,12 @@ async fn alerts_fire_only_for_their_outage() {
     // Kill all nodes except the leader. For a moment, the leader believes that it still leads.
     cluster.kill9_others(cluster.leader().await);
     let is_zero = |recording: &Recording, metric| recording.values(metric).all(|it| it == 0.0);
-    let is_lost = |it: &Recording| is_zero(it, "raft_has_quorum") && is_zero(it, "raft_is_leader");
+    // Only a leader counts the spare voters, and the count outlasts the leadership by a moment.
+    let is_lost = |it: &Recording| {
+        is_zero(it, "raft_has_quorum")
+            && is_zero(it, "raft_is_leader")
+            && it.values("raft_spare_voters").next().is_none()
+    };
     let mut no_quorum = Recording::when("the survivor has no quorum", &cluster, is_lost).await;
     // The old leader exports `raft_peer_` metrics until it gives up its term, so remove them from the recording.
     let series = &mut no_quorum.series;
