@@ -516,7 +516,8 @@ impl RaftNode {
 
     /// Stops the node. A leader first tries to transfer its leadership, for a few seconds at most. Then openraft stops,
     /// and the log is synced and closed. Later proposals are rejected. After the node is also dropped, its data
-    /// directory and address can be reused.
+    /// directory and address can be reused. Its last tasks may end later; until then, a start fails with
+    /// [`StartError::InUse`].
     ///
     /// # Errors
     /// Fails if the last sync fails. No acknowledged write is lost by this, because those writes were synced earlier.
@@ -532,9 +533,9 @@ impl RaftNode {
             // These tasks hold the listener and the data directory.
             self.tasks.lock().await.shutdown().await;
             let closed = self.log.close().await;
-            self.log.wait_until_unused(RELEASE_TIMEOUT).await;
             self.bootstrap.release_directory();
-            closed
+            let released = self.log.release_when_unused(RELEASE_TIMEOUT).await;
+            closed.and(released)
         })
     }
 }

@@ -1,5 +1,6 @@
 //! Starts the parts of a node, in the order in which they need each other.
 
+use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -136,6 +137,7 @@ async fn start_parts(
     }
     let acceptor = Acceptor::new(listener, channel.clone());
     let node = directory.identity().node;
+    let directory_lock = directory.share_lock()?;
     let bootstrap = Arc::new(BootstrapState::new(
         directory,
         permission,
@@ -146,7 +148,7 @@ async fn start_parts(
 
     // Open what the node has stored, and make sure that no second cluster or process uses the same identity.
     let pending = Arc::new(Pending::new(node, rand::random()));
-    let storage = open_storage(&config, machine.clone(), pending.clone()).await?;
+    let storage = open_storage(&config, directory_lock, machine.clone(), pending.clone()).await?;
     let (log, snapshots, applier) = storage;
     bootstrap
         .change_identity(|identity| identity.log_made = true)
@@ -327,6 +329,7 @@ async fn open_directory(
 
 async fn open_storage(
     config: &Config,
+    directory_lock: File,
     machine: Arc<dyn ErasedMachine>,
     pending: Arc<Pending>,
 ) -> Result<(LogStore, SnapshotStore, Applier), StartError> {
@@ -336,6 +339,7 @@ async fn open_storage(
         // Check the snapshot first: opening the log changes it, and a node that cannot start must not change its files.
         snapshots.newest().map_err(with_remedy)?;
         let log = LogStore::open(&directory.join(LOG), sync)?;
+        log.hold_until_dropped(directory_lock);
         let applier = Applier::<Tokio>::open(machine, pending, snapshots.clone(), log.clone())
             .map_err(with_remedy)?;
         let applied = applier.applied.borrow_watched().index();

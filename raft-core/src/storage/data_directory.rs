@@ -361,7 +361,13 @@ impl DataDirectory {
         }
     }
 
-    /// Releases the lock. Later writes fail.
+    /// Returns a second handle of the lock. The directory stays locked until both are closed, or one is unlocked.
+    pub fn share_lock(&self) -> io::Result<File> {
+        let lock = self.lock.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        lock.try_clone()
+    }
+
+    /// Closes this handle of the lock. Later writes fail.
     pub fn release_lock(&mut self) {
         self.lock = None;
     }

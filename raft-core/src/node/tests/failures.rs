@@ -163,3 +163,16 @@ async fn data_fault_tells_damage_from_other_storage_errors() {
         "{error:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_finds_the_directory_in_use_while_a_task_has_the_log() {
+    let mut group = Group::start(1).await;
+    let log_of_a_slow_task = group.node(0).log.clone();
+    group.stop(0).await;
+    let refused = group.restart(0).await.err();
+    assert!(matches!(refused, Some(StartError::InUse(_))), "{refused:?}");
+    drop(log_of_a_slow_task);
+    retry_while_in_use(async || group.restart(0).await)
+        .await
+        .unwrap();
+}

@@ -35,10 +35,11 @@ mod wal_extension;
 mod writer;
 
 use std::fmt::Debug;
+use std::fs::File;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -84,6 +85,8 @@ struct State {
 struct Shared {
     db: Arc<DB>,
     state: RwLock<State>,
+    /// The lock of the data directory. It is the last field, so that it is released after RocksDB has been closed.
+    directory_lock: OnceLock<File>,
 }
 
 /// The durable log of one Raft group. Clones share it.
@@ -116,10 +119,17 @@ impl LogStore {
                 found_membership: found.membership,
                 ..State::default()
             }),
+            directory_lock: OnceLock::new(),
         });
         let extension = WalExtension::new(directory.join(recovery::DATABASE));
         let writer = Writer::start(db, shared.clone(), mark, extension, sync)?;
         Ok(Self { shared, writer })
+    }
+
+    /// Keeps the data directory locked while RocksDB is open. Tasks of openraft can outlive their node, and the next node
+    /// must then find the directory in use, and not a log that it cannot open.
+    pub fn hold_until_dropped(&self, directory_lock: File) {
+        self.shared.directory_lock.get_or_init(|| directory_lock);
     }
 
     /// The newest membership in the log when it was opened.
@@ -176,12 +186,20 @@ impl LogStore {
             .unwrap_or_else(|_| Err(io::Error::other("the log's writer thread has ended")))
     }
 
-    /// After [`LogStore::close`], waits until only the caller uses the log, but for at most `limit`.
-    pub async fn wait_until_unused(&self, limit: Duration) {
+    /// After [`LogStore::close`], waits until only the caller uses the log, and then unlocks the data directory. After
+    /// `limit`, leaves the directory locked until the last user has dropped the log.
+    pub async fn release_when_unused(&self, limit: Duration) -> io::Result<()> {
         let begun = Instant::now();
-        while Arc::strong_count(&self.shared) > 1 && begun.elapsed() < limit {
+        while Arc::strong_count(&self.shared) > 1 {
+            if begun.elapsed() >= limit {
+                return Ok(());
+            }
             tokio::time::sleep(UNUSED_CHECK_INTERVAL).await;
         }
+        self.shared
+            .directory_lock
+            .get()
+            .map_or(Ok(()), File::unlock)
     }
 }
 
