@@ -143,7 +143,7 @@ impl<R: Runtime> Applier<R> {
                 Some(response) => Ok(Applied { index, response }),
                 None => Err(ProposeError::Unknown),
             };
-            self.pending.end_attempt(id, result);
+            self.pending.end_submission(id, result);
             Ok(())
         })?;
         histogram!(APPLY_SECONDS).record(began.elapsed());

@@ -2,6 +2,8 @@
 //!
 //! Every node applies every entry. So a node learns the result of its proposal when it applies the entry itself, even
 //! if the leader has failed.
+//!
+//! A *submission* hands a proposal to the leader of one term. A proposal has another one only if the last is certainly lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,14 +40,14 @@ impl Applied<ErasedResponse> {
     }
 }
 
-/// The result of one attempt to add a proposal to a leader's log. [`ProposeError::NotProposed`] means that this attempt
+/// The result of one submission to add a proposal to a leader's log. [`ProposeError::NotProposed`] means that this submission
 /// is in no log and never will be.
-pub(crate) type AttemptResult = Result<Applied<ErasedResponse>, ProposeError>;
+pub(crate) type SubmissionResult = Result<Applied<ErasedResponse>, ProposeError>;
 
 #[derive(Debug)]
-struct WaitingAttempt {
+struct WaitingSubmission {
     term: u64,
-    result: oneshot::Sender<AttemptResult>,
+    result: oneshot::Sender<SubmissionResult>,
 }
 
 #[derive(Debug)]
@@ -54,7 +56,7 @@ struct Table {
     /// The term of the last applied entry.
     applied_term: u64,
     /// An ordered map, so that simulations are repeatable.
-    attempts: BTreeMap<u64, WaitingAttempt>,
+    submissions: BTreeMap<u64, WaitingSubmission>,
 }
 
 #[derive(Debug)]
@@ -63,18 +65,18 @@ pub(crate) struct Pending {
     table: Mutex<Table>,
 }
 
-/// An attempt that waits for its result. Dropping the attempt removes it from the table.
-pub(crate) struct PendingAttempt {
-    /// Each attempt has its own id, so that a late rejection of one attempt cannot end the next attempt.
+/// A submission that waits for its result. Dropping the submission removes it from the table.
+pub(crate) struct PendingSubmission {
+    /// Each submission has its own id, so that a late rejection of one submission cannot end the next submission.
     pub id: ProposalId,
-    pub result: oneshot::Receiver<AttemptResult>,
+    pub result: oneshot::Receiver<SubmissionResult>,
     pending: Arc<Pending>,
 }
 
-impl Drop for PendingAttempt {
+impl Drop for PendingSubmission {
     fn drop(&mut self) {
         let mut table = self.pending.table.lock();
-        table.attempts.remove(&self.id.sequence);
+        table.submissions.remove(&self.id.sequence);
     }
 }
 
@@ -87,13 +89,13 @@ impl Pending {
             table: Mutex::new(Table {
                 next: first,
                 applied_term: 0,
-                attempts: BTreeMap::new(),
+                submissions: BTreeMap::new(),
             }),
         }
     }
 
-    /// Begins an attempt with the leader of `term`. Call it before the proposal is submitted.
-    pub fn begin_attempt(self: &Arc<Self>, term: u64) -> PendingAttempt {
+    /// Begins a submission with the leader of `term`. Call it before the proposal is submitted.
+    pub fn begin_submission(self: &Arc<Self>, term: u64) -> PendingSubmission {
         let (sender, result) = oneshot::channel();
         let mut table = self.table.lock();
         let sequence = table.next;
@@ -102,14 +104,14 @@ impl Pending {
         if term < table.applied_term {
             let _ = sender.send(Err(ProposeError::NotProposed));
         } else {
-            let attempt = WaitingAttempt {
+            let submission = WaitingSubmission {
                 term,
                 result: sender,
             };
-            table.attempts.insert(sequence, attempt);
+            table.submissions.insert(sequence, submission);
         }
         drop(table);
-        PendingAttempt {
+        PendingSubmission {
             id: ProposalId {
                 node: self.node,
                 sequence,
@@ -120,23 +122,23 @@ impl Pending {
     }
 
     pub fn len(&self) -> usize {
-        self.table.lock().attempts.len()
+        self.table.lock().submissions.len()
     }
 
-    /// Ends an attempt. Ignores proposals of other nodes, and proposals that nobody waits for.
-    pub fn end_attempt(&self, id: ProposalId, result: AttemptResult) {
+    /// Ends a submission. Ignores proposals of other nodes, and proposals that nobody waits for.
+    pub fn end_submission(&self, id: ProposalId, result: SubmissionResult) {
         if id.node != self.node {
             return;
         }
-        let attempt = self.table.lock().attempts.remove(&id.sequence);
-        if let Some(attempt) = attempt {
+        let submission = self.table.lock().submissions.remove(&id.sequence);
+        if let Some(submission) = submission {
             // The caller may have given up.
-            let _ = attempt.result.send(result);
+            let _ = submission.result.send(result);
         }
     }
 
-    /// Ends the attempts of earlier terms, because an entry of `term` is about to be applied. Terms never decrease
-    /// along a log, so all committed entries of earlier terms have been applied. An attempt of such a term that still
+    /// Ends the submissions of earlier terms, because an entry of `term` is about to be applied. Terms never decrease
+    /// along a log, so all committed entries of earlier terms have been applied. A submission of such a term that still
     /// waits can therefore never be applied.
     pub fn reached_term(&self, term: u64) {
         let mut table = self.table.lock();
@@ -145,19 +147,19 @@ impl Pending {
         }
         table.applied_term = term;
         let ended = table
-            .attempts
-            .extract_if(.., |_, attempt| attempt.term < term);
-        for (_, attempt) in ended {
-            let _ = attempt.result.send(Err(ProposeError::NotProposed));
+            .submissions
+            .extract_if(.., |_, submission| submission.term < term);
+        for (_, submission) in ended {
+            let _ = submission.result.send(Err(ProposeError::NotProposed));
         }
     }
 
-    /// Ends all attempts with `ProposeError::Unknown`. Called when the node stops applying entries. Also called after a
+    /// Ends all submissions with `ProposeError::Unknown`. Called when the node stops applying entries. Also called after a
     /// snapshot was installed, because the entries in a snapshot are not applied one by one.
     pub fn fail_all_unknown(&self) {
-        let attempts = std::mem::take(&mut self.table.lock().attempts);
-        for attempt in attempts.into_values() {
-            let _ = attempt.result.send(Err(ProposeError::Unknown));
+        let submissions = std::mem::take(&mut self.table.lock().submissions);
+        for submission in submissions.into_values() {
+            let _ = submission.result.send(Err(ProposeError::Unknown));
         }
     }
 }

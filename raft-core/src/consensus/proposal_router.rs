@@ -16,7 +16,7 @@ use tracing::{Instrument, info_span};
 use super::admission::{Admission, Permit};
 use super::apply::AppliedReceiver;
 use super::leader_proposer::QueuedProposal;
-use super::pending::{Applied, AttemptResult, Pending, PendingAttempt};
+use super::pending::{Applied, Pending, PendingSubmission, SubmissionResult};
 use crate::error::ProposeError;
 use crate::machine::{ErasedResponse, Priority};
 use crate::network::{Forward, ForwardedProposal};
@@ -25,7 +25,7 @@ use crate::status::{Metrics, MetricsReceiver};
 use crate::trace::{LeaderStep, Trace};
 use crate::types::{NodeId, TypeConfig};
 
-/// Pause before a rejected proposal is tried again. It doubles with each attempt, up to the maximum.
+/// Pause before a rejected proposal is tried again. It doubles with each submission, up to the maximum.
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(5);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -52,7 +52,7 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
         let Some(permit) = self.admission.admit(priority, command.len()) else {
             return Err(ProposeError::Overloaded);
         };
-        let attempts = Attempts {
+        let submissions = Submissions {
             router: self,
             priority,
             command,
@@ -60,7 +60,7 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
             deadline,
             trace,
         };
-        attempts.run().await
+        submissions.run().await
     }
 
     /// On the leader, queues a proposal that another node has forwarded. Fails if too many proposals are in flight, or
@@ -107,7 +107,7 @@ impl<P: Forward, R: Runtime> ProposalRouter<P, R> {
     }
 }
 
-struct Attempts<'a, P, R: Runtime> {
+struct Submissions<'a, P, R: Runtime> {
     router: &'a ProposalRouter<P, R>,
     priority: Priority,
     command: Bytes,
@@ -116,18 +116,18 @@ struct Attempts<'a, P, R: Runtime> {
     trace: Trace,
 }
 
-impl<P: Forward, R: Runtime> Attempts<'_, P, R> {
+impl<P: Forward, R: Runtime> Submissions<'_, P, R> {
     async fn run(self) -> Result<Applied<ErasedResponse>, ProposeError> {
         let mut pause = MIN_RETRY_PAUSE;
         loop {
             let Some((leader, term)) = self.wait_for_leader().await else {
                 return Err(ProposeError::NotProposed);
             };
-            let pending = self.router.pending.begin_attempt(term);
-            let attempt = self.attempt(leader, term, pending);
-            let result = attempt.instrument(info_span!("propose")).await;
+            let pending = self.router.pending.begin_submission(term);
+            let submission = self.submit(leader, term, pending);
+            let result = submission.instrument(info_span!("propose")).await;
             let is_not_proposed = matches!(result, Err(ProposeError::NotProposed));
-            // After this node has stopped, no attempt succeeds.
+            // After this node has stopped, no submission succeeds.
             if !is_not_proposed || self.router.queue.is_closed() {
                 return result;
             }
@@ -141,7 +141,12 @@ impl<P: Forward, R: Runtime> Attempts<'_, P, R> {
         }
     }
 
-    async fn attempt(&self, leader: NodeId, term: u64, pending: PendingAttempt) -> AttemptResult {
+    async fn submit(
+        &self,
+        leader: NodeId,
+        term: u64,
+        pending: PendingSubmission,
+    ) -> SubmissionResult {
         let _report = self.trace.report("propose");
         let (router, id, permit) = (self.router, pending.id, self.permit.clone());
         let proposal = ForwardedProposal {
@@ -152,7 +157,7 @@ impl<P: Forward, R: Runtime> Attempts<'_, P, R> {
         };
         if leader == id.node {
             let table = router.pending.clone();
-            let not_proposed = move || table.end_attempt(id, Err(ProposeError::NotProposed));
+            let not_proposed = move || table.end_submission(id, Err(ProposeError::NotProposed));
             let step = LeaderStep::queue(self.trace.clone());
             router.enqueue(proposal, permit, step, Box::new(not_proposed))?;
             return self.wait_for_result(pending, std::future::pending()).await;
@@ -195,12 +200,12 @@ impl<P: Forward, R: Runtime> Attempts<'_, P, R> {
     /// Waits until this node applies the proposal, the leader rejects the proposal, or the deadline is reached.
     async fn wait_for_result(
         &self,
-        mut attempt: PendingAttempt,
+        mut submission: PendingSubmission,
         rejection: impl Future<Output = ProposeError> + Send,
-    ) -> AttemptResult {
+    ) -> SubmissionResult {
         tokio::select! {
             biased;
-            result = &mut attempt.result => result.unwrap_or(Err(ProposeError::Unknown)),
+            result = &mut submission.result => result.unwrap_or(Err(ProposeError::Unknown)),
             rejection = rejection => Err(rejection),
             () = TypeConfig::<R>::sleep_until(self.deadline) => Err(ProposeError::Unknown),
         }
