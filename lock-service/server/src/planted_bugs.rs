@@ -1,14 +1,14 @@
 //! Defines the bugs that `palisade-jepsen self-test` must find, and activates one of them when the node starts.
 //!
 //! Only builds with the cargo feature `planted-bugs` contain the bugs, and their `--version` says so. The simulation,
-//! which is a test, can plant a [`ServiceBug`], too. In other builds, `is_planted` is always `false`, and the lock model
-//! is used unchanged.
+//! which is a test, can plant a `ServiceBug`, too. No handler knows of them: most are in `service/faulty_node.rs`.
 
 #[cfg(not(feature = "planted-bugs"))]
 use lock_model::{Command, Entry, EntryOutcome, Frozen, LockTable};
 use raft_core::SyncPolicy;
 
 /// A bug outside of the lock model.
+#[cfg(any(test, feature = "planted-bugs"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(test, derive(strum::EnumString), strum(serialize_all = "kebab-case"))]
 pub(crate) enum ServiceBug {
@@ -17,11 +17,13 @@ pub(crate) enum ServiceBug {
     /// A renewal is answered before it is committed.
     RenewalBeforeCommit,
     /// Each node applies entries with the time of its own wall clock.
+    #[cfg(feature = "planted-bugs")]
     WallClockInApply,
     /// A vote is kept in memory only.
     #[cfg(feature = "planted-bugs")]
     VoteNotSynced,
     /// The log is never synced.
+    #[cfg(feature = "planted-bugs")]
     LogNotSynced,
     /// An old acknowledgement confirms a leader that has been replaced. This bug is in `raft-core`.
     #[cfg(test)]
@@ -45,11 +47,6 @@ thread_local! {
 #[cfg(all(test, not(feature = "planted-bugs")))]
 pub(crate) fn is_planted(bug: ServiceBug) -> bool {
     SIMULATED.get() == Some(bug)
-}
-
-#[cfg(not(any(test, feature = "planted-bugs")))]
-pub(crate) const fn is_planted(_: ServiceBug) -> bool {
-    false
 }
 
 #[cfg(not(feature = "planted-bugs"))]
@@ -76,6 +73,7 @@ pub const WARNING: &str = if cfg!(feature = "planted-bugs") {
 
 /// Returns the faulty sync policy, if the planted bug is about syncing.
 pub(crate) fn sync_policy() -> Option<SyncPolicy> {
+    #[cfg(feature = "planted-bugs")]
     if is_planted(ServiceBug::LogNotSynced) {
         return Some(SyncPolicy::Never);
     }
@@ -91,10 +89,11 @@ mod chosen {
     use std::sync::OnceLock;
 
     use lock_model::planted_bugs::ModelBug::{self, *};
-    use lock_model::{Command, Entry, EntryOutcome, Frozen, LockTable};
+    use lock_model::{Command, Entry, EntryOutcome, Frozen, LockTable, Timestamp};
 
     use self::Bug::{Model, Service};
     use super::ServiceBug::{self, *};
+    use crate::cluster_clock::unix_ms;
 
     /// The environment variable that names the bug to plant.
     const VARIABLE: &str = "PALISADE_PLANTED_BUG";
@@ -164,6 +163,10 @@ mod chosen {
     pub(crate) fn apply(table: &mut LockTable, at: Entry, command: &Command) -> EntryOutcome {
         match PLANTED.get() {
             Some(Model(bug)) => bug.apply(table, at, command),
+            Some(Service(WallClockInApply)) => {
+                let now = at.now.max(Timestamp(unix_ms()));
+                table.apply(Entry { now, ..at }, command)
+            }
             _ => table.apply(at, command),
         }
     }

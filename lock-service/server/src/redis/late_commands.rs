@@ -12,7 +12,6 @@ use std::time::Duration;
 use lock_model::{LockChange, LockName, NEVER_MS, SeenHolder};
 
 use crate::connections::tcp_state::ConnectionState;
-use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::service::SeenLock;
 
 /// Programs such as `nc -N` connect, send, close their sending side, and then read the reply. A node cannot tell this
@@ -80,8 +79,6 @@ impl LateCommands {
     }
 
     fn is_client_there(&self) -> bool {
-        self.connection.is_open()
-            || self.connection.age() < HALF_CLOSE_TIME
-            || is_planted(ServiceBug::LateRedisCommand)
+        self.connection.is_open() || self.connection.age() < HALF_CLOSE_TIME
     }
 }

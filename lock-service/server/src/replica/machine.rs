@@ -9,8 +9,8 @@ use lock_model::{
 };
 use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 
-use crate::cluster_clock::{token_floor, unix_ms};
-use crate::planted_bugs::{self, ServiceBug, is_planted};
+use crate::cluster_clock::token_floor;
+use crate::planted_bugs;
 use crate::replica::node_context::NodeContext;
 use crate::telemetry::metrics::EventCounters;
 
@@ -34,15 +34,6 @@ impl LockMachine {
     }
 }
 
-/// Returns the cluster time of an entry. This is the entry's stamp, unless a bug is planted.
-fn now(stamp: u64) -> Timestamp {
-    if is_planted(ServiceBug::WallClockInApply) {
-        Timestamp(stamp.max(unix_ms()))
-    } else {
-        Timestamp(stamp)
-    }
-}
-
 impl StateMachine for LockMachine {
     type Command = Command;
     type Response = EntryOutcome;
@@ -54,7 +45,7 @@ impl StateMachine for LockMachine {
     ) -> Result<EntryOutcome, MachineError> {
         let at = Entry {
             index: entry.index,
-            now: now(entry.stamp),
+            now: Timestamp(entry.stamp),
         };
         let outcome = planted_bugs::apply(&mut self.table, at, &command);
         if let Response::Refused(refusal @ Refusal::EntryOutOfOrder { .. }) = &outcome.response {

@@ -20,7 +20,6 @@ use super::open_attempt::{Ending, OpenAttempt};
 use super::{Service, ttl_warning, unexpected};
 use crate::http::bodies;
 use crate::http::problem::{Failure, refused, unavailable};
-use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::replica::waiters::WaitOutcome;
 
 /// How often the leases of waiting requests are renewed.
@@ -67,7 +66,7 @@ impl Service {
         let has_own_ids = request.lease.is_some() && request.request_id.is_some();
         let ending = match (&request.lease, request.request_id) {
             (Some(_), Some(_)) => Ending::AwaitRepeat,
-            _ if is_version_8 && !is_planted(ServiceBug::CancelAtStop) => Ending::Withdraw,
+            _ if is_version_8 => Ending::Withdraw,
             (None, _) => {
                 let cancel = cancel_command(principal.clone(), ids.lease_id, ids.request_id);
                 Ending::Cancel(Box::new(cancel))
@@ -89,10 +88,6 @@ impl Service {
             denial = denial, if can_wait => {
                 if is_version_8 && !denial.has_other_token {
                     attempt.ending = Ending::Withdraw;
-                    if is_planted(ServiceBug::CancelAfterTokenRemoval) {
-                        let cancel = cancel_command(None, ids.lease_id, ids.request_id);
-                        attempt.ending = Ending::Cancel(Box::new(cancel));
-                    }
                 }
                 return Err(denial.failure);
             }
@@ -253,7 +248,7 @@ async fn withdraw_at_stop(attempt: OpenAttempt, ids: &Ids) -> Failure {
     }
     let unknown = raft_core::ProposeError::Unknown.into();
     // A cancel that is still on its way would release what a repeat gets. So the client must not learn the ids.
-    if is_cancelled && !is_planted(ServiceBug::CancelAtStop) {
+    if is_cancelled {
         unknown
     } else {
         ids.add_to(unknown)

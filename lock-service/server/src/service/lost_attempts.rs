@@ -18,7 +18,6 @@ use tokio::time::sleep;
 
 use super::Service;
 use super::attempts::{ATTEMPTS_PER_COMMAND, TIME_TO_RETURN};
-use crate::planted_bugs::{ServiceBug, is_planted};
 
 /// A member is silent when the leader has not heard from it for a second. After this further time, the member is lost.
 const LOST_AFTER: Duration = Duration::from_secs(1);
@@ -56,10 +55,10 @@ impl Service {
                 let attempts: Vec<Attempt> = table
                     .waiting_attempts()
                     .filter(|(attempt, node)| match node {
-                        Some(node) if !is_planted(ServiceBug::BrokenQueue) => {
-                            is_lost(NodeId(node.0))
+                        Some(node) => is_lost(NodeId(node.0)),
+                        None => {
+                            has_new_loss && !self.waiters.contains(attempt.lease, attempt.request)
                         }
-                        _ => has_new_loss && !self.waiters.contains(attempt.lease, attempt.request),
                     })
                     .map(|(attempt, _)| attempt)
                     .collect();

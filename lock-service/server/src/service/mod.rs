@@ -8,6 +8,8 @@
 mod acquire;
 mod attempts;
 mod compare;
+#[cfg(any(test, feature = "planted-bugs"))]
+mod faulty_node;
 mod leader_loss;
 mod lost_attempts;
 mod open_attempt;
@@ -32,7 +34,6 @@ pub use self::compare::{Decision, SeenLock, Taker};
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::http::problem::{Failure, refused};
-use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::replica::machine::LockMachine;
 use crate::replica::waiters::Waiters;
 use crate::telemetry::traces::current_context;
@@ -49,8 +50,13 @@ pub fn unexpected(what: &dyn std::fmt::Debug) -> Failure {
     ))
 }
 
+#[cfg(not(any(test, feature = "planted-bugs")))]
+type ServiceNode = Arc<Node<LockMachine>>;
+#[cfg(any(test, feature = "planted-bugs"))]
+type ServiceNode = faulty_node::FaultyNode;
+
 pub struct Service {
-    node: Arc<Node<LockMachine>>,
+    node: ServiceNode,
     /// HTTP requests that wait on this node for their grant.
     pub waiters: Waiters,
     ended_attempts: EndedAttempts,
@@ -74,6 +80,8 @@ impl Service {
         events: EventBroadcaster,
         stopping: CancellationToken,
     ) -> Self {
+        #[cfg(any(test, feature = "planted-bugs"))]
+        let node = ServiceNode::new(node, stopping.clone());
         Self {
             node,
             waiters,
@@ -103,7 +111,7 @@ impl Service {
 
     /// Watches the events after the position `after`. This node must have applied that position already.
     pub fn watch(&self, filter: Filter, after: Position) -> Watch {
-        let node = self.node.clone();
+        let node = self.node().clone();
         let copy = Arc::new(move || node.read(|machine| machine.table.clone()));
         Watch::new(self.events.clone(), copy, filter, after)
     }
@@ -176,7 +184,6 @@ impl Service {
             self.node.wait_applied(position.index, deadline).await?;
         }
         match consistency {
-            Consistency::Linearizable if is_planted(ServiceBug::ReadsWithoutReadIndex) => Ok(None),
             Consistency::Linearizable => {
                 let began = Instant::now();
                 let confirmed = self.node.read_barrier(deadline);

@@ -4,18 +4,17 @@ use std::time::{Duration, Instant as StdInstant};
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use lock_api::LeaseSecret;
-use lock_model::{Command, EntryOutcome, LeaseId, LockTable, Renewal, Renewed, Response};
+use lock_model::{Command, EntryOutcome, Renewal, Response};
 use raft_core::ProposeError;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Service, unexpected};
 use crate::http::problem::Failure;
-use crate::planted_bugs::{ServiceBug, is_planted};
 use crate::telemetry::traces::current_context;
 
 /// Renewals that are not confirmed within this time are proposed again, so that one lost message causes no longer
 /// delay. The time doubles after every timeout.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before renewals are proposed again after an error.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 
@@ -26,18 +25,8 @@ impl Service {
         secrets: &[LeaseSecret],
         deadline: StdInstant,
     ) -> Result<Vec<Renewal>, Failure> {
-        let leases: Vec<_> = secrets.iter().map(LeaseSecret::id).collect();
-        let predicted = if is_planted(ServiceBug::RenewalBeforeCommit) {
-            self.read(|table| predict_renewals(table, &leases))
-        } else {
-            None
-        };
+        let leases = secrets.iter().map(LeaseSecret::id).collect();
         let command = Command::Renew { leases };
-        if let Some(renewals) = predicted {
-            let node = self.node.clone();
-            tokio::spawn(async move { node.propose(&command, deadline).await.is_ok() });
-            return Ok(renewals);
-        }
         let trace = current_context();
         let propose = async || {
             let proposed = self.node.propose_traced(&command, deadline, trace);
@@ -50,25 +39,7 @@ impl Service {
     }
 }
 
-/// For a planted bug: returns the answer that the model will probably give, before anything is committed.
-fn predict_renewals(table: &LockTable, leases: &[LeaseId]) -> Option<Vec<Renewal>> {
-    let predict = |lease: &LeaseId| {
-        let view = table.lease(*lease)?;
-        Some(Renewal {
-            lease: *lease,
-            position: table.last_position(),
-            result: Ok(Renewed {
-                ttl_ms: view.ttl_ms,
-                remaining_ms: view.ttl_ms,
-                holds: view.holds,
-                waits: view.waits.into_iter().map(|wait| wait.request).collect(),
-            }),
-        })
-    };
-    leases.iter().map(predict).collect()
-}
-
-/// Calls `propose` until one attempt succeeds or `until` is reached. A slow attempt continues beside newer attempts.
+/// Calls `propose` until one proposal succeeds or `until` is reached. A slow proposal continues beside newer proposals.
 /// Applying a renewal twice is harmless: it only extends deadlines, and a client counts from when it sent the renewal.
 async fn commit_renewals<F>(
     propose: impl Fn() -> F,
@@ -77,25 +48,25 @@ async fn commit_renewals<F>(
 where
     F: Future<Output = Result<EntryOutcome, ProposeError>>,
 {
-    let mut attempts = FuturesUnordered::new();
-    let mut attempt_timeout = ATTEMPT_TIMEOUT;
+    let mut proposals = FuturesUnordered::new();
+    let mut proposal_timeout = PROPOSAL_TIMEOUT;
     let mut failure = ProposeError::NotProposed;
     loop {
-        if attempts.is_empty() || Instant::now() < until {
-            attempts.push(propose());
+        if proposals.is_empty() || Instant::now() < until {
+            proposals.push(propose());
         }
-        match timeout(attempt_timeout, attempts.next()).await {
+        match timeout(proposal_timeout, proposals.next()).await {
             Ok(Some(Ok(outcome))) => return Ok(outcome),
             Ok(Some(Err(error))) => {
                 if failure != ProposeError::Unknown {
                     failure = error;
                 }
-                if attempts.is_empty() && Instant::now() + ERROR_PAUSE >= until {
+                if proposals.is_empty() && Instant::now() + ERROR_PAUSE >= until {
                     return Err(failure);
                 }
                 sleep(ERROR_PAUSE).await;
             }
-            Ok(None) | Err(_) => attempt_timeout *= 2,
+            Ok(None) | Err(_) => proposal_timeout *= 2,
         }
     }
 }
@@ -109,12 +80,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn commit_renewals_repeats_a_lost_or_slow_attempt() {
+    async fn commit_renewals_repeats_a_lost_or_slow_proposal() {
         for commits_after in [1_500, 60_000] {
-            let attempts = Cell::new(0);
+            let proposals = Cell::new(0);
             let propose = async || {
-                attempts.set(attempts.get() + 1);
-                let is_first = attempts.get() == 1;
+                proposals.set(proposals.get() + 1);
+                let is_first = proposals.get() == 1;
                 let takes_ms = if is_first { commits_after } else { 1_000 };
                 sleep(Duration::from_millis(takes_ms)).await;
                 Ok(EntryOutcome {
@@ -130,7 +101,7 @@ mod tests {
                 .unwrap();
             let took = commits_after.min(2_000);
             assert_eq!(began.elapsed(), Duration::from_millis(took));
-            assert_eq!(attempts.get(), 2);
+            assert_eq!(proposals.get(), 2);
         }
     }
 }

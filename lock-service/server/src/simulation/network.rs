@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::random;
 use super::system_calls::now;
 use crate::connections::tcp_state::ConnectionState;
+use crate::planted_bugs::{ServiceBug, is_planted};
 
 /// How often a host tries to connect over a link that holds everything back.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -340,7 +341,7 @@ impl ConnectionState for SocketState {
     }
 
     fn is_open(&self) -> bool {
-        self.is_open(self.writes ^ 1)
+        self.is_open(self.writes ^ 1) || is_planted(ServiceBug::LateRedisCommand)
     }
 }
 
