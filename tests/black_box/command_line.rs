@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 use tests::measure::is_alive;
-use tests::{Acquire, Authority, Cluster, Http, Links, PATIENCE, eventually, make_token, until};
+use tests::{Acquire, Authority, Cluster, Http, PATIENCE, eventually, make_token, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
@@ -161,7 +161,7 @@ async fn lock_command_survives_the_loss_of_each_node() {
 #[tokio::test]
 async fn lock_command_ends_in_time_if_it_is_cut_off() {
     let cluster = Cluster::pooled().await;
-    let links = Links::to(&cluster).await;
+    let links = cluster.link_clients().await;
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pids");
     // Both processes ignore SIGTERM.

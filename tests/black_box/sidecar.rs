@@ -13,7 +13,7 @@ use axum::routing::get;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tests::measure::{is_alive, memory_kib};
-use tests::{Acquire, Cluster, Http, Links, PATIENCE, eventually, holder, others, queue, until};
+use tests::{Acquire, Cluster, Http, PATIENCE, eventually, holder, others, queue, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
@@ -324,7 +324,7 @@ async fn sidecar_reports_a_failed_on_elected() {
 #[tokio::test]
 async fn sidecar_stops_leading_in_time_when_it_is_cut_off() {
     let cluster = Cluster::pooled().await;
-    let links = Links::to(&cluster).await;
+    let links = cluster.link_clients().await;
     let endpoints = links.endpoints();
     let folder = tempfile::tempdir().unwrap();
     let (lost, leader) = (folder.path().join("lost"), folder.path().join("leader"));

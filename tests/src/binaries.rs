@@ -6,7 +6,6 @@ use std::process::{Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::cluster::Cluster;
 use crate::wait::PATIENCE;
 
 /// Returns the folder of the built programs: `PALISADE_BIN_DIR` if it is set. Otherwise, searches the folder of this
@@ -62,21 +61,6 @@ pub async fn run_palisaded(line: &str, status: i32) -> (String, String) {
 
 pub fn palisade() -> PathBuf {
     bin_dir().join("palisade")
-}
-
-impl Cluster {
-    /// Returns a [`palisade_command`] for this cluster, with the words of `line` as arguments.
-    pub fn palisade(&self, line: &str) -> tokio::process::Command {
-        let mut command = palisade_command();
-        command.args(line.split_whitespace());
-        command.env("PALISADE_ENDPOINTS", self.endpoints().join(","));
-        command
-    }
-
-    /// Runs the command of [`Cluster::palisade`] with [`run_to_end`].
-    pub async fn run_palisade(&self, line: &str, status: i32) -> (String, String) {
-        run_to_end(&mut self.palisade(line), status).await
-    }
 }
 
 /// Waits for the end of a command, which must have this status. Returns its standard output and standard error.

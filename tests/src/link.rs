@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use faults::{End, Proxies, Rule};
 use tokio::net::TcpStream;
 
-use crate::Cluster;
 use crate::wait::eventually;
 
 /// One proxy in front of each node of a cluster. Dropping this value closes the connections.
@@ -22,10 +21,9 @@ impl Links {
         Self { proxies, addresses }
     }
 
-    /// Puts a proxy in front of each node's HTTP port.
-    pub async fn to(cluster: &Cluster) -> Self {
-        let nodes = (0..cluster.len()).map(|node| cluster.http_address(node));
-        let links = Self::before(nodes.collect());
+    /// Returns when all proxies accept connections.
+    pub(crate) async fn ready_before(nodes: Vec<SocketAddr>) -> Self {
+        let links = Self::before(nodes);
         for address in &links.addresses {
             let connect = async || TcpStream::connect(address).await.ok();
             eventually("a link accepts connections", connect).await;

@@ -17,7 +17,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::acquire::{Acquire, Granted};
-use crate::binaries::palisaded;
+use crate::binaries::{palisade_command, palisaded, run_to_end};
 use crate::http::Http;
 use crate::link::Links;
 use crate::wait::{PATIENCE, eventually, until};
@@ -249,6 +249,29 @@ impl Cluster {
             node.origin = Origin::InitialPeers(links.addresses.iter().join(","));
         }
         links
+    }
+
+    /// Puts a proxy in front of each node's HTTP port.
+    pub async fn link_clients(&self) -> Links {
+        Links::ready_before(
+            (0..self.len())
+                .map(|node| self.http_address(node))
+                .collect(),
+        )
+        .await
+    }
+
+    /// Returns a [`palisade_command`] for this cluster, with the words of `line` as arguments.
+    pub fn palisade(&self, line: &str) -> tokio::process::Command {
+        let mut command = palisade_command();
+        command.args(line.split_whitespace());
+        command.env("PALISADE_ENDPOINTS", self.endpoints().join(","));
+        command
+    }
+
+    /// Runs the command of [`Cluster::palisade`] with [`run_to_end`].
+    pub async fn run_palisade(&self, line: &str, status: i32) -> (String, String) {
+        run_to_end(&mut self.palisade(line), status).await
     }
 
     pub async fn node_id(&self, node: usize) -> String {
