@@ -92,12 +92,32 @@ fn raft_core_shares_only_files_without_imports() {
 
 /// Without this feature, the tests of the log under power cuts would silently be left out.
 #[test]
-fn workspace_turns_on_the_power_cuts_of_raft_core() {
-    let manifest = read_to_string("../Cargo.toml").unwrap();
+fn tests_turn_on_the_power_cuts_of_raft_core() {
+    let manifest = read_to_string("Cargo.toml").unwrap();
     let line = manifest
         .lines()
         .find(|line| line.starts_with("raft-core ="));
     assert!(line.unwrap().contains("\"power-cut-tests\""));
+}
+
+#[test]
+fn programs_are_built_without_test_support() {
+    let packages = PACKAGES.iter().map(|(package, _)| *package);
+    for package in packages.chain(["."]) {
+        let manifest = read_to_string(format!("../{package}/Cargo.toml")).unwrap();
+        let before_tests = manifest.split("\n[dev-dependencies]\n").next().unwrap();
+        for feature in [
+            "\"test-util\"",
+            "\"simulation\"",
+            "\"power-cut-tests\"",
+            "\"testing\"",
+        ] {
+            assert!(
+                !before_tests.contains(feature),
+                "{package} turns on {feature}"
+            );
+        }
+    }
 }
 
 /// So either can be replaced. `tests/compatibility/check-interfaces` keeps the list of public items complete.
