@@ -68,7 +68,7 @@ pub enum ProposeError {
     TooLarge {
         /// Encoded length.
         bytes: usize,
-        /// The limit.
+        /// The largest length that is allowed, in bytes.
         limit: usize,
     },
     /// Not applied: too many proposals are in flight for this priority, on this node or on the leader. Try again later.

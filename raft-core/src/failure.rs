@@ -160,7 +160,7 @@ pub enum NodeFailure {
     /// The node was removed from its cluster. It cannot start again with its data directory.
     #[error("it was removed from cluster {cluster} (membership {version}). {HOW_TO_COME_BACK}")]
     Removed {
-        /// The cluster.
+        /// The cluster that it belonged to.
         cluster: ClusterId,
         /// A membership without this node.
         version: MembershipVersion,

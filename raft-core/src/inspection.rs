@@ -38,7 +38,7 @@ impl LogPosition {
 /// A node's last vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRecord {
-    /// The term.
+    /// The node never votes in an earlier term than this.
     pub term: u64,
     /// The candidate.
     pub node: NodeId,

@@ -221,11 +221,11 @@ pub enum MembershipError {
         .lag_entries.map_or_else(|| "an unknown number of".to_owned(), |lag| lag.to_string())
     )]
     Lagging {
-        /// The member.
+        /// The member that has not caught up.
         node: NodeId,
         /// How many entries of the leader's log the member has not confirmed. `None` if it has not answered yet.
         lag_entries: Option<u64>,
-        /// The limit.
+        /// How many entries it may lack.
         limit: u64,
     },
     /// The leader has not heard from the member recently, or the member is [sick](crate::Sickness).
@@ -264,9 +264,9 @@ pub enum MembershipError {
          {field} and replace that member by it"
     )]
     Duplicate {
-        /// The field.
+        /// What two members would have in common.
         field: MemberField,
-        /// Its value.
+        /// The name or address that is taken.
         value: String,
         /// The member that has it.
         node: NodeId,
@@ -274,7 +274,7 @@ pub enum MembershipError {
     /// A name or an address is invalid.
     #[error("the {field} cannot be used: {why}")]
     Invalid {
-        /// The field.
+        /// Which of them is invalid.
         field: MemberField,
         /// What is wrong.
         why: String,
@@ -284,11 +284,11 @@ pub enum MembershipError {
         "the leader does not reach {node} at {address}: {why}; check the advertised peer address"
     )]
     Unreachable {
-        /// The node.
+        /// The node that was to be added or moved.
         node: NodeId,
-        /// The address.
+        /// The peer address that the leader has dialled.
         address: String,
-        /// The error.
+        /// Why the connection has failed.
         why: String,
     },
     /// No other voter can become the leader.
@@ -304,7 +304,7 @@ pub enum MembershipError {
         version_answer(*understood)
     )]
     OldBuild {
-        /// The node.
+        /// The node that runs an older build, or does not answer.
         node: NodeId,
         /// The version that it must understand.
         needed: u32,

@@ -61,7 +61,7 @@ impl Role {
 /// The progress of one node, as the node itself reports it. Its encoding is part of the peer protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeProgress {
-    /// Its role.
+    /// What the node believes. A leader that is cut off may not know yet that it was replaced.
     pub role: Role,
     /// The newest term it knows.
     pub term: u64,
@@ -102,7 +102,7 @@ pub(crate) fn default_if_absent<'de, T: Deserialize<'de> + Default, D: Deseriali
 /// A member, according to the membership in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Its node id.
+    /// Its key in [`Membership::members`](crate::Membership::members).
     pub node: NodeId,
     /// Name and addresses.
     pub member: Member,
@@ -119,7 +119,7 @@ pub struct MemberStatus {
 pub struct Status {
     /// The node that has this view.
     pub node: NodeId,
-    /// The node's progress.
+    /// How far this node has stored, committed and applied the log.
     pub progress: NodeProgress,
     /// Every member, by node id.
     pub members: Vec<MemberStatus>,

@@ -19,7 +19,7 @@ use tracing::{Span, info_span};
 #[derive(Clone, Copy, Debug, Display, PartialEq, Eq, Serialize, Deserialize)]
 #[display("00-{trace_id:032x}-{span_id:016x}-01")]
 pub struct TraceContext {
-    /// The trace.
+    /// The same for all spans of one request, on all nodes.
     pub trace_id: u128,
     /// The span to which the steps of the proposal belong.
     pub span_id: u64,

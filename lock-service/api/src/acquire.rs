@@ -191,7 +191,7 @@ pub struct GrantedResponse {
     pub locks: Vec<LeaseHold>,
     /// Secret of the lease that holds the locks.
     pub lease: LeaseSecret,
-    /// Id of the lease.
+    /// Identifies the lease in listings and events. It cannot renew or release anything.
     pub lease_id: LeaseId,
     /// Id of the request, chosen by the client or the node.
     pub request_id: RequestId,
@@ -250,7 +250,7 @@ pub struct ReleaseResponse {
 /// The result for one fencing token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReleasedToken {
-    /// The fencing token.
+    /// As in the request.
     pub token: FencingToken,
     /// Whether the lock with this fencing token was held until this request released it.
     pub was_held: bool,

@@ -138,7 +138,7 @@ pub struct MemberView {
     /// leader. Prefer `last_log_index`.
     #[serde(default)]
     pub lag_entries: Option<u64>,
-    /// The member's role.
+    /// As the member itself reports it. Absent if it has not answered.
     pub role: Option<MemberRole>,
     /// The member's term.
     pub term: Option<u64>,
@@ -175,7 +175,7 @@ pub struct MemberView {
 /// a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterResponse {
-    /// Id of the cluster.
+    /// Made when the cluster begins. A cluster that is restored from a backup has a new id.
     pub cluster_id: ClusterId,
     /// The node that answers.
     pub answered_by: NodeId,
@@ -201,7 +201,7 @@ pub struct ClusterResponse {
     /// leader, if the voters that count are no majority, or if `commits` is `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub may_fail: Option<u32>,
-    /// The members.
+    /// Voters and learners, also those that do not answer.
     pub members: Vec<MemberView>,
 }
 
@@ -210,7 +210,7 @@ pub struct ClusterResponse {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeResponse {
-    /// The node's id.
+    /// Stored in the data directory. A node that has lost its data gets a new id.
     pub node_id: NodeId,
     /// The version of `palisaded`.
     pub version: String,

@@ -17,9 +17,9 @@ use crate::{
 /// receives the request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct EventPosition {
-    /// The position.
+    /// The part before the `@`.
     pub position: Position,
-    /// Id of its cluster.
+    /// The part after the `@`, if there is one.
     pub cluster_id: Option<String>,
 }
 
@@ -106,7 +106,7 @@ open_enum! {
         Cancel = "cancel",
         /// The lease was revoked with its secret.
         Revoke = "revoke",
-        /// The lease expired.
+        /// The lease was not renewed within its TTL.
         LeaseExpired = "lease_expired",
         /// The lease was revoked with its secret.
         LeaseRevoked = "lease_revoked",
@@ -130,9 +130,9 @@ pub struct LockEvent {
     pub event_type: EventType,
     /// Position of the event. Events are sent in this order.
     pub position: Position,
-    /// The lock.
+    /// The lock whose holders or queue have changed.
     pub lock: LockName,
-    /// Id of the lease.
+    /// The lease that holds the lock, waits for it, or has lost it.
     pub lease_id: LeaseId,
     /// Name of the lease's owner (`queued`, `granted`).
     pub owner: Option<Owner>,

@@ -14,7 +14,7 @@ use crate::{FencingToken, LockName, Position};
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct FenceQuery {
-    /// The lock.
+    /// The lock that guards the resource.
     pub lock: LockName,
     /// The fencing token to check.
     pub token: FencingToken,
@@ -41,9 +41,9 @@ open_enum! {
 pub struct FenceResponse {
     /// The result.
     pub verdict: FenceVerdict,
-    /// The lock.
+    /// As in the request.
     pub lock: LockName,
-    /// The fencing token.
+    /// As in the request.
     pub token: FencingToken,
     /// Position of this response.
     pub position: Position,
@@ -80,7 +80,7 @@ pub struct FenceBatchRequest {
     expecting = "an object such as {\"lock\": \"jobs/a\", \"token\": 7}"
 )]
 pub struct FenceCheck {
-    /// The lock.
+    /// The lock that guards the resource.
     pub lock: LockName,
     /// The fencing token to check.
     pub token: FencingToken,
@@ -103,8 +103,8 @@ pub struct FenceBatchResponse {
 pub struct FenceAnswer {
     /// The result.
     pub verdict: FenceVerdict,
-    /// The lock.
+    /// As in the request.
     pub lock: LockName,
-    /// The fencing token.
+    /// As in the request.
     pub token: FencingToken,
 }

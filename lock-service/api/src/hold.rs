@@ -84,7 +84,7 @@ impl LockMode {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseHold {
-    /// The lock.
+    /// The name of the held lock.
     pub lock: LockName,
     /// The mode in which the lease holds the lock.
     pub mode: LockMode,

@@ -53,9 +53,9 @@ pub struct Renewal {
 /// lease is unknown, the response is 404 `lease_not_found`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RenewResponse {
-    /// Id of the lease.
+    /// Identifies the lease in listings and events. It cannot renew or release anything.
     pub lease_id: LeaseId,
-    /// The renewal.
+    /// Its fields stand beside `lease_id` in JSON.
     #[serde(flatten)]
     pub renewal: Renewal,
     /// Position of the renewal.
@@ -75,7 +75,7 @@ pub struct RenewManyResponse {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RenewAnswer {
-    /// Id of the lease.
+    /// Identifies the lease in listings and events. It cannot renew or release anything.
     pub lease_id: LeaseId,
     /// The renewal, if it succeeded.
     pub renewal: Option<Renewal>,
@@ -108,9 +108,9 @@ pub struct CreateLeaseRequest {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseCreatedResponse {
-    /// Secret of the lease.
+    /// Whoever knows this secret can renew and revoke the lease, and acquire locks with it.
     pub lease: LeaseSecret,
-    /// Id of the lease.
+    /// Identifies the lease in listings and events. It cannot renew or release anything.
     pub lease_id: LeaseId,
     /// TTL of the lease, in milliseconds.
     pub ttl_ms: u64,
@@ -142,7 +142,7 @@ pub struct RevokeLeaseRequest {
 /// ended the lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RevokeLeaseResponse {
-    /// Id of the lease.
+    /// The lease that has ended.
     pub lease_id: LeaseId,
     /// Whether this request ended the lease; `false` if the lease had ended before.
     pub was_live: bool,
@@ -160,9 +160,9 @@ pub struct RevokeLeaseResponse {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseWait {
-    /// The lock.
+    /// The lock in whose queue the request waits.
     pub lock: LockName,
-    /// Id of the request.
+    /// Needed to repeat or cancel the request.
     pub request_id: RequestId,
     /// The requested mode.
     pub mode: LockMode,
@@ -176,10 +176,10 @@ pub struct LeaseWait {
     pub wait_remaining_ms: u64,
 }
 
-/// A lease.
+/// A lease as others see it: with its holds and waits, and without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseView {
-    /// Id of the lease.
+    /// Identifies the lease in listings and events. It cannot renew or release anything.
     pub lease_id: LeaseId,
     /// Name of its owner.
     pub owner: Option<Owner>,
@@ -202,7 +202,7 @@ pub struct LeaseView {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseResponse {
-    /// The lease.
+    /// Its fields stand at the top of the JSON object.
     #[serde(flatten)]
     pub lease: LeaseView,
     /// Position of this response.

@@ -33,9 +33,9 @@ pub struct LocksQuery {
 pub struct HolderView {
     /// Name of the lease's owner.
     pub owner: Option<Owner>,
-    /// Id of the lease.
+    /// The lease that holds the lock.
     pub lease_id: LeaseId,
-    /// The mode.
+    /// Whether other leases can hold the lock at the same time.
     pub mode: LockMode,
     /// With the mode `permits`: how many permits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,9 +60,9 @@ pub struct WaiterView {
     pub place: u64,
     /// Name of the lease's owner.
     pub owner: Option<Owner>,
-    /// Id of the lease.
+    /// The lease that will hold the lock.
     pub lease_id: LeaseId,
-    /// Id of the request.
+    /// Tells the requests of one lease apart.
     pub request_id: RequestId,
     /// The requested mode.
     pub mode: LockMode,
@@ -113,7 +113,7 @@ pub struct LockDelay {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LockView {
-    /// The lock.
+    /// The name under which clients acquire it.
     pub lock: LockName,
     /// With the mode `permits`: how many permits the lock has.
     pub limit: Option<u32>,
@@ -143,7 +143,7 @@ pub struct LockView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ForceReleaseRequest {
-    /// The lock.
+    /// The lock to take from its holder.
     pub lock: LockName,
     /// The fencing token of its holder.
     pub token: FencingToken,
@@ -158,7 +158,7 @@ pub struct ForceReleaseRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndDelayRequest {
-    /// The lock.
+    /// The lock that is delayed.
     pub lock: LockName,
 }
 
@@ -175,7 +175,7 @@ pub struct EndDelayResponse {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LockResponse {
-    /// The lock.
+    /// Its holders and its queue.
     #[serde(flatten)]
     pub lock: LockView,
     /// Position of this response.

@@ -79,7 +79,7 @@ pub struct SnapshotResponse {
     pub snapshot_index: Option<u64>,
 }
 
-/// A member.
+/// A node as the membership lists it, whether it runs or not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberEntry {
     /// The member's id.
@@ -101,7 +101,7 @@ pub struct MembershipResponse {
     pub membership_version: Option<MembershipVersion>,
     /// Whether a change of voters is in progress.
     pub joint: bool,
-    /// The members.
+    /// Voters and learners.
     pub members: Vec<MemberEntry>,
 }
 
@@ -122,7 +122,7 @@ pub struct CompareRequest {}
 pub struct CompareResponse {
     /// The log index at which the members have hashed their lock tables.
     pub index: u64,
-    /// The members.
+    /// The hash of each member, or why it has none.
     pub members: Vec<MemberHash>,
 }
 

@@ -174,7 +174,7 @@ open_enum! {
     }
 }
 
-/// An invalid request.
+/// Says which field of a request is wrong, and why.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct InvalidRequest {
@@ -296,7 +296,7 @@ impl fmt::Display for Problem {
 /// A request's place in the queue of one lock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QueuePlace {
-    /// The lock.
+    /// The lock in whose queue the request waits.
     pub lock: LockName,
     /// 1 for the first in the queue.
     pub place: u64,

@@ -71,7 +71,7 @@ pub struct TokensChangedResponse {
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenView {
-    /// Its name.
+    /// Stands for its user in logs and quotas.
     pub name: Principal,
     /// What the access token allows.
     pub role: TokenRole,

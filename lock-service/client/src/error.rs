@@ -10,7 +10,7 @@ use crate::{Endpoint, InvalidEndpoint};
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AttemptFailure {
-    /// The endpoint.
+    /// The node or proxy that was asked.
     pub endpoint: Endpoint,
     /// What happened.
     pub reason: String,
@@ -130,7 +130,7 @@ pub enum Error {
         /// The request's lease. The client already cancels a failed `acquire`, and revokes the lease of a failed
         /// `open`. So do not repeat these two with their ids: the late cancel would end the new grant.
         lease: Option<LeaseSecret>,
-        /// The request's id.
+        /// Set if the request had an id, as an acquire has.
         request_id: Option<RequestId>,
         /// The last failure of each endpoint that was tried.
         failures: Vec<AttemptFailure>,

@@ -28,7 +28,7 @@ const BACKUP: &checksummed_file::Magic = b"PALIBACK";
 /// The origin of a backup. Its encoding is a disk format: add fields only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupInfo {
-    /// The cluster.
+    /// The cluster from which the backup was taken.
     pub cluster: ClusterId,
     /// The node that wrote the backup.
     pub node: NodeId,

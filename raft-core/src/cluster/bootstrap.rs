@@ -465,7 +465,7 @@ fn with_random_cluster_id(members: Vec<InitialMember>) -> Bootstrap {
 pub struct Bootstrapped {
     /// Its only member.
     pub node: NodeId,
-    /// The cluster.
+    /// The id of the new cluster, which has one member.
     pub cluster: ClusterId,
 }
 

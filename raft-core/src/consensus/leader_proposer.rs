@@ -35,13 +35,12 @@ const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long commands wait for the first entry of a new leader.
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest time limit for collecting commands while the previous entry is in flight. The limit is normally twice
-/// the duration of the last disk sync, because the disk is busy meanwhile. Without this minimum, throughput falls by
-/// 34% with 16 clients, and by 31% with 64 clients.
+/// the duration of the last disk sync, because the disk is busy meanwhile. Without this minimum, a fast disk would
+/// get many small entries, and each costs CPU time on every node.
 const MIN_BATCH_DELAY: Duration = Duration::from_micros(400);
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
 /// The task stops waiting for the callers of the previous entry after this many yields without a new command. These
-/// yields take about 50 µs in total. Without this wait, throughput falls by 8% with 16 clients, and by 11% with 64
-/// clients.
+/// yields take about 50 µs in total. Callers that have just got an answer often send their next command at once.
 const MAX_IDLE_YIELDS: usize = 40;
 /// The longest wait for the callers of the previous entry.
 const MAX_CALLER_WAIT: Duration = Duration::from_millis(2);

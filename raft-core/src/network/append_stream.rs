@@ -18,8 +18,8 @@ use crate::runtime::Runtime;
 use crate::simulated_host;
 use crate::types::{LogId, TypeConfig};
 
-/// The maximum number of appends in flight to one follower. Each append has at most about 1 MB. With a window of 1, a
-/// single client does 0.7 times as many proposals.
+/// The maximum number of appends in flight to one follower. Each append has at most about 1 MB. With a window of 1, an
+/// entry would wait for the reply to the append that announces the previous commit.
 const APPEND_WINDOW: usize = 8;
 
 type AppendReply<R> = Result<StreamAppendResult<TypeConfig<R>>, RPCError<TypeConfig<R>>>;

@@ -199,7 +199,7 @@ impl<M: StateMachine> Node<M> {
 }
 
 impl RaftNode {
-    /// This node's id.
+    /// Stored in the data directory, so it stays the same after a restart.
     pub fn id(&self) -> NodeId {
         self.coordinator.identity.node
     }

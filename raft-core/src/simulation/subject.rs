@@ -22,7 +22,7 @@ use crate::types::NodeId;
 /// of your machine cannot be compared with `==`, or if nodes must start with different machines. Only the commands
 /// of [`command`](Self::command) are proposed. Stamps are microseconds.
 pub trait Subject: Send + 'static {
-    /// The state machine.
+    /// What the simulated nodes replicate.
     type Machine: StateMachine<Command: Clone>;
 
     /// The empty machine with which a process of this node starts.

@@ -76,8 +76,7 @@ async fn serve(
             refused.log(activity.source, "http");
         }
         let size = HttpBody::size_hint(response.body());
-        // hyper takes a small body at once, so it is not split. With this shortcut, and one middleware layer less for
-        // acquires and releases, 64 clients complete 1.05 times as many lock cycles.
+        // hyper takes a small body at once, so it is not split.
         if size.upper().is_some_and(|size| size <= MAX_BUFFER as u64) {
             return Ok(response);
         }
