@@ -1,6 +1,7 @@
 //! Sets up two kinds of faults before a node starts. The disk of the `power-cut` crate controls syncs, space and power
 //! cuts. libfaketime, a library that is loaded with `LD_PRELOAD`, changes the node's clocks.
 
+use anyhow::{Context, Result, bail};
 use power_cut::Cut;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -17,13 +18,13 @@ const FAKETIME_FOLDERS: [&str; 4] = [
 /// The folder beside the data directory in which the disk keeps what is durable.
 const KEPT: &str = "kept";
 
-pub fn find_faketime() -> Result<PathBuf, String> {
+pub fn find_faketime() -> Result<PathBuf> {
     let mut libraries = FAKETIME_FOLDERS
         .iter()
         .map(|folder| Path::new(folder).join("libfaketimeMT.so.1"));
     let missing = "libfaketime is not installed (Debian: apt-get install libfaketime)";
     let found = libraries.find(|library| library.is_file());
-    found.ok_or_else(|| missing.to_owned())
+    found.context(missing)
 }
 
 #[derive(Debug, Default)]
@@ -38,16 +39,16 @@ pub struct Preload {
 
 impl Preload {
     /// Prepares the files of a node beside its data directory.
-    pub fn new(data: &Path, with_disk: bool, with_faketime: bool) -> Result<Self, String> {
+    pub fn new(data: &Path, with_disk: bool, with_faketime: bool) -> Result<Self> {
         let sibling = |name: &str| data.with_file_name(name);
         let mut preload = Preload::default();
         if with_disk {
             let cut = Cut::begin(data, sibling(KEPT));
-            preload.cut = Some(cut.map_err(|error| error.to_string())?);
+            preload.cut = Some(cut?);
         }
         if with_faketime {
             let file = sibling("faketime");
-            std::fs::write(&file, "+0").map_err(|error| error.to_string())?;
+            std::fs::write(&file, "+0")?;
             preload.faketime = Some((find_faketime()?, file));
         }
         Ok(preload)
@@ -63,12 +64,11 @@ impl Preload {
 
     /// Counts the present content of the data directory as durable. Call this after the data of a stopped node was
     /// replaced. Otherwise the next power cut would bring back the data from before.
-    pub fn accept_data(&mut self, data: &Path) -> Result<(), String> {
+    pub fn accept_data(&mut self, data: &Path) -> Result<()> {
         if self.cut.is_some() {
             let kept = data.with_file_name(KEPT);
-            std::fs::remove_dir_all(&kept)
-                .map_err(|error| format!("{}: {error}", kept.display()))?;
-            let cut = Cut::begin(data, kept).map_err(|error| error.to_string())?;
+            std::fs::remove_dir_all(&kept).with_context(|| kept.display().to_string())?;
+            let cut = Cut::begin(data, kept)?;
             self.cut = Some(if self.keeps_names {
                 cut.keeping_names()
             } else {
@@ -99,36 +99,37 @@ impl Preload {
     }
 
     /// Sets the offset of the node's wall clock, in seconds.
-    pub fn set_clock_offset(&self, seconds: i64) -> Result<(), String> {
-        let (_, file) = self.faketime.as_ref().ok_or("libfaketime was not loaded")?;
-        std::fs::write(file, format!("{seconds:+}")).map_err(|error| error.to_string())
+    pub fn set_clock_offset(&self, seconds: i64) -> Result<()> {
+        let (_, file) = self
+            .faketime
+            .as_ref()
+            .context("libfaketime was not loaded")?;
+        Ok(std::fs::write(file, format!("{seconds:+}"))?)
     }
 
     /// Checks that libfaketime can change the clocks of a process. It cannot for static programs or for Go programs.
-    pub fn check_clocks(&self, pid: u32) -> Result<(), String> {
+    pub fn check_clocks(&self, pid: u32) -> Result<()> {
         let process = PathBuf::from(format!("/proc/{pid}"));
         let read = |name: &str| {
             let file = process.join(name);
-            std::fs::read(&file).map_err(|error| format!("{}: {error}", file.display()))
+            std::fs::read(&file).with_context(|| file.display().to_string())
         };
-        let program = std::fs::read_link(process.join("exe")).unwrap_or_default();
-        let program = program.file_name().unwrap_or_default().to_string_lossy();
+        let path = std::fs::read_link(process.join("exe")).unwrap_or_default();
+        let program = path.file_name().unwrap_or_default().to_string_lossy();
         let contains =
             |text: &[u8], part: &[u8]| text.windows(part.len()).any(|window| window == part);
         if !contains(&read("maps")?, b"libfaketime") {
             let why = "it is statically linked";
-            return Err(format!(
-                "libfaketime cannot be loaded into {program}: {why}"
-            ));
+            bail!("libfaketime cannot be loaded into {program}: {why}");
         }
         // A Go program has an ELF note with its build id near the beginning of the file.
         let mut beginning = Vec::new();
         let exe = std::fs::File::open(process.join("exe"));
         let read = exe.and_then(|exe| exe.take(64 << 10).read_to_end(&mut beginning));
-        read.map_err(|error| format!("{program} cannot be read: {error}"))?;
+        read.with_context(|| format!("{program} cannot be read"))?;
         if contains(&beginning, b"\x04\0\0\0Go\0\0") {
             let why = "whose clocks libfaketime cannot change";
-            return Err(format!("{program} is a Go program, {why}"));
+            bail!("{program} is a Go program, {why}");
         }
         Ok(())
     }
@@ -145,9 +146,9 @@ impl Preload {
     }
 
     /// The node's disk, which can fail and lose power.
-    pub fn disk(&self) -> Result<&Cut, String> {
+    pub fn disk(&self) -> Result<&Cut> {
         let cut = self.cut.as_ref();
-        cut.ok_or_else(|| "the node has no disk that can fail".to_owned())
+        cut.context("the node has no disk that can fail")
     }
 }
 

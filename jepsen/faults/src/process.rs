@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, anyhow, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -59,12 +60,12 @@ impl Process {
 
     /// Starts the process in its own process group. So our signals reach its children too, and Ctrl-C at a terminal
     /// reaches neither the process nor its children.
-    pub fn start(&mut self, command: &mut Command) -> Result<(), String> {
+    pub fn start(&mut self, command: &mut Command) -> Result<()> {
         if self.child.is_some() {
-            return Err(format!("{} is running already", self.name));
+            bail!("{} is running already", self.name);
         }
         let started = self.spawn(command);
-        started.map_err(|error| format!("{} cannot be started: {error}", self.name))
+        started.with_context(|| format!("{} cannot be started", self.name))
     }
 
     fn spawn(&mut self, command: &mut Command) -> io::Result<()> {
@@ -93,9 +94,9 @@ impl Process {
         }
     }
 
-    fn child(&mut self) -> Result<&mut Child, String> {
+    fn child(&mut self) -> Result<&mut Child> {
         let child = self.child.as_mut();
-        child.ok_or_else(|| format!("{} is not running", self.name))
+        child.with_context(|| format!("{} is not running", self.name))
     }
 
     /// The exit status, if the process has ended by itself.
@@ -111,17 +112,17 @@ impl Process {
         Some(status)
     }
 
-    pub fn signal(&mut self, signal: Signal) -> Result<(), String> {
+    pub fn signal(&mut self, signal: Signal) -> Result<()> {
         // After a process has been reaped, its id may belong to another process.
         if let Some(status) = self.exit_status() {
-            return Err(format!("{} ended by itself: {status}", self.name));
+            bail!("{} ended by itself: {status}", self.name);
         }
         let group = Pid::from_raw(self.child()?.id().cast_signed());
-        killpg(group, signal).map_err(|error| format!("{}: {error}", self.name))
+        killpg(group, signal).with_context(|| self.name.clone())
     }
 
     /// Sends SIGSTOP. The process may run for a moment longer: see [`Process::has_stopped`].
-    pub fn pause(&mut self) -> Result<(), String> {
+    pub fn pause(&mut self) -> Result<()> {
         self.signal(Signal::SIGSTOP)?;
         self.is_paused = true;
         Ok(())
@@ -160,9 +161,9 @@ impl Process {
         let mut processes: Vec<u32> = self.pid().into_iter().collect();
         let mut at = 0;
         while let Some(pid) = processes.get(at) {
-            let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-            let children = children.unwrap_or_default();
-            let children = children.split_whitespace();
+            let listed = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))
+                .unwrap_or_default();
+            let children = listed.split_whitespace();
             processes.extend(children.filter_map(|pid| pid.parse::<u32>().ok()));
             at += 1;
         }
@@ -195,29 +196,29 @@ impl Process {
         taken >= limit && (taken >= limit * MAX_SLOWDOWN || !self.starves())
     }
 
-    pub fn resume(&mut self) -> Result<(), String> {
+    pub fn resume(&mut self) -> Result<()> {
         self.signal(Signal::SIGCONT)?;
         self.is_paused = false;
         Ok(())
     }
 
     /// Sends SIGKILL and waits for the end.
-    pub fn kill(&mut self) -> Result<(), String> {
+    pub fn kill(&mut self) -> Result<()> {
         if let Err(error) = self.signal(Signal::SIGKILL)
             && self.exit_status().is_none()
         {
             return Err(error);
         }
         let ended = self.child()?.wait();
-        ended.map_err(|error| format!("{}: {error}", self.name))?;
+        ended.with_context(|| self.name.clone())?;
         self.child = None;
         Ok(())
     }
 
     /// Sends SIGTERM and waits for the end. After `limit`, kills the process and returns an error.
-    pub async fn terminate(&mut self, limit: Duration) -> Result<ExitStatus, String> {
+    pub async fn terminate(&mut self, limit: Duration) -> Result<ExitStatus> {
         if let Some(status) = self.take_exit_status() {
-            return Err(format!("{} ended by itself: {status}", self.name));
+            bail!("{} ended by itself: {status}", self.name);
         }
         if self.is_paused {
             self.resume()?;
@@ -232,7 +233,7 @@ impl Process {
         }
         self.kill()?;
         let (name, limit) = (&self.name, limit.as_secs());
-        Err(format!(
+        Err(anyhow!(
             "{name} did not end within {limit} s of SIGTERM and was killed"
         ))
     }
@@ -290,7 +291,7 @@ mod tests {
     async fn start_keeps_the_output_of_earlier_starts() {
         let folder = tempfile::tempdir().unwrap();
         let mut process = Process::new("n1", folder.path().join("log"));
-        assert_eq!(process.kill(), Err("n1 is not running".to_owned()));
+        assert_eq!(process.kill().unwrap_err().to_string(), "n1 is not running");
         let mut sleep = Command::new("sh");
         sleep.args(["-c", "echo began >&2; exec sleep 60"]);
         process.start(&mut sleep).unwrap();
@@ -353,7 +354,7 @@ mod tests {
         process.start(&mut stubborn).unwrap();
         until(|| process.has_logged("ready")).await;
         let error = process.terminate(Duration::from_millis(50)).await;
-        assert!(error.unwrap_err().contains("was killed"));
+        assert!(error.unwrap_err().to_string().contains("was killed"));
         assert_eq!(process.state(), ProcessState::Down);
     }
 }

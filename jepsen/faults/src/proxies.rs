@@ -280,11 +280,11 @@ impl Link {
         let seed = self.seed ^ number;
         let ((near_input, near_output), (far_input, far_output)) = (near.split(), far.split());
         let there = Pump::new(&self.state, dialler, node, seed).run(near_input, far_output);
-        let back = Pump {
+        let pump = Pump {
             is_reply: true,
             ..Pump::new(&self.state, node, dialler, !seed)
         };
-        let back = back.run(far_input, near_output);
+        let back = pump.run(far_input, near_output);
         let mut cut = self.state.subscribe();
         let is_cut = |state: &State| {
             let half_open = |from, to| state.rule(from, to) == Rule::HalfOpen;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jepsen_checker::FailMeaning;
 use jepsen_checker::format::{Format, TimeUnit};
@@ -350,45 +351,45 @@ impl Model {
 }
 
 impl FromStr for Model {
-    type Err = String;
+    type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self> {
         let (name, argument) = text.split_once(':').unzip();
         match (name.unwrap_or(text), argument) {
             ("transactions" | "list-append", None) => {
                 Ok(Model::Transactions(Isolation::StrictSerializable))
             }
-            ("transactions" | "list-append", Some(level)) => {
-                Ok(Model::Transactions(level.parse()?))
-            }
+            ("transactions" | "list-append", Some(level)) => Ok(Model::Transactions(
+                level.parse().map_err(anyhow::Error::msg)?,
+            )),
             ("bank", total) => total
                 .map(str::parse)
                 .transpose()
                 .map(Model::Bank)
-                .map_err(|_| "the total of a bank is a whole number, as in bank:100".to_owned()),
+                .map_err(|_| anyhow!("the total of a bank is a whole number, as in bank:100")),
             ("rw-register" | "long-fork" | "set-full" | "comments" | "sequential", _) => Err(
-                format!("palisade-jepsen lacks the model {text}. {ASK_ELLE}"),
+                anyhow!("palisade-jepsen lacks the model {text}. {ASK_ELLE}"),
             ),
             _ => text
                 .parse()
                 .map(Model::Objects)
-                .map_err(|why| format!("{why}. There are also transactions:LEVEL and bank")),
+                .map_err(|why| anyhow!("{why}. There are also transactions:LEVEL and bank")),
         }
     }
 }
 
-fn parse_fail_meaning(text: &str) -> Result<FailMeaning, String> {
+fn parse_fail_meaning(text: &str) -> Result<FailMeaning> {
     match text {
         "did-not-happen" => Ok(FailMeaning::DidNotHappen),
         "observation" => Ok(FailMeaning::Observation),
-        _ => Err("use did-not-happen or observation".to_owned()),
+        _ => Err(anyhow!("use did-not-happen or observation")),
     }
 }
 
-fn parse_number_up_to(most: usize) -> impl Fn(&str) -> Result<usize, String> + Clone {
+fn parse_number_up_to(most: usize) -> impl Fn(&str) -> Result<usize> + Clone {
     move |text| match text.parse() {
         Ok(number) if (1..=most).contains(&number) => Ok(number),
-        _ => Err(format!("expected a number from 1 to {most}")),
+        _ => Err(anyhow!("expected a number from 1 to {most}")),
     }
 }
 
@@ -396,16 +397,16 @@ fn trim(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().to_owned())
 }
 
-fn parse_rate(text: &str) -> Result<f64, String> {
+fn parse_rate(text: &str) -> Result<f64> {
     match text.parse() {
         Ok(rate) if rate > 0.0 && rate <= 100_000.0 => Ok(rate),
-        _ => Err("expected a number above 0, at most 100000".to_owned()),
+        _ => Err(anyhow!("expected a number above 0, at most 100000")),
     }
 }
 
-fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    match user_input::duration(text)? {
-        Duration::ZERO => Err("the duration must be above zero"),
+fn parse_duration(text: &str) -> Result<Duration> {
+    match user_input::duration(text).map_err(anyhow::Error::msg)? {
+        Duration::ZERO => Err(anyhow!("the duration must be above zero")),
         duration => Ok(duration),
     }
 }

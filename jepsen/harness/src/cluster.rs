@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail};
 use faults::{Preload, Process, ProcessState, Proxies};
 use itertools::Itertools;
 use parking_lot::Mutex;
 
 use crate::children::bind_to_this_thread;
+use crate::command::error_text;
 use crate::run_directory::{ClusterSample, NodeSample, RunDirectory};
 use crate::system::{AdminRequest, Membership, NodeSpec, System};
 
@@ -81,9 +83,9 @@ impl Cluster {
         spares: usize,
         clients: usize,
         seed: u64,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         let (network, layout) = Proxies::build(members + spares, clients, system.peer_ports, seed)
-            .map_err(|error| format!("the network cannot be set up: {error}"))?;
+            .context("the network cannot be set up")?;
         let peers: Vec<SocketAddr> = layout.nodes[..members]
             .iter()
             .map(|node| node.advertised_peer)
@@ -92,8 +94,7 @@ impl Cluster {
         for (number, addresses) in layout.nodes.iter().enumerate() {
             let name = format!("n{}", number + 1);
             let folder = directory.node(&name);
-            std::fs::create_dir_all(&folder)
-                .map_err(|error| format!("{}: {error}", folder.display()))?;
+            std::fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
             nodes.push(Node {
                 process: Process::new(&name, folder.join("log")),
                 spec: NodeSpec {
@@ -128,11 +129,7 @@ impl Cluster {
     }
 
     /// Sets up the libraries that disk faults and clock faults preload into the nodes. Call this before the first start.
-    pub(crate) fn set_up_preload(
-        &mut self,
-        with_disk: bool,
-        with_faketime: bool,
-    ) -> Result<(), String> {
+    pub(crate) fn set_up_preload(&mut self, with_disk: bool, with_faketime: bool) -> Result<()> {
         for node in &mut self.nodes {
             let preload = Preload::new(&node.spec.data, with_disk, with_faketime)?;
             node.preload = match self.system.adapter() {
@@ -166,7 +163,7 @@ impl Cluster {
         (0..self.nodes.len()).find(|node| !self.nodes[*node].process.log_file().exists())
     }
 
-    pub(crate) fn start(&mut self, number: usize) -> Result<(), String> {
+    pub(crate) fn start(&mut self, number: usize) -> Result<()> {
         let node = &mut self.nodes[number];
         let mut command = self
             .system
@@ -192,7 +189,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn kill(&mut self, number: usize) -> Result<(), String> {
+    pub(crate) fn kill(&mut self, number: usize) -> Result<()> {
         let pid = self.nodes[number].process.pid();
         // The kill must not hide that the node has just crashed.
         self.record_exit(number);
@@ -206,9 +203,9 @@ impl Cluster {
 
     /// Sends SIGTERM and waits until the node exits. Fails if the node crashes or does not exit. An exit status other
     /// than 0 is only described in the result, because programs choose it freely (Java uses 143).
-    pub(crate) async fn terminate(&mut self, number: usize) -> Result<Option<String>, String> {
+    pub(crate) async fn terminate(&mut self, number: usize) -> Result<Option<String>> {
         if let Some(problem) = self.record_exit(number) {
-            return Err(problem);
+            bail!(problem);
         }
         self.network.set_node_process(number, None);
         let process = &mut self.nodes[number].process;
@@ -221,17 +218,17 @@ impl Cluster {
             None => Ok((!status.success()).then(ended)),
             // Some programs do not handle the signal.
             Some(nix::libc::SIGTERM) => Ok(None),
-            Some(_) => Err(ended()),
+            Some(_) => bail!(ended()),
         }
     }
 
-    pub(crate) fn pause(&mut self, number: usize) -> Result<(), String> {
+    pub(crate) fn pause(&mut self, number: usize) -> Result<()> {
         let paused = self.nodes[number].process.pause();
         self.publish_state(number);
         paused
     }
 
-    pub(crate) fn resume(&mut self, number: usize) -> Result<(), String> {
+    pub(crate) fn resume(&mut self, number: usize) -> Result<()> {
         let resumed = self.nodes[number].process.resume();
         self.publish_state(number);
         resumed
@@ -296,7 +293,7 @@ impl Cluster {
     }
 
     /// Starts all members and waits until they serve.
-    pub(crate) async fn start_all(&mut self) -> Result<(), String> {
+    pub(crate) async fn start_all(&mut self) -> Result<()> {
         for number in self.members.clone() {
             self.start(number)?;
         }
@@ -310,11 +307,7 @@ impl Cluster {
         self.system.is_ready(&self.nodes[number].spec).await
     }
 
-    pub(crate) async fn wait_until_ready(
-        &mut self,
-        number: usize,
-        limit: Duration,
-    ) -> Result<(), String> {
+    pub(crate) async fn wait_until_ready(&mut self, number: usize, limit: Duration) -> Result<()> {
         let began = Instant::now();
         let mut busy = (Duration::ZERO, began);
         while !self.is_serving(number).await {
@@ -327,7 +320,7 @@ impl Cluster {
                 && busy.1.elapsed() > WRONG_PORT_LIMIT
                 && let Some(problem) = self.describe_other_ports(number)
             {
-                return Err(problem);
+                bail!(problem);
             }
             let (number, problem) = match self.record_exits() {
                 Some(exited) => exited,
@@ -347,7 +340,7 @@ impl Cluster {
             };
             // The node's last log line comes first, because it is the best hint.
             let last_line = self.last_log_line(number);
-            return Err(format!("{last_line} (the end of the log; {problem})"));
+            bail!("{last_line} (the end of the log; {problem})");
         }
         Ok(())
     }
@@ -400,7 +393,7 @@ impl Cluster {
         &self,
         node: usize,
         request: &AdminRequest,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let node = &self.nodes[node].spec;
         self.system.send_admin_request(node, request).await
     }
@@ -410,7 +403,7 @@ impl Cluster {
     }
 
     /// Tells the member `asked` that the node `new` will join.
-    pub(crate) async fn announce_member(&mut self, asked: usize, new: usize) -> Result<(), String> {
+    pub(crate) async fn announce_member(&mut self, asked: usize, new: usize) -> Result<()> {
         let spec = |node: usize| self.nodes[node].spec.clone();
         self.system
             .announce_member(&spec(asked), &spec(new))
@@ -467,7 +460,7 @@ impl Cluster {
                     // A node that was removed, or has not joined yet, promises nothing.
                     Ok(Err(_)) if self.nodes[number].may_exit => {}
                     Ok(Ok(status)) => stopped.exit_statuses.extend(status),
-                    Ok(Err(problem)) => stopped.problems.push(problem),
+                    Ok(Err(problem)) => stopped.problems.push(error_text(problem)),
                     Err(_) => {
                         let name = self.name(number);
                         let killed = format!(

@@ -1,7 +1,9 @@
 //! What all subcommands share: exit statuses, messages, and the runtime.
 
+use std::borrow::Borrow;
 use std::io::Write;
 
+use anyhow::Result;
 pub(crate) use user_input::printable;
 
 // Exit statuses are part of the command's interface and never change.
@@ -20,11 +22,17 @@ pub(crate) fn message(text: &str) {
     let _ = writeln!(std::io::stderr(), "palisade-jepsen: {}", printable(text));
 }
 
+/// Returns an error with all its causes. `to_string` would return only the outermost context.
+pub(crate) fn error_text(error: impl Borrow<anyhow::Error>) -> String {
+    format!("{:#}", error.borrow())
+}
+
 /// Runs the work of a subcommand on this thread, because child processes end with the thread that started them.
-pub(crate) fn block_on(work: impl Future<Output = Result<u8, String>>) -> Result<u8, String> {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build();
-    runtime.map_err(|error| error.to_string())?.block_on(work)
+pub(crate) fn block_on(work: impl Future<Output = Result<u8>>) -> Result<u8> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(work)
 }
 
 pub(crate) fn random_seed() -> u64 {

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use anyhow::{Context, Result, bail};
 use jepsen_checker::format::write_json_event;
 use jepsen_checker::{
     Event, EventKind, FailMeaning, History, Operation, OperationOutcome, Position, Process, Value,
@@ -207,13 +208,13 @@ impl Recorder {
     }
 
     /// Returns the history so far. Fails if an event could not be written to the file.
-    pub(crate) fn history(&self) -> Result<History, String> {
+    pub(crate) fn history(&self) -> Result<History> {
         let inner = self.inner.lock();
         if let Some(error) = &inner.file_error {
-            return Err(format!("the history cannot be written: {error}"));
+            bail!("the history cannot be written: {error}");
         }
         History::new(inner.events.iter().cloned(), FailMeaning::Observation)
-            .map_err(|error| format!("the recorded history is malformed: {error}"))
+            .context("the recorded history is malformed")
     }
 }
 

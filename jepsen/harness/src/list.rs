@@ -2,20 +2,22 @@
 
 use std::io::{self, Write};
 
+use anyhow::{Result, anyhow};
+
 use crate::command;
 use crate::nemesis::Fault;
 use crate::system;
 use crate::workload::{MIXED, Workload};
 
-pub(crate) async fn list() -> Result<u8, String> {
+pub(crate) async fn list() -> Result<u8> {
     let palisade = system::find(system::PALISADE, None, None)
         .await
         .map(|palisade| palisade.version.clone())
-        .unwrap_or_else(|why| format!("not available: {why}"));
+        .unwrap_or_else(|why| format!("not available: {why:#}"));
     match print(&palisade, &mut io::stdout().lock()) {
         // A broken pipe is no error: the reader has closed it, as `head` does.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(format!("cannot print the list: {error}"))
+            Err(anyhow!("cannot print the list: {error}"))
         }
         _ => Ok(command::VALID),
     }
@@ -38,7 +40,7 @@ fn print(palisade: &str, out: &mut dyn Write) -> io::Result<()> {
         }
         let missing = match fault.check_library() {
             Ok(()) => String::new(),
-            Err(why) => format!(" (not available: {why})"),
+            Err(why) => format!(" (not available: {why:#})"),
         };
         let description = fault.description();
         writeln!(out, "    {:24} {description}{missing}", fault.into_str())?;

@@ -39,7 +39,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::arguments::{Arguments, Command};
-use crate::command::{block_on, message};
+use crate::command::{block_on, error_text, message};
 
 fn main() -> ExitCode {
     let arguments = match Arguments::try_parse() {
@@ -63,11 +63,10 @@ fn main() -> ExitCode {
         Command::List => block_on(list::list()),
         Command::Clients(arguments) => block_on(clients::run(&arguments)),
         Command::Client => block_on(async {
-            let served = system::client_process::serve().await;
-            served.map_err(|error| error.to_string())?;
+            system::client_process::serve().await?;
             Ok(command::VALID)
         }),
     };
-    let status = status.inspect_err(|error| message(error));
+    let status = status.inspect_err(|error| message(&error_text(error)));
     ExitCode::from(status.unwrap_or(command::FAILED))
 }

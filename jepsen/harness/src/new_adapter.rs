@@ -5,15 +5,17 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use anyhow::{Context, Result, anyhow, bail};
+
 use crate::arguments::{Language, NewArguments};
 use crate::command;
 
-pub(crate) fn run(arguments: &NewArguments) -> Result<u8, String> {
+pub(crate) fn run(arguments: &NewArguments) -> Result<u8> {
     let Language::Python = arguments.language;
     let adapter = &arguments.path;
     let server = adapter.with_file_name("kv_server.py");
     if adapter.exists() {
-        return Err(format!("{} exists; choose another name", adapter.display()));
+        bail!("{} exists; choose another name", adapter.display());
     }
     let text = include_str!("../templates/python/kv_server.py");
     create_file(&server, 0o644, text)?;
@@ -28,19 +30,19 @@ pub(crate) fn run(arguments: &NewArguments) -> Result<u8, String> {
          Find the bug:\n  palisade-jepsen run --system {folder}{adapter} --time 10s\n"
     );
     let printed = io::stdout().lock().write_all(text.as_bytes());
-    printed.map_err(|error| format!("cannot print: {error}"))?;
+    printed.context("cannot print")?;
     Ok(command::VALID)
 }
 
 /// Writes a file that does not exist yet.
-fn create_file(path: &Path, mode: u32, text: &str) -> Result<(), String> {
+fn create_file(path: &Path, mode: u32, text: &str) -> Result<()> {
     let mut options = OpenOptions::new();
     let created = options.write(true).create_new(true).mode(mode).open(path);
     let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
-            format!("{} exists; choose another folder", path.display())
+            anyhow!("{} exists; choose another folder", path.display())
         }
-        _ => format!("{} cannot be written: {error}", path.display()),
+        _ => anyhow!("{} cannot be written: {error}", path.display()),
     })
 }

@@ -33,6 +33,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use strum::{Display, IntoStaticStr};
@@ -267,7 +268,7 @@ pub(crate) struct RunDirectory {
 
 impl RunDirectory {
     /// Creates the folder. Fails if it is not empty, so that a run never overwrites another run.
-    pub(crate) fn create(root: &Path) -> Result<Self, String> {
+    pub(crate) fn create(root: &Path) -> Result<Self> {
         let create = || {
             std::fs::create_dir_all(root)?;
             if std::fs::read_dir(root)?.next().is_some() {
@@ -278,8 +279,8 @@ impl RunDirectory {
             // Nodes run in another folder, so they need an absolute path.
             root.canonicalize()
         };
-        let root = create()
-            .map_err(|error| format!("the folder {} cannot be used: {error}", root.display()))?;
+        let root =
+            create().with_context(|| format!("the folder {} cannot be used", root.display()))?;
         Ok(RunDirectory { root })
     }
 
@@ -354,7 +355,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let run = RunDirectory::create(&folder.path().join("run")).unwrap();
         run.write(RUN, &1).unwrap();
-        let error = RunDirectory::create(run.root()).unwrap_err();
+        let error = format!("{:#}", RunDirectory::create(run.root()).unwrap_err());
         assert!(error.contains("not empty"), "{error}");
     }
 

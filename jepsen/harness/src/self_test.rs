@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use faults::Process;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -61,7 +62,7 @@ impl BugResult {
     }
 }
 
-pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8, String> {
+pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8> {
     let binary = match &arguments.binary {
         Some(binary) => binary.clone(),
         None => find_sibling_program("palisaded-planted")?,
@@ -69,9 +70,7 @@ pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8, String> {
     let known = list_planted_bugs(&binary)?;
     if let Some(other) = arguments.bugs.iter().find(|bug| !known.contains(bug)) {
         let (binary, known) = (binary.display(), known.join(", "));
-        return Err(format!(
-            "{binary} has no bug {other:?}; choose from {known}"
-        ));
+        bail!("{binary} has no bug {other:?}; choose from {known}");
     }
     let bugs = match &arguments.bugs[..] {
         [] => known,
@@ -86,7 +85,7 @@ pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8, String> {
     message(&format!("seed {seed}, in {}", directory.root().display()));
     let mut tester = Tester {
         arguments,
-        binary: std::path::absolute(&binary).map_err(|error| error.to_string())?,
+        binary: std::path::absolute(&binary)?,
         directory,
         rng: StdRng::seed_from_u64(seed),
     };
@@ -97,7 +96,7 @@ pub(crate) async fn run(arguments: &SelfTestArguments) -> Result<u8, String> {
     if arguments.bugs.is_empty() {
         outcomes.push(tester.test(None, SOUND_RUNS).await?);
     }
-    print_summary(&outcomes).map_err(|error| format!("cannot print the results: {error}"))?;
+    print_summary(&outcomes).context("cannot print the results")?;
     Ok(status(&outcomes))
 }
 
@@ -128,13 +127,13 @@ fn print_summary(outcomes: &[BugResult]) -> io::Result<()> {
     writeln!(out, "found {} of {}", found.count(), planted.count())
 }
 
-fn find_sibling_program(name: &str) -> Result<PathBuf, String> {
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
+fn find_sibling_program(name: &str) -> Result<PathBuf> {
+    let own = std::env::current_exe()?;
     let path = own.with_file_name(name);
     if path.is_file() {
         Ok(path)
     } else {
-        Err(format!(
+        Err(anyhow!(
             "{} does not exist; build it: PALISADE_PLANTED_BUGS=yes cargo build --release --workspace \
          --features lock-service/planted-bugs --bin {name}",
             path.display()
@@ -142,25 +141,25 @@ fn find_sibling_program(name: &str) -> Result<PathBuf, String> {
     }
 }
 
-fn list_planted_bugs(binary: &Path) -> Result<Vec<String>, String> {
+fn list_planted_bugs(binary: &Path) -> Result<Vec<String>> {
     let ask = |name: &str, argument: &str| {
         let mut command = Command::new(binary);
         let asked = command.env(PLANTED_BUG, name).arg(argument).output();
-        asked.map_err(|error| format!("{} cannot be started: {error}", binary.display()))
+        asked.with_context(|| format!("{} cannot be started", binary.display()))
     };
     let version = ask("", "--version")?.stdout;
     let version = String::from_utf8_lossy(&version);
     if !version.contains(VERSION_MARKER) {
-        return Err(format!(
+        bail!(
             "no bug can be planted in {}, whose version is {:?}",
             binary.display(),
             version.trim()
-        ));
+        );
     }
     // When the program is given an unknown bug, its error lists the bugs that exist.
     let refusal = ask("?", "inspect")?.stderr;
     bug_names(&String::from_utf8_lossy(&refusal))
-        .ok_or_else(|| format!("{} does not list its bugs", binary.display()))
+        .with_context(|| format!("{} does not list its bugs", binary.display()))
 }
 
 fn bug_names(refusal: &str) -> Option<Vec<String>> {
@@ -181,7 +180,7 @@ struct Tester<'a> {
 
 impl Tester<'_> {
     /// Repeats the run until it finds a violation, at most `runs` times.
-    async fn test(&mut self, bug: Option<String>, runs: usize) -> Result<BugResult, String> {
+    async fn test(&mut self, bug: Option<String>, runs: usize) -> Result<BugResult> {
         let mut outcome = BugResult {
             bug,
             ..BugResult::default()
@@ -205,7 +204,7 @@ impl Tester<'_> {
         Ok(outcome)
     }
 
-    async fn run(&self, bug: Option<&str>, seed: u64) -> Result<Results, String> {
+    async fn run(&self, bug: Option<&str>, seed: u64) -> Result<Results> {
         let name = format!("{}-{seed}", bug.unwrap_or("none"));
         let out = self.directory.path(&name);
         let duration = match bug {
@@ -235,13 +234,13 @@ impl Tester<'_> {
         while process.take_exit_status().is_none() {
             if process.is_late(started.into_std(), duration + RUN_GRACE) {
                 process.kill()?;
-                return Err(format!("{name} did not end; see {}", log.display()));
+                bail!("{name} did not end; see {}", log.display());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         RunDirectory::open(&out)
             .read(RESULTS)
-            .map_err(|_| format!("{name} has no results; see {}", log.display()))
+            .map_err(|_| anyhow!("{name} has no results; see {}", log.display()))
     }
 }
 

@@ -451,7 +451,7 @@ impl Call<'_> {
 ///
 /// # Errors
 /// If the kernel is too old, or a container forbids the seccomp filter.
-pub fn check_support() -> Result<(), String> {
+pub fn check_support() -> io::Result<()> {
     let mut filter = vec![sock_filter {
         code: (libc::BPF_RET | libc::BPF_K) as u16,
         jt: 0,
@@ -468,9 +468,9 @@ pub fn check_support() -> Result<(), String> {
     unsafe { command.pre_exec(try_out) };
     match command.spawn() {
         Err(error) if error.raw_os_error() == Some(libc::ECANCELED) => Ok(()),
-        Err(error) => Err(format!(
+        Err(error) => Err(io::Error::other(format!(
             "the kernel or the container does not let system calls be watched: {error}"
-        )),
-        Ok(mut child) => child.wait().map(drop).map_err(|error| error.to_string()),
+        ))),
+        Ok(mut child) => child.wait().map(drop),
     }
 }

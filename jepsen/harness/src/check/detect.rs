@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::{Result, anyhow, bail};
 use itertools::Itertools;
 use jepsen_checker::format::Format;
 use jepsen_checker::{History, Operation, Value};
@@ -9,20 +10,20 @@ use jepsen_checker::{History, Operation, Value};
 use crate::arguments::Model;
 
 /// Guesses the format by the first characters that are not spaces.
-pub(crate) fn format(input: &[u8]) -> Result<Format, String> {
+pub(crate) fn format(input: &[u8]) -> Result<Format> {
     let mut letters = input.iter().filter(|letter| !letter.is_ascii_whitespace());
     // A JSON text sequence begins each value with the byte 0x1e.
     let mut letters = letters.by_ref().filter(|letter| **letter != 0x1e);
     match [letters.next(), letters.next(), letters.next()] {
-        [None, ..] => Err("the history is empty".to_owned()),
-        [Some(b'{' | b'['), Some(b'\''), _] | [Some(b'['), Some(b'{'), Some(b'\'')] => {
-            Err("this is how Python prints its objects; write them with json.dumps".to_owned())
-        }
+        [None, ..] => Err(anyhow!("the history is empty")),
+        [Some(b'{' | b'['), Some(b'\''), _] | [Some(b'['), Some(b'{'), Some(b'\'')] => Err(
+            anyhow!("this is how Python prints its objects; write them with json.dumps"),
+        ),
         [Some(b'{'), Some(b'"'), _] | [Some(b'['), Some(b'{'), Some(b'"')] => Ok(Format::JsonLines),
         [Some(b'{' | b'[' | b'(' | b';' | b'#'), ..] => Ok(Format::Edn),
         _ if input.trim_ascii_start().starts_with(b"INFO") => Ok(Format::Etcd),
         _ if is_header(input) => Ok(Format::Csv),
-        _ => Err(NO_HISTORY.to_owned()),
+        _ => Err(anyhow!(NO_HISTORY)),
     }
 }
 
@@ -46,14 +47,14 @@ fn is_header(input: &[u8]) -> bool {
         .all(|name| names.contains(name))
 }
 
-pub(crate) fn model(history: &History) -> Result<Model, String> {
+pub(crate) fn model(history: &History) -> Result<Model> {
     let functions: BTreeSet<&str> = history
         .operations()
         .iter()
         .map(|operation| &*operation.function)
         .collect();
     if functions.is_empty() {
-        return Err("the history has no operations; name the model with --model".to_owned());
+        bail!("the history has no operations; name the model with --model");
     }
     let has_all = |(_, known): &&(&str, &[&str])| functions.iter().all(|it| known.contains(it));
     let name = match functions.iter().exactly_one() {
@@ -65,7 +66,7 @@ pub(crate) fn model(history: &History) -> Result<Model, String> {
     }
     let functions = Vec::from_iter(functions).join(", ");
     let models = Model::names().join(", ");
-    Err(format!(
+    Err(anyhow!(
         "the operations ({functions}) do not tell the model; name one with --model: {models}"
     ))
 }
@@ -134,8 +135,9 @@ mod tests {
                     format!("{{:process {process} :type :invoke :f :{f} :value nil}}\n")
                 })
                 .collect();
-            let history = Format::Edn.read(lines.as_bytes(), FailMeaning::DidNotHappen);
-            let history = history.unwrap();
+            let history = Format::Edn
+                .read(lines.as_bytes(), FailMeaning::DidNotHappen)
+                .unwrap();
             let expected: Option<Model> = expected.map(|name| name.parse().unwrap());
             assert_eq!(model(&history).ok(), expected, "{functions:?}");
         }

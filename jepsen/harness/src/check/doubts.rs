@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use anyhow::{Result, anyhow, bail};
 use itertools::Itertools;
 use jepsen_checker::format::{Doubt, UnclearField};
 use jepsen_checker::lock_operation::{Holder, LockAnswer, LockFunction, LockReader, is_nothing};
@@ -11,23 +12,22 @@ use jepsen_checker::{
 };
 
 /// Refuses a history without events, or one in which no operation has an outcome: every model allows it.
-pub(super) fn refuse_empty(history: &History) -> Result<(), String> {
+pub(super) fn refuse_empty(history: &History) -> Result<()> {
     let operations = history.operations();
     let is_open = |operation: &Operation| operation.outcome == OperationOutcome::Info;
     if history.events().is_empty() {
-        Err("the history is empty".to_owned())
+        Err(anyhow!("the history is empty"))
     } else if !operations.is_empty() && operations.iter().all(is_open) {
-        Err("no operation ends with `ok` or `fail`, so there is nothing to check".to_owned())
+        Err(anyhow!(
+            "no operation ends with `ok` or `fail`, so there is nothing to check"
+        ))
     } else {
         Ok(())
     }
 }
 
 /// Refuses transactions that use the same list under different keys: each key may or may not have its own lists.
-pub(super) fn refuse_lists_of_several_keys(
-    history: &History,
-    ignored: &[String],
-) -> Result<(), String> {
+pub(super) fn refuse_lists_of_several_keys(history: &History, ignored: &[String]) -> Result<()> {
     if ignored.iter().any(|name| name == "key") {
         return Ok(());
     }
@@ -36,11 +36,11 @@ pub(super) fn refuse_lists_of_several_keys(
         let steps = operation.input.as_list().unwrap_or_default();
         for list in steps.iter().filter_map(|step| step.as_list()?.get(1)) {
             if *keys.entry(list).or_insert(&operation.key) != &operation.key {
-                return Err(format!(
+                bail!(
                     "line {}: an earlier `txn` uses list {list} with another `key`. If each key has its own lists, give \
                      them different names. Otherwise, add --ignore key",
                     history.event(operation.invocation).line
-                ));
+                );
             }
         }
     }
@@ -48,14 +48,11 @@ pub(super) fn refuse_lists_of_several_keys(
 }
 
 /// Refuses a history whose violation is a fencing token that was granted twice, if all fencing tokens look rounded.
-pub(super) fn refuse_rounded_tokens(
-    history: &History,
-    violation: &Violation,
-) -> Result<(), String> {
+pub(super) fn refuse_rounded_tokens(history: &History, violation: &Violation) -> Result<()> {
     let mut reader = LockReader::new(history);
     let (mut tokens, mut stuck) = (Vec::new(), Vec::new());
     for operation in history.operations() {
-        let read = reader.read(operation).map_err(|error| error.to_string())?;
+        let read = reader.read(operation)?;
         if let Some(read) = read.filter(|read| read.function == LockFunction::Acquire) {
             let granted = read.locks.iter().filter_map(|lock| lock.token);
             if operation.id == violation.stuck {
@@ -66,7 +63,7 @@ pub(super) fn refuse_rounded_tokens(
         }
     }
     match stuck.iter().find(|token| tokens.contains(token)) {
-        Some(token) if tokens.iter().copied().all(may_be_rounded) => Err(format!(
+        Some(token) if tokens.iter().copied().all(may_be_rounded) => Err(anyhow!(
             "line {}: the fencing token {token} is granted twice, but all fencing tokens look rounded, as by a spreadsheet \
              or by JavaScript. Record them as text, with all their digits",
             history.event(violation.prefix_end).line
@@ -91,7 +88,7 @@ pub(super) fn refuse_unclear_fields(
     fields: &[UnclearField],
     model: &AnyModel,
     ignored: &[String],
-) -> Result<(), String> {
+) -> Result<()> {
     let locks = match model {
         AnyModel::Locks(locks) => Some(*locks),
         AnyModel::Data(_) => None,
@@ -134,13 +131,13 @@ pub(super) fn refuse_unclear_fields(
     };
     let names = unclear.iter().map(|field| &field.name).join(",");
     let line = first.line;
-    Err(format!(
+    Err(anyhow!(
         "line {line}: {problem}. Otherwise, add --ignore {names}"
     ))
 }
 
 /// Refuses values that may matter but that the models ignore: the argument of a read, and the answer to a change.
-pub(super) fn refuse_ignored_values(history: &History, model: &str) -> Result<(), String> {
+pub(super) fn refuse_ignored_values(history: &History, model: &str) -> Result<()> {
     for operation in history.operations() {
         let (function, input) = (&*operation.function, &operation.input);
         let (request, answer) = (history.event(operation.invocation), operation.answer());
@@ -149,10 +146,10 @@ pub(super) fn refuse_ignored_values(history: &History, model: &str) -> Result<()
         }
         if matches!(function, "read" | "get" | "dequeue") {
             if !input.is_nil() && answer.is_some() {
-                return Err(format!(
+                bail!(
                     "line {}: `{function}` takes no value, but has {input}. If this names what it reads, write it as `key`",
                     request.line
-                ));
+                );
             }
             continue;
         }
@@ -167,28 +164,28 @@ pub(super) fn refuse_ignored_values(history: &History, model: &str) -> Result<()
             _ => function == "cas" && answer.as_list().is_some(),
         };
         if says_no {
-            return Err(format!(
+            bail!(
                 "line {line}: `{function}` is `ok`, and answers {answer}. If it changed nothing, write `fail` in place of `ok`"
-            ));
+            );
         }
         if model == "counter" && answer.as_integer().is_some() {
-            return Err(format!(
+            bail!(
                 "line {line}: `{function}` answers {answer}, and only `read` answers the sum. Write null as its answer"
-            ));
+            );
         }
     }
     Ok(())
 }
 
 /// Refuses lock operations that lack a field that the model checks. Without the field, `valid` would mean nothing.
-pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result<(), String> {
+pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result<()> {
     let mut reader = LockReader::new(history);
     // How many acquires of a holder have not been released.
     let mut acquired: HashMap<(Holder, Value), u32> = HashMap::new();
     let mut names: HashSet<Value> = HashSet::new();
     let mut releases: Vec<(u64, Value)> = Vec::new();
     for operation in history.operations() {
-        let read = reader.read(operation).map_err(|error| error.to_string())?;
+        let read = reader.read(operation)?;
         let Some(read) = read else { continue };
         let request = history.event(operation.invocation).line;
         let locks = read.locks.iter().map(|lock| lock.name.clone());
@@ -206,16 +203,17 @@ pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result
             Locks::FencedMutex
                 if is_acquire && read.locks.iter().any(|lock| lock.token.is_none()) =>
             {
-                return Err(format!(
+                bail!(
                     "line {}: `acquire` answers {} and no fencing token, which this model checks: `{{\"token\": 7}}`, or 7 alone. \
                      Without tokens, use owner-mutex",
-                    answer.line, answer.value
-                ));
+                    answer.line,
+                    answer.value
+                );
             }
             Locks::LeaseLock if is_acquire && read.ttl_ms.is_none() => {
-                return Err(format!(
+                bail!(
                     "line {request}: `acquire` has no `ttl_ms`, the milliseconds after which its lease may expire"
-                ));
+                );
             }
             Locks::Semaphore(_) => {
                 for lock in read.locks {
@@ -226,9 +224,9 @@ pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result
                     if is_acquire {
                         *count += 1;
                     } else if *count > 1 && !has_permits {
-                        return Err(format!(
+                        bail!(
                             "line {request}: `release` does not say how many `permits` it gives back, after {count} acquires"
-                        ));
+                        );
                     } else {
                         *count = 0;
                     }
@@ -239,7 +237,7 @@ pub(super) fn refuse_incomplete_locks(history: &History, model: Locks) -> Result
     }
     let unknown = releases.iter().find(|(_, name)| !names.contains(name));
     match unknown.filter(|_| !names.is_empty()) {
-        Some((line, name)) => Err(format!(
+        Some((line, name)) => Err(anyhow!(
             "line {line}: `release` names the lock {name}, which no `acquire` names. Name it in the same way in both"
         )),
         None => Ok(()),
@@ -412,8 +410,11 @@ fn without_nested_acquires(model: &AnyModel, history: &History) -> Option<OtherR
     let mut nested: HashSet<EventIndex> = HashSet::new();
     let mut line = None;
     for operation in history.operations() {
-        let read = reader.read(operation).ok().flatten();
-        let read = read.filter(|_| operation.answer().is_some());
+        let read = reader
+            .read(operation)
+            .ok()
+            .flatten()
+            .filter(|_| operation.answer().is_some());
         let Some((function, [lock])) = read.as_ref().map(|read| (read.function, &read.locks[..]))
         else {
             continue;

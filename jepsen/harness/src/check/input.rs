@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use anyhow::{Context, Result, anyhow, bail};
 use flate2::read::MultiGzDecoder;
 
 pub(super) fn is_stdin(file: &Path) -> bool {
@@ -29,11 +30,11 @@ impl MemoryLimit {
         }
     }
 
-    pub(super) fn refuse_more(self, needed_bytes: u64) -> Result<(), String> {
+    pub(super) fn refuse_more(self, needed_bytes: u64) -> Result<()> {
         if needed_bytes <= self.mib << 20 {
             return Ok(());
         }
-        Err(format!(
+        Err(anyhow!(
             "reading it takes about {} MiB of memory, and the limit is {} MiB: raise --memory-mib, or record a shorter history",
             needed_bytes.div_ceil(1 << 20),
             self.mib
@@ -42,25 +43,25 @@ impl MemoryLimit {
 
     /// Reads to the end, unless the text leaves no room for what is made of it. `failure` begins the message of an
     /// error.
-    fn read_all(self, input: io::Result<impl Read>, failure: &str) -> Result<Vec<u8>, String> {
+    fn read_all(self, input: io::Result<impl Read>, failure: &str) -> Result<Vec<u8>> {
         let most_mib = self.mib / 4;
         let mut bytes = Vec::new();
         let length = input
             .and_then(|input| input.take((most_mib << 20) + 1).read_to_end(&mut bytes))
-            .map_err(|error| format!("{failure}: {error}"))?;
+            .with_context(|| failure.to_string())?;
         if length as u64 > most_mib << 20 {
-            return Err(format!(
+            bail!(
                 "it has more than {most_mib} MiB of text, too much for {} MiB of memory: raise --memory-mib, or record a \
                  shorter history",
                 self.mib
-            ));
+            );
         }
         Ok(bytes)
     }
 }
 
 /// Reads a file, or standard input, as UTF-8 without a byte-order mark.
-pub(super) fn read(file: &Path, limit: MemoryLimit) -> Result<Vec<u8>, String> {
+pub(super) fn read(file: &Path, limit: MemoryLimit) -> Result<Vec<u8>> {
     let input = if is_stdin(file) {
         limit.read_all(Ok(io::stdin().lock()), "cannot be read")
     } else {
@@ -69,7 +70,7 @@ pub(super) fn read(file: &Path, limit: MemoryLimit) -> Result<Vec<u8>, String> {
     decode(decompress(input?, limit)?)
 }
 
-fn decompress(mut input: Vec<u8>, limit: MemoryLimit) -> Result<Vec<u8>, String> {
+fn decompress(mut input: Vec<u8>, limit: MemoryLimit) -> Result<Vec<u8>> {
     for _ in 0..=MOST_GZIP_LAYERS {
         if !input.starts_with(&[0x1f, 0x8b]) {
             return Ok(input);
@@ -79,19 +80,19 @@ fn decompress(mut input: Vec<u8>, limit: MemoryLimit) -> Result<Vec<u8>, String>
             "cannot be decompressed",
         )?;
     }
-    Err(format!(
+    Err(anyhow!(
         "it is compressed more than {MOST_GZIP_LAYERS} times"
     ))
 }
 
-fn decode(input: Vec<u8>) -> Result<Vec<u8>, String> {
+fn decode(input: Vec<u8>) -> Result<Vec<u8>> {
     let wide = |pairs: &[u8], number: fn([u8; 2]) -> u16| {
         let (pairs, rest) = pairs.as_chunks();
         let letters: Vec<u16> = pairs.iter().map(|pair| number(*pair)).collect();
         let text = String::from_utf16(&letters)
             .ok()
             .filter(|_| rest.is_empty())
-            .ok_or("it begins like UTF-16 text, but is not UTF-16 text")?;
+            .context("it begins like UTF-16 text, but is not UTF-16 text")?;
         Ok(text.into_bytes())
     };
     match &input[..] {
@@ -99,7 +100,7 @@ fn decode(input: Vec<u8>) -> Result<Vec<u8>, String> {
         [0xff, 0xfe, pairs @ ..] => wide(pairs, u16::from_le_bytes),
         [0xfe, 0xff, pairs @ ..] => wide(pairs, u16::from_be_bytes),
         // Without a byte-order mark, a zero byte in the first character shows UTF-16 and its byte order.
-        [0, 0, ..] => Err("it is no text".to_owned()),
+        [0, 0, ..] => Err(anyhow!("it is no text")),
         [_, 0, ..] => wide(&input, u16::from_le_bytes),
         [0, _, ..] => wide(&input, u16::from_be_bytes),
         _ => Ok(input),
@@ -137,7 +138,17 @@ mod tests {
         ] {
             assert_eq!(decode(input).unwrap(), text.as_bytes());
         }
-        assert!(decode(half).unwrap_err().contains("decompressed"));
-        assert!(decode(vec![0xff, 0xfe, 0]).unwrap_err().contains("UTF-16"));
+        assert!(
+            decode(half)
+                .unwrap_err()
+                .to_string()
+                .contains("decompressed")
+        );
+        assert!(
+            decode(vec![0xff, 0xfe, 0])
+                .unwrap_err()
+                .to_string()
+                .contains("UTF-16")
+        );
     }
 }

@@ -8,6 +8,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::time::Instant;
 
+use anyhow::{Context, Result, bail};
 use itertools::Itertools;
 use jepsen_checker::bank::constant_total;
 use jepsen_checker::format::{Format, Reading, TimeUnit};
@@ -17,13 +18,13 @@ use jepsen_checker::witness::{LogDump, WitnessReport, WitnessVerdict};
 use jepsen_checker::{Budget, CheckReport, Conclusion, History, Report, Verdict, explain, html};
 
 use crate::arguments::{CheckArguments, Model};
-use crate::command::{self, message, printable};
+use crate::command::{self, error_text, message, printable};
 use crate::run_directory::RunVerdict;
 use input::{MemoryLimit, is_stdin, read};
 
 pub(crate) fn run(arguments: &CheckArguments) -> u8 {
     if let Err(problem) = validate(arguments) {
-        message(&problem);
+        message(&error_text(problem));
         return command::FAILED;
     }
     let mut worst = command::VALID;
@@ -36,7 +37,7 @@ pub(crate) fn run(arguments: &CheckArguments) -> u8 {
         if let (Ok(judged), Some(page)) = (&result, &arguments.html)
             && let Err(problem) = write_page(judged, &name, page)
         {
-            message(&problem);
+            message(&error_text(problem));
             worst = command::worst(worst, command::FAILED);
         }
         match print(arguments, &name, &result) {
@@ -52,16 +53,16 @@ pub(crate) fn run(arguments: &CheckArguments) -> u8 {
     worst
 }
 
-fn validate(arguments: &CheckArguments) -> Result<(), String> {
+fn validate(arguments: &CheckArguments) -> Result<()> {
     let several = arguments.files.len() > 1;
     if several && arguments.html.is_some() {
-        return Err("--html draws one history: name one FILE".to_owned());
+        bail!("--html draws one history: name one FILE");
     }
     if several && arguments.log.is_some() {
-        return Err("--log belongs to one history: name one FILE".to_owned());
+        bail!("--log belongs to one history: name one FILE");
     }
     if arguments.files.iter().filter(|file| is_stdin(file)).count() > 1 {
-        return Err("standard input contains one history: name `-` once".to_owned());
+        bail!("standard input contains one history: name `-` once");
     }
     Ok(())
 }
@@ -110,7 +111,7 @@ fn verdict_of(conclusion: &Conclusion) -> RunVerdict {
     }
 }
 
-fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
+fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged> {
     let started = Instant::now();
     let limit = MemoryLimit::new(arguments.memory_mib);
     let input = read(file, limit)?;
@@ -120,10 +121,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
     };
     limit.refuse_more(format.memory_bytes_for(&input))?;
     let fail = arguments.fail.unwrap_or(format.fail_meaning());
-    let read = |unit| {
-        let read = format.read_with(&input[..], fail, unit);
-        read.map_err(|error| error.to_string())
-    };
+    let read = |unit| format.read_with(&input[..], fail, unit);
     let Reading {
         history,
         notes,
@@ -136,18 +134,17 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
         None => detect::model(&history)?,
     };
     if arguments.log.is_some() && !matches!(model, Model::Objects(_)) {
-        return Err("--log does not check transactions or banks: leave it out".to_owned());
+        bail!("--log does not check transactions or banks: leave it out");
     }
     let (decision, model_name) = match &model {
         Model::Transactions(isolation) => {
             doubts::refuse_lists_of_several_keys(&history, &arguments.ignore)?;
-            let report = check_transactions(&history).map_err(|error| error.to_string())?;
+            let report = check_transactions(&history)?;
             let name = format!("transactions:{isolation}");
             (Decision::Transactions(report, *isolation), name)
         }
         Model::Bank(total) => {
-            let report = constant_total(&history, *total, arguments.allow_negative_balances)
-                .map_err(|error| error.to_string())?;
+            let report = constant_total(&history, *total, arguments.allow_negative_balances)?;
             (Decision::Bank(report), "bank".to_owned())
         }
         Model::Objects(model) => {
@@ -165,7 +162,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
                 // An answer of 0 or 1 may mean no or yes, instead of being a fencing token.
                 let is_fenced = matches!(model, AnyModel::Locks(Locks::FencedMutex));
                 if differs || is_fenced && again == RunVerdict::Invalid {
-                    return Err(other.problem);
+                    bail!(other.problem);
                 }
             }
             if let (AnyModel::Locks(Locks::LeaseLock), [_, others @ ..]) = (model, &time_units[..])
@@ -175,7 +172,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
                     let again = read(Some(*unit))?.history;
                     let again = check_objects(arguments, model, &again, started)?;
                     if again.verdict() != decision.verdict() {
-                        return Err(describe_unclear_unit(&history, &time_units));
+                        bail!(describe_unclear_unit(&history, &time_units));
                     }
                 }
             }
@@ -190,7 +187,7 @@ fn judge(arguments: &CheckArguments, file: &Path) -> Result<Judged, String> {
                 for other in doubts::find_other_readings(model, &history, violation) {
                     let again = check_objects(arguments, &other.model, &other.history, started)?;
                     if again.verdict() == RunVerdict::Valid {
-                        return Err(other.problem);
+                        bail!(other.problem);
                     }
                 }
             }
@@ -236,11 +233,10 @@ fn check_objects(
     model: &AnyModel,
     history: &History,
     started: Instant,
-) -> Result<Decision, String> {
+) -> Result<Decision> {
     if let Some(log) = &arguments.log {
         let log = read_log(log, MemoryLimit::new(arguments.memory_mib))?;
-        let report = model.witness(history, &log).map(Decision::Witness);
-        return report.map_err(|error| error.to_string());
+        return Ok(Decision::Witness(model.witness(history, &log)?));
     }
     let deadline = started.checked_add(arguments.timeout);
     let budget = Budget {
@@ -248,25 +244,20 @@ fn check_objects(
         memory_bytes: arguments.memory_mib << 20,
         stop: &|| deadline.is_some_and(|deadline| Instant::now() >= deadline),
     };
-    let report = model.check(history, &budget).map(Decision::Search);
-    report.map_err(|error| error.to_string())
+    Ok(Decision::Search(model.check(history, &budget)?))
 }
 
-fn read_log(file: &Path, limit: MemoryLimit) -> Result<LogDump, String> {
+fn read_log(file: &Path, limit: MemoryLimit) -> Result<LogDump> {
     let log = read(file, limit).and_then(|bytes| {
         limit.refuse_more(Format::JsonLines.memory_bytes_for(&bytes))?;
-        let text = String::from_utf8(bytes).map_err(|error| error.to_string())?;
-        LogDump::read(&text).map_err(|error| error.to_string())
+        let text = String::from_utf8(bytes)?;
+        Ok(LogDump::read(&text)?)
     });
-    log.map_err(|error| format!("the log {}: {error}", file.display()))
+    log.with_context(|| format!("the log {}", file.display()))
 }
 
 /// Prints one line with the result for a file. If only one file is checked, also prints the explanation.
-fn print(
-    arguments: &CheckArguments,
-    name: &str,
-    result: &Result<Judged, String>,
-) -> std::io::Result<()> {
+fn print(arguments: &CheckArguments, name: &str, result: &Result<Judged>) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     match result {
         Ok(judged) => {
@@ -309,7 +300,10 @@ fn print(
                 }
             }
         }
-        Err(problem) => message(&format!("{name}: unusable: {}", abbreviate(problem))),
+        Err(problem) => message(&format!(
+            "{name}: unusable: {}",
+            abbreviate(&error_text(problem))
+        )),
     }
     out.flush()
 }
@@ -340,9 +334,9 @@ fn abbreviate(line: &str) -> String {
     format!("{head} … {tail}")
 }
 
-fn write_page(judged: &Judged, name: &str, page: &Path) -> Result<(), String> {
+fn write_page(judged: &Judged, name: &str, page: &Path) -> Result<()> {
     let Decision::Search(report) = &judged.decision else {
-        return Err("--html does not draw transactions or banks".to_owned());
+        bail!("--html does not draw transactions or banks");
     };
     let facts = [
         ("operations", judged.history.operations().len().to_string()),
@@ -350,5 +344,5 @@ fn write_page(judged: &Judged, name: &str, page: &Path) -> Result<(), String> {
         ("decided in", format!("{:.3} s", judged.seconds)),
     ];
     std::fs::write(page, html::page(name, &judged.history, report, &facts))
-        .map_err(|error| format!("the page {} cannot be written: {error}", page.display()))
+        .with_context(|| format!("the page {} cannot be written", page.display()))
 }

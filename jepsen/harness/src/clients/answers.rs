@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, anyhow};
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
@@ -36,7 +37,7 @@ pub(super) async fn judge_answers(
 ) -> Result {
     let relay = Relay::start(cluster.nodes[0].spec.addresses.client)
         .await
-        .map_err(|error| format!("the relay cannot be started: {error}"))?;
+        .context("the relay cannot be started")?;
     let trial = Trial {
         program: ClientProgram::start(name, command, directory)?,
         relay,
@@ -67,7 +68,7 @@ impl Trial<'_> {
             return Err(Ended::Violation(why));
         }
         if !self.relay.has_repeated_grant() {
-            return Err(Ended::Failed(format!("{name} did not ask for {lock}")));
+            return Err(Ended::Failed(anyhow!("{name} did not ask for {lock}")));
         }
         self.revoke(&holder["lease"]).await
     }
@@ -125,7 +126,7 @@ impl Trial<'_> {
     /// Returns the result of a request that has no reason to fail.
     fn demand(&self, answer: Answer) -> Result<Json> {
         let name = &self.program.name;
-        answer.map_err(|(kind, why)| Ended::Failed(format!("{name}: {kind}: {why}")))
+        answer.map_err(|(kind, why)| Ended::Failed(anyhow!("{name}: {kind}: {why}")))
     }
 
     async fn revoke(&self, lease: &Json) -> Result {

@@ -18,6 +18,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ::faults::{Rule, Rules, find_faketime};
+use anyhow::{Context, anyhow};
 use derive_more::From;
 use futures::future::try_join_all;
 use itertools::{Itertools, izip};
@@ -39,7 +40,7 @@ use self::program::{ClientProgram, Nature};
 use self::tokens::Tokens;
 use crate::arguments::ClientsArguments;
 use crate::cluster::Cluster;
-use crate::command::{self, message, random_seed};
+use crate::command::{self, error_text, message, random_seed};
 use crate::history::Recorder;
 use crate::run_directory::RunDirectory;
 use crate::system::palisade::{self, Palisade};
@@ -55,12 +56,12 @@ enum Ended {
     Violation(String),
     /// The harness or the cluster failed.
     #[from]
-    Failed(String),
+    Failed(anyhow::Error),
 }
 
 type Result<T = ()> = std::result::Result<T, Ended>;
 
-pub(crate) async fn run(arguments: &ClientsArguments) -> std::result::Result<u8, String> {
+pub(crate) async fn run(arguments: &ClientsArguments) -> anyhow::Result<u8> {
     let seed = arguments.seed.unwrap_or_else(random_seed);
     message(&format!("--seed {seed}"));
     let out = arguments
@@ -100,7 +101,9 @@ async fn judge(
     let mut tokens = Tokens::new(&mut system, directory)?;
     let clients = arguments.programs.len();
     let mut cluster = Cluster::new(system.into(), directory, NODES, 0, clients, seed)?;
-    let has_faketime = find_faketime().inspect_err(|why| message(why)).is_ok();
+    let has_faketime = find_faketime()
+        .inspect_err(|why| message(&error_text(why)))
+        .is_ok();
     cluster.set_up_preload(false, has_faketime)?;
     // The nodes' clocks are all faster than those of the programs, or all slower. Leases tolerate that two clocks differ
     // by 1%.
@@ -112,7 +115,7 @@ async fn judge(
     let (redis_ports, redis_links) = cluster
         .network
         .add_client_ports(clients)
-        .map_err(|error| format!("the Redis ports cannot be set up: {error}"))?;
+        .context("the Redis ports cannot be set up")?;
     for (node, address) in cluster.nodes.iter_mut().zip(redis_ports) {
         node.more_arguments = vec!["--listen-redis".to_owned(), address.to_string()];
     }
@@ -135,7 +138,7 @@ async fn judge(
         message(&format!("{}: {command}", program.name));
     }
     let history = directory.path("history.jsonl");
-    let history = std::fs::File::create(history).map_err(|error| error.to_string())?;
+    let history = std::fs::File::create(history).context("the history cannot be written")?;
     let recorder = Recorder::new(history);
     let competition = Competition::new(programs, recorder.clone());
 
@@ -184,7 +187,7 @@ async fn judge(
         });
     try_join_all(trials).await?;
     if let Some(problem) = cluster.describe_unexpected_exits().into_iter().next() {
-        return Err(Ended::Failed(problem));
+        return Err(Ended::Failed(anyhow!(problem)));
     }
     cluster.kill_all();
     Ok(summarize(&recorder.history()?, clients, &counts))
@@ -202,15 +205,14 @@ async fn judge_regularly(recorder: &Recorder) -> Ended {
 
 fn judge_history(recorder: &Recorder) -> Result {
     let history = recorder.history()?;
-    let malformed = |error: jepsen_checker::Malformed| error.to_string();
-    let mut record = GrantHistory::read(&history).map_err(malformed)?;
+    let mut record = GrantHistory::read(&history).map_err(anyhow::Error::from)?;
     let overlap = confirmed_overlap(&record);
     // Clients of Redis get no fencing tokens. `Competition` demands them of all other programs.
     record.grants.retain(|grant| grant.token.is_some());
     let reports = [
         overlap,
         fencing(&record, TokenScope::Cluster),
-        guarded_resource(&history).map_err(malformed)?,
+        guarded_resource(&history).map_err(anyhow::Error::from)?,
     ];
     for report in reports {
         if let Some(finding) = report.findings.first() {
@@ -255,7 +257,7 @@ async fn wait_until_leases_ended(palisade: &Palisade, cluster: &Cluster) -> Resu
         }
         if Instant::now() >= deadline {
             let Some(leases) = leases else {
-                return Err(Ended::Failed("the leases cannot be read".to_owned()));
+                return Err(Ended::Failed(anyhow!("the leases cannot be read")));
             };
             let leases = leases.iter().map(|lease| format!("\n    {lease}"));
             return Err(Ended::Violation(format!(

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
@@ -67,19 +68,19 @@ impl ClientProgram {
         name: String,
         command: &str,
         directory: &RunDirectory,
-    ) -> std::result::Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let folder = directory.node(&name);
-        let failed = |error: std::io::Error| format!("{name} cannot be started: {error}");
-        std::fs::create_dir_all(&folder).map_err(failed)?;
+        let failed = || format!("{name} cannot be started");
+        std::fs::create_dir_all(&folder).with_context(failed)?;
         let mut shell = std::process::Command::new("sh");
         shell.arg("-c").arg(format!("exec {command}"));
-        let log = File::create(folder.join("log")).map_err(failed)?;
+        let log = File::create(folder.join("log")).with_context(failed)?;
         let LineProcess {
             child,
             pid,
             input,
             output: mut lines,
-        } = spawn_line_process(shell, log.into()).map_err(failed)?;
+        } = spawn_line_process(shell, log.into()).with_context(failed)?;
         let shared = Arc::<Mutex<Shared>>::default();
         tokio::spawn({
             let shared = shared.clone();
@@ -106,7 +107,7 @@ impl ClientProgram {
     pub(super) async fn open(&mut self, request: Json) -> Result {
         let answer = self.demand("open", request).await?;
         self.nature = Option::deserialize(&answer)
-            .map_err(|error| format!("{} answered `open` with {answer}: {error}", self.name))?
+            .with_context(|| format!("{} answered `open` with {answer}", self.name))?
             .unwrap_or_default();
         Ok(())
     }
@@ -170,7 +171,7 @@ impl ClientProgram {
         if self.nature.pauses_itself {
             return self.demand(function, json!({})).await.map(drop);
         }
-        Ok(killpg(self.process, signal).map_err(|error| format!("{}: {error}", self.name))?)
+        Ok(killpg(self.process, signal).with_context(|| self.name.clone())?)
     }
 
     /// Closes the program's standard input. The program must then exit with status 0.

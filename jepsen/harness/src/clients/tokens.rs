@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use hyper::StatusCode;
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
@@ -29,28 +30,25 @@ pub(super) struct Tokens {
 }
 
 /// Writes a new access token to `file`, and returns its entry for the nodes' `--auth-file`.
-fn create_token(binary: &Path, name: &str, role: &str, file: &Path) -> Result<String, String> {
+fn create_token(binary: &Path, name: &str, role: &str, file: &Path) -> Result<String> {
     let mut command = Command::new(binary);
     command.args(["token", "--name", name, "--role", role, "--token-file"]);
-    let made = command
-        .arg(file)
-        .output()
-        .map_err(|error| error.to_string())?;
+    let made = command.arg(file).output()?;
     if made.status.success() {
         Ok(String::from_utf8_lossy(&made.stdout).into_owned())
     } else {
         let why = String::from_utf8_lossy(&made.stderr);
-        Err(format!("no token: {why}"))
+        Err(anyhow!("no token: {why}"))
     }
 }
 
-fn read_token(file: &Path) -> Result<String, String> {
-    let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
+fn read_token(file: &Path) -> Result<String> {
+    let text = fs::read_to_string(file)?;
     Ok(text.trim().to_owned())
 }
 
 impl Tokens {
-    pub(super) fn new(system: &mut System, directory: &RunDirectory) -> Result<Self, String> {
+    pub(super) fn new(system: &mut System, directory: &RunDirectory) -> Result<Self> {
         let binary = system.program.clone();
         let [own, file, nodes] =
             ["harness.token", "clients.token", "tokens.toml"].map(|name| directory.path(name));
@@ -71,20 +69,20 @@ impl Tokens {
         Ok(tokens)
     }
 
-    fn write(&self, more: &[String]) -> Result<(), String> {
+    fn write(&self, more: &[String]) -> Result<()> {
         let entries = [&self.entries[..], more].concat().concat();
-        fs::write(&self.nodes, entries).map_err(|error| error.to_string())
+        Ok(fs::write(&self.nodes, entries)?)
     }
 
     /// Replaces the programs' access token, with the steps that the handbook describes.
-    pub(super) async fn replace(&mut self, cluster: &mut Cluster) -> Result<(), String> {
+    pub(super) async fn replace(&mut self, cluster: &mut Cluster) -> Result<()> {
         let old = read_token(&self.file)?;
         let new_file = self.file.with_extension("new");
         let new = create_token(&self.binary, "clients", "lock", &new_file)?;
         self.write(std::slice::from_ref(&new))?;
         self.reload_tokens(cluster, &read_token(&new_file)?, StatusCode::OK)
             .await?;
-        fs::rename(&new_file, &self.file).map_err(|error| error.to_string())?;
+        fs::rename(&new_file, &self.file)?;
         self.entries[1] = new;
         self.write(&[])?;
         self.reload_tokens(cluster, &old, StatusCode::UNAUTHORIZED)
@@ -97,7 +95,7 @@ impl Tokens {
         cluster: &mut Cluster,
         token: &str,
         wanted: StatusCode,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         for node in &mut cluster.nodes {
             node.process.signal(Signal::SIGHUP)?;
         }
@@ -107,7 +105,7 @@ impl Tokens {
             let ask = || self.palisade.get_as(Some(token), &node.spec, path);
             while ask().await.is_none_or(|(status, _)| status != wanted) {
                 if Instant::now() >= deadline {
-                    return Err(format!("{} did not read its tokens again", node.spec.name));
+                    bail!("{} did not read its tokens again", node.spec.name);
                 }
                 sleep(Duration::from_millis(20)).await;
             }

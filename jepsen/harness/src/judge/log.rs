@@ -151,8 +151,11 @@ fn fence_verdict(check: &Operation, state: &Specification) -> Option<&'static st
 /// Returns the holders of a lock in the form in which a read returns them.
 fn holders_as_value(state: &Specification, lock: &LockName) -> Value {
     let holders = state.live_holders(lock).into_iter().map(|hold| {
-        let value = hold.acquire.value.as_ref();
-        let value = value.map_or(Value::Nil, |value| Value::text(value.as_str()));
+        let value = hold
+            .acquire
+            .value
+            .as_ref()
+            .map_or(Value::Nil, |value| Value::text(value.as_str()));
         let lease = Value::text(&hold.acquire.lease.to_string());
         map([
             ("lease", lease),

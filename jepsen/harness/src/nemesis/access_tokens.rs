@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use futures::future::join_all;
 use itertools::Itertools;
 use rand::RngExt;
@@ -9,7 +10,8 @@ use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep};
 
 use super::Fault;
-use super::injector::{Heal, Injected, Injector, Result};
+use super::injector::{Heal, Injected, Injector};
+use crate::command::error_text;
 use crate::system::Kind;
 use crate::system::palisade::{Palisade, TokenChange};
 use crate::workload::{AccessToken, TEAMS};
@@ -22,7 +24,7 @@ impl Injector<'_> {
     pub(super) fn palisade(&self) -> Result<Palisade> {
         match &self.cluster.system.kind {
             Kind::Palisade(palisade) => Ok(palisade.clone()),
-            Kind::Adapter(_) => Err("only Palisade has this fault".to_owned()),
+            Kind::Adapter(_) => Err(anyhow!("only Palisade has this fault")),
         }
     }
 
@@ -53,7 +55,7 @@ impl Injector<'_> {
             failed => failed,
         };
         Ok(Injected {
-            doubt: changed.err(),
+            doubt: changed.err().map(error_text),
             ..Injected::new(target, Vec::new(), Heal::AccessTokens)
         })
     }
@@ -65,7 +67,7 @@ impl Injector<'_> {
         let change = async |(team, secret): (&usize, String)| {
             let name = tokens
                 .invalidate(*team)
-                .ok_or("a team has no access token")?;
+                .context("a team has no access token")?;
             if fault == Fault::TokensRemoved {
                 return palisade
                     .change_access_token(node, TokenChange::Remove { name: &name })

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use rand::RngExt;
 
 use super::Fault;
-use super::injector::{Heal, Injected, Injector, Result};
+use super::injector::{Heal, Injected, Injector};
+use crate::command::error_text;
 
 /// How long to wait for a restarted node before restarting the next node. A partition may keep a node from serving.
 const READY_LIMIT: Duration = Duration::from_secs(5);
@@ -16,7 +18,7 @@ impl Injector<'_> {
         let mut nodes = self.members(1)?;
         nodes.retain(|node| self.cluster.nodes[*node].preload.clock_rate.is_none());
         if nodes.is_empty() {
-            return Err("the clocks of all nodes already run at a wrong rate".to_owned());
+            bail!("the clocks of all nodes already run at a wrong rate");
         }
         let mut offsets = Vec::new();
         for node in &nodes {
@@ -27,7 +29,7 @@ impl Injector<'_> {
             offsets.push(format!("{} by {seconds:+} s", self.cluster.name(*node)));
         }
         Ok(Injected {
-            doubt: self.check_clocks(&nodes).err(),
+            doubt: self.check_clocks(&nodes).err().map(error_text),
             ..Injected::new(offsets.join(", "), nodes, Heal::ClockOffsets)
         })
     }
@@ -51,7 +53,9 @@ impl Injector<'_> {
             problem = restarted.err().or(problem);
         }
         Ok(Injected {
-            doubt: problem.or_else(|| self.check_clocks(&nodes).err()),
+            doubt: problem
+                .or_else(|| self.check_clocks(&nodes).err())
+                .map(error_text),
             ..Injected::new(rates.join(", "), nodes, Heal::ClockRates)
         })
     }

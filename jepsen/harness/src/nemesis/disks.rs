@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use faults::ProcessState;
 use power_cut::{Cut, Fsync, Report, Tear};
 use rand::RngExt;
@@ -9,7 +10,8 @@ use tokio::time::Instant;
 
 use super::Fault;
 use super::bit_flip::BitFlip;
-use super::injector::{Heal, Injected, Injector, Result};
+use super::injector::{Heal, Injected, Injector};
+use crate::command::error_text;
 
 /// How long a node with a flipped bit may take to serve or to exit.
 const BIT_FLIP_LIMIT: Duration = Duration::from_secs(4);
@@ -36,7 +38,7 @@ async fn lose_unsynced(disk: &Cut, mut kept: impl FnMut(u64) -> u64) -> Result<R
             Err(_) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
             Ok(report) => return Ok(report),
         }
     }
@@ -110,7 +112,7 @@ impl Injector<'_> {
             targets.push(format!("{} ({lost})", self.cluster.name(*victim)));
         }
         Ok(Injected {
-            doubt,
+            doubt: doubt.map(error_text),
             lost_bytes: Some(lost_bytes),
             ..Injected::new(targets.join(", "), victims, Heal::Start)
         })
@@ -123,7 +125,7 @@ impl Injector<'_> {
             while !self.cluster.is_serving(*node).await {
                 if Instant::now() >= deadline {
                     let name = self.cluster.name(*node);
-                    return Err(format!("{name} did not serve, so it had nothing to lose"));
+                    bail!("{name} did not serve, so it had nothing to lose");
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -132,7 +134,7 @@ impl Injector<'_> {
         let (before, deadline) = (succeeded(), Instant::now() + WRITE_LIMIT);
         while succeeded() < before + MIN_OPERATIONS_AT_RISK {
             if Instant::now() >= deadline {
-                return Err("nothing was acknowledged before, so nothing was at risk".to_owned());
+                bail!("nothing was acknowledged before, so nothing was at risk");
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -155,7 +157,7 @@ impl Injector<'_> {
             .sum(nodes, Cut::disturbed_syncs)?
             .saturating_sub(before)
         {
-            0 => Err("no sync was slow or failed meanwhile".to_owned()),
+            0 => Err(anyhow!("no sync was slow or failed meanwhile")),
             count => Ok(format!("{count} syncs were slow or failed")),
         }
     }
@@ -229,8 +231,8 @@ impl Injector<'_> {
         }
         let names = self.cluster.names(&stopped);
         match (refused, &stopped[..]) {
-            (0, []) => Err("no node tried to write".to_owned()),
-            (0, _) => Err(format!("{names} exited, but no write was refused")),
+            (0, []) => Err(anyhow!("no node tried to write")),
+            (0, _) => Err(anyhow!("{names} exited, but no write was refused")),
             (_, []) => Ok(format!("{refused} writes were refused")),
             _ => Ok(format!("{refused} writes were refused, {names} stopped")),
         }
@@ -268,7 +270,7 @@ impl Injector<'_> {
 
     pub(super) fn restore_bit(&mut self, node: usize, flip: &BitFlip) -> Result<()> {
         self.ensure_down(node)?;
-        flip.undo().map_err(|error| error.to_string())?;
+        flip.undo()?;
         self.cluster.nodes[node].may_exit = false;
         self.cluster.start(node)
     }

@@ -1,5 +1,6 @@
 //! Lists all faults, with their names, groups, durations and requirements.
 
+use anyhow::{Result, bail};
 use faults::find_faketime;
 use itertools::Itertools;
 use strum::IntoStaticStr;
@@ -142,19 +143,19 @@ impl Fault {
         }
     }
 
-    pub(crate) fn check_library(self) -> Result<(), String> {
+    pub(crate) fn check_library(self) -> Result<()> {
         match self.library() {
             None => Ok(()),
-            Some(Library::Disk) => power_cut::check_support(),
+            Some(Library::Disk) => Ok(power_cut::check_support()?),
             Some(Library::Faketime) => find_faketime().map(|_| ()),
         }
     }
 }
 
 /// Returns the faults that `--nemesis` selects. Each name is a single fault, a group, `all` or `none`.
-pub(crate) fn select(names: &[String]) -> Result<Vec<Fault>, String> {
+pub(crate) fn select(names: &[String]) -> Result<Vec<Fault>> {
     if names.len() > 1 && names.iter().any(|name| name == "none") {
-        return Err("`none` cannot be combined with other faults".to_owned());
+        bail!("`none` cannot be combined with other faults");
     }
     let mut selected: Vec<Fault> = Vec::new();
     for name in names {
@@ -170,10 +171,10 @@ pub(crate) fn select(names: &[String]) -> Result<Vec<Fault>, String> {
                 .map(|fault| fault.group())
                 .dedup()
                 .format(", ");
-            return Err(format!(
+            bail!(
                 "unknown fault {name:?}; choose from {groups}, all, none, or the single faults that \
                  `palisade-jepsen list` shows"
-            ));
+            );
         }
     }
     Ok(selected.into_iter().sorted().dedup().collect())
@@ -183,7 +184,7 @@ pub(crate) fn select(names: &[String]) -> Result<Vec<Fault>, String> {
 mod tests {
     use super::*;
 
-    fn chosen(names: &[&str]) -> Result<Vec<Fault>, String> {
+    fn chosen(names: &[&str]) -> Result<Vec<Fault>> {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         select(&names)
     }
@@ -200,7 +201,12 @@ mod tests {
         }
         assert_eq!(chosen(&["clock-drift"]).unwrap(), [Fault::ClockDrift]);
         assert_eq!(chosen(&["none"]).unwrap(), []);
-        assert!(chosen(&["kil"]).unwrap_err().contains("partition"));
+        assert!(
+            chosen(&["kil"])
+                .unwrap_err()
+                .to_string()
+                .contains("partition")
+        );
     }
 
     /// Adapters name groups as a promise, so a group that was released must not grow.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use faults::{ProcessState, Rules};
 use power_cut::Fsync;
 use rand::RngExt;
@@ -73,8 +74,6 @@ pub(super) enum Heal {
 }
 
 /// The error says why a fault could not be injected or healed.
-pub(super) type Result<T> = std::result::Result<T, String>;
-
 pub(super) struct Injector<'r> {
     pub(super) cluster: &'r mut Cluster,
     pub(super) shared: &'r Shared,
@@ -181,7 +180,7 @@ impl Injector<'_> {
             Heal::Snapshots(task) => {
                 task.abort();
                 if !self.cluster.has_taken_snapshot() {
-                    return Err("no node confirmed a snapshot".to_owned());
+                    bail!("no node confirmed a snapshot");
                 }
             }
         }
@@ -215,7 +214,7 @@ impl Injector<'_> {
         let mut members = self.cluster.members.clone();
         members.shuffle(&mut self.rng);
         if members.len() < least {
-            Err(format!("this fault needs {least} nodes"))
+            Err(anyhow!("this fault needs {least} nodes"))
         } else {
             Ok(members)
         }
@@ -223,7 +222,7 @@ impl Injector<'_> {
 
     pub(super) async fn leader(&self) -> Result<usize> {
         let leader = self.cluster.leader().await;
-        leader.ok_or_else(|| "no node says that it leads".to_owned())
+        leader.context("no node says that it leads")
     }
 
     /// Returns the leader with this probability, if there is one. Otherwise returns any running member.
@@ -246,7 +245,7 @@ impl Injector<'_> {
         let mut running = self.cluster.running_members();
         running.shuffle(&mut self.rng);
         if running.is_empty() {
-            Err("no node is running".to_owned())
+            Err(anyhow!("no node is running"))
         } else {
             Ok(running)
         }

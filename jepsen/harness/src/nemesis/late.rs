@@ -3,13 +3,15 @@
 
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use faults::{End, Rule};
 use itertools::{Itertools, iproduct};
 use rand::RngExt;
 use tokio::time::sleep;
 
 use super::Fault;
-use super::injector::{Heal, Injected, Injector, Result};
+use super::injector::{Heal, Injected, Injector};
+use crate::command::error_text;
 
 /// How long `late-replies` waits for the other nodes to elect a leader.
 const ELECTION_LIMIT: Duration = Duration::from_millis(1_500);
@@ -78,7 +80,7 @@ impl Injector<'_> {
         let target = format!("{}, by {least:?}", self.cluster.name(node));
         Ok(Injected {
             doubt,
-            note: stopped.unwrap_or_else(Some),
+            note: stopped.unwrap_or_else(|why| Some(error_text(why))),
             ..Injected::new(target, vec![node], Heal::NetworkAndStart)
         })
     }

@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use faults::ProcessState;
 use tokio::time::Instant;
 
-use super::injector::{Heal, Injected, Injector, Result};
+use super::injector::{Heal, Injected, Injector};
 use crate::cluster::Replacement;
+use crate::command::error_text;
 use crate::system::AdminRequest;
 
 /// How long one `replace-member` repeats its requests.
@@ -25,7 +27,7 @@ impl Injector<'_> {
                 spare: self
                     .cluster
                     .find_unused_node()
-                    .ok_or("no spare node is left")?,
+                    .context("no spare node is left")?,
                 is_announced: false,
             },
         };
@@ -38,7 +40,7 @@ impl Injector<'_> {
                 Ok(()) => break None,
                 Err(why) if Instant::now() >= deadline || self.cluster.is_out_of_patience() => {
                     self.cluster.unfinished_replacement = Some(replacement);
-                    break Some(why);
+                    break Some(error_text(why));
                 }
                 Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
@@ -63,7 +65,7 @@ impl Injector<'_> {
             self.cluster.start(spare)?;
         }
         if !self.cluster.is_serving(spare).await {
-            return Err(format!("{} does not serve", self.cluster.name(spare)));
+            bail!("{} does not serve", self.cluster.name(spare));
         }
         // Even a request without an answer may remove the member, which may then exit or refuse clients.
         self.cluster.nodes[leaving].may_exit = true;

@@ -18,6 +18,7 @@ mod user_faults;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use itertools::Itertools;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -29,6 +30,7 @@ use injector::{Heal, Injector};
 pub(crate) use user_faults::{UserFaults, expected_user_faults};
 
 use crate::cluster::Cluster;
+use crate::command::error_text;
 use crate::run_directory::{FaultOutcome, FaultRecord, LinesWriter};
 use crate::workload::Shared;
 
@@ -116,7 +118,7 @@ impl<'r> Nemesis<'r> {
 
     /// Ends all faults without healing them, and kills the nodes. A fault that was left half done could make a correct
     /// node exit or fail to start.
-    pub(crate) fn abandon(&mut self) -> Result<(), String> {
+    pub(crate) fn abandon(&mut self) -> Result<()> {
         let unfinished = self.changing.take().map(|record| FaultRecord {
             outcome: FaultOutcome::Indeterminate,
             reason: Some("the run ended in the middle of it".to_owned()),
@@ -175,10 +177,10 @@ impl<'r> Nemesis<'r> {
     }
 
     /// Injects and heals faults until the given time. Fails if a node exits unexpectedly.
-    pub(crate) async fn run(&mut self, until: Instant) -> Result<(), String> {
+    pub(crate) async fn run(&mut self, until: Instant) -> Result<()> {
         while Instant::now() < until {
             if let [exit, ..] = &self.injector.cluster.describe_unexpected_exits()[..] {
-                return Err(exit.clone());
+                bail!("{exit}");
             }
             let now = Instant::now();
             let over = self.active.iter().position(|active| active.until <= now);
@@ -249,7 +251,7 @@ impl<'r> Nemesis<'r> {
             }
             Err(why) => {
                 record.outcome = FaultOutcome::Skipped;
-                record.reason = Some(why);
+                record.reason = Some(error_text(why));
                 self.log(fault.into_str(), &record);
                 self.save(record);
             }
@@ -266,7 +268,7 @@ impl<'r> Nemesis<'r> {
             Ok(effect) => record.reason = effect,
             Err(why) => {
                 record.outcome = FaultOutcome::Indeterminate;
-                record.reason = Some(why);
+                record.reason = Some(error_text(why));
             }
         }
         record.end_ns = self.injector.shared.recorder.now_ns();
@@ -290,15 +292,15 @@ impl<'r> Nemesis<'r> {
     }
 
     /// Heals all faults and waits until every member serves.
-    pub(crate) async fn heal_all(&mut self, limit: Duration) -> Result<(), String> {
+    pub(crate) async fn heal_all(&mut self, limit: Duration) -> Result<()> {
         while !self.active.is_empty() {
             let active = self.active.remove(0);
             self.heal(active).await;
         }
         let healed = self.injector.heal_all(limit).await;
         let recorder = &self.injector.shared.recorder;
-        let why = healed.as_ref().err();
-        recorder.nemesis(HEALED, "everything", why.map(String::as_str));
+        let why = healed.as_ref().err().map(error_text);
+        recorder.nemesis(HEALED, "everything", why.as_deref());
         healed
     }
 }

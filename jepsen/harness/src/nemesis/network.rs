@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use faults::{End, Rule, Rules};
 use itertools::iproduct;
 use rand::RngExt;
 
 use super::Fault;
-use super::injector::{Heal, Injected, Injector, Result};
+use super::injector::{Heal, Injected, Injector};
 
 /// Blocks all traffic from the nodes in `from` to the nodes in `to`.
 fn cut_links(rules: &mut Rules, from: &[usize], to: &[usize]) {
@@ -59,7 +60,7 @@ impl Injector<'_> {
     pub(super) fn pass_large_messages(&self, before: u64) -> Result<String> {
         self.cluster.network.set(&Rules::new());
         match self.cluster.network.large_pieces() - before {
-            0 => Err("no message was too large meanwhile".to_owned()),
+            0 => Err(anyhow!("no message was too large meanwhile")),
             count => Ok(format!("{count} connections stopped at a large message")),
         }
     }
@@ -89,7 +90,7 @@ impl Injector<'_> {
             Fault::PartitionMajorityRing => {
                 let count = members.len();
                 if count < 4 {
-                    return Err("this fault needs 4 nodes".to_owned());
+                    bail!("this fault needs 4 nodes");
                 }
                 // Each node reaches its nearest neighbours on both sides: just enough for a majority.
                 let reach = (count / 2).div_ceil(2);
@@ -114,7 +115,7 @@ impl Injector<'_> {
             }
             _ => {
                 if members.len() < 3 {
-                    return Err("this fault needs 3 nodes".to_owned());
+                    bail!("this fault needs 3 nodes");
                 }
                 let (bridge, rest) = members.split_at(1);
                 let (one, other) = rest.split_at(rest.len() / 2);

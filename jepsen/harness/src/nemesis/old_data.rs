@@ -4,10 +4,12 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use rand::RngExt;
 use tokio::time::{Instant, sleep};
 
-use super::injector::{Heal, Injected, Injector, Result};
+use super::injector::{Heal, Injected, Injector};
+use crate::command::error_text;
 use crate::system::{Membership, palisade};
 use crate::workload::{LONG_TTL_MS, TEAMS};
 
@@ -21,7 +23,7 @@ const COPY_LIMIT: Duration = Duration::from_secs(30);
 fn remove_folder(folder: &Path) -> Result<()> {
     match std::fs::remove_dir_all(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(format!("{}: {error}", folder.display()))
+            Err(anyhow!("{}: {error}", folder.display()))
         }
         _ => Ok(()),
     }
@@ -38,12 +40,12 @@ async fn copy_folder(from: &Path, to: &Path) -> Result<()> {
         .kill_on_drop(true);
     let output = tokio::time::timeout(COPY_LIMIT, command.output())
         .await
-        .map_err(|_| format!("`cp` did not end within {COPY_LIMIT:?}"))?
-        .map_err(|error| format!("`cp` cannot be started: {error}"))?;
+        .map_err(|_| anyhow!("`cp` did not end within {COPY_LIMIT:?}"))?
+        .context("`cp` cannot be started")?;
     if output.status.success() {
         Ok(())
     } else {
-        Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
+        bail!("{}", String::from_utf8_lossy(&output.stderr).trim())
     }
 }
 
@@ -61,7 +63,11 @@ impl Injector<'_> {
         sleep(age).await;
         let target = format!("on {}, from a backup of {age:?} before", first.name);
         Ok(Injected {
-            doubt: self.replace_cluster(&members, &backup).await.err(),
+            doubt: self
+                .replace_cluster(&members, &backup)
+                .await
+                .err()
+                .map(error_text),
             ..Injected::new(target, members, Heal::AccessTokens)
         })
     }
@@ -112,7 +118,7 @@ impl Injector<'_> {
         let copied = if self.cluster.nodes[node].process.has_stopped() {
             copy_folder(&data, &copy).await
         } else {
-            Err(format!(
+            Err(anyhow!(
                 "{} did not stop for the copy",
                 self.cluster.name(node)
             ))
@@ -126,8 +132,7 @@ impl Injector<'_> {
         self.ensure_down(number)?;
         let node = &mut self.cluster.nodes[number];
         remove_folder(&node.spec.data)?;
-        std::fs::rename(copy, &node.spec.data)
-            .map_err(|error| format!("{}: {error}", copy.display()))?;
+        std::fs::rename(copy, &node.spec.data).with_context(|| copy.display().to_string())?;
         node.preload.accept_data(&node.spec.data)?;
         self.cluster.start(number)
     }

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
 use super::Fault;
-use super::injector::{Heal, Injected, Injector, Result};
+use super::injector::{Heal, Injected, Injector};
+use crate::command::error_text;
 use crate::system::AdminRequest;
 
 /// How long a new member may take to serve.
@@ -49,7 +51,7 @@ impl Injector<'_> {
         let (shortest_ms, _) = Fault::PauseClients.duration_ms();
         let needed = RESOURCE_USER_LIMIT + Duration::from_millis(shortest_ms);
         if self.deadline < Instant::now() + needed {
-            return Err("the run ends too soon".to_owned());
+            bail!("the run ends too soon");
         }
         let mut clients: Vec<usize> = (0..self.shared.processes.len()).collect();
         clients.shuffle(&mut self.rng);
@@ -65,7 +67,7 @@ impl Injector<'_> {
         for client in &clients {
             if let Err(error) = self.shared.processes[*client].pause() {
                 self.resume_clients(&clients)?;
-                return Err(format!("client {client}: {error}"));
+                bail!("client {client}: {error}");
             }
         }
         users.retain(|client| clients.contains(client));
@@ -81,7 +83,7 @@ impl Injector<'_> {
     pub(super) fn resume_clients(&self, clients: &[usize]) -> Result<()> {
         let resume = |client: &usize| {
             let resumed = self.shared.processes[*client].resume();
-            resumed.map_err(|error| format!("client {client}: {error}"))
+            resumed.with_context(|| format!("client {client}"))
         };
         clients.iter().map(resume).fold(Ok(()), Result::and)
     }
@@ -90,7 +92,7 @@ impl Injector<'_> {
         let victims = self.victims(Fault::RestartOne).await?;
         let stopped = self.cluster.terminate(victims[0]).await;
         Ok(Injected {
-            note: stopped.unwrap_or_else(Some),
+            note: stopped.unwrap_or_else(|why| Some(error_text(why))),
             ..self.injected(victims, Heal::Start)
         })
     }
@@ -103,7 +105,9 @@ impl Injector<'_> {
                 break;
             }
             let stopped = self.cluster.terminate(node).await;
-            problem = stopped.unwrap_or_else(Some).or(problem);
+            problem = stopped
+                .unwrap_or_else(|why| Some(error_text(why)))
+                .or(problem);
             self.cluster.start(node)?;
             restarted.push(node);
             // A partition may keep the node from serving. The next node is restarted anyway.
@@ -128,7 +132,7 @@ impl Injector<'_> {
         let request = AdminRequest::TransferLeadership(to);
         let sent = self.cluster.send_admin_request(leader, &request).await;
         Ok(Injected {
-            doubt: sent.err(),
+            doubt: sent.err().map(error_text),
             ..Injected::new(target, vec![leader], Heal::Nothing)
         })
     }
@@ -139,13 +143,13 @@ impl Injector<'_> {
         let spare = self
             .cluster
             .find_unused_node()
-            .ok_or("no spare node is left")?;
+            .context("no spare node is left")?;
         let leaving = self.running_members()?[0];
         let (new, old) = (self.cluster.name(spare), self.cluster.name(leaving));
         let target = format!("{new} replaces {old}");
         self.cluster.start(spare)?;
         let mut injected = Injected::new(target, vec![spare, leaving], Heal::Nothing);
-        injected.doubt = self.replace(spare, leaving).await.err();
+        injected.doubt = self.replace(spare, leaving).await.err().map(error_text);
         self.shared.set_members(&self.cluster.members);
         Ok(injected)
     }

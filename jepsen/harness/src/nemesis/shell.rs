@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use hyper::Uri;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -46,12 +47,12 @@ impl<'r> Shell<'r> {
     }
 
     /// Runs a command, whose environment names the endpoint with the index `node`. Cancelling kills the command.
-    pub(super) async fn run(&self, command: &str, node: usize) -> Result<(), String> {
+    pub(super) async fn run(&self, command: &str, node: usize) -> Result<()> {
         let shown = self.remote.hide_token(command);
         let (ended, output) = self
             .run_with_limit(command, node)
             .await
-            .map_err(|error| format!("`{shown}` cannot be run: {error}"))?;
+            .with_context(|| format!("`{shown}` cannot be run"))?;
         let end = match ended {
             Some(status) => format!("ended with {status}"),
             None => format!("was killed after {:?}, the --command-timeout", self.limit),
@@ -76,7 +77,7 @@ impl<'r> Shell<'r> {
             .rfind(|line| !line.trim().is_empty())
             .map(|line| format!(": {line}"))
             .unwrap_or_default();
-        Err(format!("`{shown}` {end}{last}"))
+        Err(anyhow!("`{shown}` {end}{last}"))
     }
 
     /// Returns the exit status, or `None` after the time limit, and the last lines of the output.

@@ -4,6 +4,7 @@
 use std::io::{self, BufRead};
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
@@ -11,7 +12,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::shell::Shell;
 use crate::arguments::RemoteArguments;
-use crate::command::message;
+use crate::command::{error_text, message};
 use crate::run_directory::{FaultOutcome, FaultRecord, LinesWriter, NEMESIS, RunDirectory};
 use crate::system::remote::Remote;
 use crate::workload::Shared;
@@ -23,13 +24,13 @@ const COMMANDS: &str = "commands";
 const BEFORE_FIRST_FAULT: Duration = Duration::from_secs(1);
 
 /// Checks the user's faults, and returns the names of those that must occur.
-pub(crate) fn expected_user_faults(arguments: &RemoteArguments) -> Result<Vec<String>, String> {
+pub(crate) fn expected_user_faults(arguments: &RemoteArguments) -> Result<Vec<String>> {
     let (faults, heals) = (arguments.faults.len(), arguments.heals.len());
     if faults != heals {
-        return Err(format!(
+        bail!(
             "each --fault needs its own --heal, but there are {faults} and {heals}; for a fault that heals by itself, \
              write --heal true"
-        ));
+        );
     }
     let by_hand = arguments.by_hand.then(|| BY_HAND.to_owned());
     Ok((0..faults).map(command_name).chain(by_hand).collect())
@@ -83,7 +84,7 @@ impl<'r> UserFaults<'r> {
 
     /// Causes or records faults until `end`. Fails if a command fails. Call [`Self::heal`] afterwards, also if this
     /// function has failed or was cancelled.
-    pub(crate) async fn run(&mut self, end: Instant, seed: u64) -> Result<(), String> {
+    pub(crate) async fn run(&mut self, end: Instant, seed: u64) -> Result<()> {
         if self.is_by_hand() {
             self.read_marks(end).await;
         } else {
@@ -94,7 +95,7 @@ impl<'r> UserFaults<'r> {
     }
 
     /// Causes the faults in turn. Between two faults, the cluster is left alone for as long as a fault lasts.
-    async fn run_commands(&mut self, end: Instant, seed: u64) -> Result<(), String> {
+    async fn run_commands(&mut self, end: Instant, seed: u64) -> Result<()> {
         let arguments = self.arguments;
         let mut rng = StdRng::seed_from_u64(seed);
         let mut next = Instant::now() + BEFORE_FIRST_FAULT;
@@ -114,8 +115,8 @@ impl<'r> UserFaults<'r> {
             let Ok(started) = timeout_at(end, self.shell.run(command, node)).await else {
                 break;
             };
-            self.set_doubt(started.clone().err());
-            started.map_err(|why| format!("--fault {why}"))?;
+            self.set_doubt(started.as_ref().err().map(error_text));
+            started.map_err(|why| anyhow!("--fault {why:#}"))?;
             // The caller heals the last fault, because that must not be cancelled.
             let heal_at = Instant::now() + arguments.fault_time;
             if heal_at >= end {
@@ -153,24 +154,24 @@ impl<'r> UserFaults<'r> {
     }
 
     /// Heals the active fault, if there is one. If this is cancelled, the fault stays active.
-    pub(crate) async fn heal(&mut self) -> Result<(), String> {
+    pub(crate) async fn heal(&mut self) -> Result<()> {
         let Some(active) = &self.active else {
             return Ok(());
         };
         let healed = match active.heal {
             Some((pair, node)) => {
                 let ran = self.shell.run(&self.arguments.heals[pair], node).await;
-                ran.map_err(|why| format!("--heal {why}"))
+                ran.map_err(|why| anyhow!("--heal {why:#}"))
             }
-            None => Err(format!(
+            None => Err(anyhow!(
                 "`{}` was not marked as healed",
                 active.record.target
             )),
         };
-        let healed = healed.map_err(|why| format!("the cluster may still be broken: {why}"));
+        let healed = healed.context("the cluster may still be broken");
         if let Err(why) = &healed {
-            message(why);
-            self.set_doubt(Some(why.clone()));
+            message(&error_text(why));
+            self.set_doubt(Some(error_text(why)));
         }
         self.finish();
         healed

@@ -98,8 +98,9 @@ mod tests {
 {"process":1,"type":"invoke","f":"acquire","key":"lock/1","value":{"lease":"c","ttl_ms":2000},"time":10000}
 {"process":1,"type":"ok","f":"acquire","key":"lock/1","value":{"token":3},"time":11000}
 "#;
-        let history = Format::JsonLines.read(history.as_bytes(), FailMeaning::Observation);
-        let history = history.unwrap();
+        let history = Format::JsonLines
+            .read(history.as_bytes(), FailMeaning::Observation)
+            .unwrap();
         let record = GrantHistory::read(&history).unwrap();
         let periods = holds(&record, 5_000_000)
             .into_iter()

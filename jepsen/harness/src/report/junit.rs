@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use anyhow::{Context, Result, anyhow};
 use askama::Template;
 use itertools::Itertools;
 
+use crate::command::error_text;
 use crate::run_directory::{CheckResult, Results, RunVerdict};
 
 #[derive(Template)]
@@ -32,15 +34,15 @@ impl JUnit {
 }
 
 /// Checks the path of `--junit`, so that a wrong path is reported before the run and not after it.
-pub(crate) fn check_junit(path: &Path) -> Result<(), String> {
+pub(crate) fn check_junit(path: &Path) -> Result<()> {
     let folder = path.parent().filter(|folder| *folder != Path::new(""));
     match folder {
-        Some(folder) if !folder.is_dir() => Err(format!(
+        Some(folder) if !folder.is_dir() => Err(anyhow!(
             "--junit {}: there is no folder {}",
             path.display(),
             folder.display()
         )),
-        _ if path.is_dir() => Err(format!("--junit {} is a folder", path.display())),
+        _ if path.is_dir() => Err(anyhow!("--junit {} is a folder", path.display())),
         _ => Ok(()),
     }
 }
@@ -50,8 +52,8 @@ pub(crate) fn write_junit(
     path: &Path,
     run: &str,
     command: &str,
-    results: &Result<Results, String>,
-) -> Result<(), String> {
+    results: &Result<Results>,
+) -> Result<()> {
     let cases = match results {
         Ok(results) => results
             .checks
@@ -61,17 +63,17 @@ pub(crate) fn write_junit(
         Err(why) => vec![Case {
             name: "run".to_owned(),
             problem: Some("error"),
-            summary: remove_forbidden_characters(why),
+            summary: remove_forbidden_characters(&error_text(why)),
             text: String::new(),
         }],
     };
-    let page = JUnit {
+    let template = JUnit {
         name: remove_forbidden_characters(run),
         cases,
     };
-    let page = page.render().map_err(std::io::Error::other);
+    let page = template.render().map_err(std::io::Error::other);
     page.and_then(|page| std::fs::write(path, page))
-        .map_err(|error| format!("{} cannot be written: {error}", path.display()))
+        .with_context(|| format!("{} cannot be written", path.display()))
 }
 
 fn new_case(check: &CheckResult, command: &str) -> Case {
@@ -143,7 +145,7 @@ mod tests {
             assert!(xml.contains(part), "{part}: {xml}");
         }
         assert!(!xml.contains("1 < 2") && !xml.contains('\u{1b}'), "{xml}");
-        let xml = written(Err("no port is free".to_owned()));
+        let xml = written(Err(anyhow!("no port is free")));
         assert!(
             xml.contains(r#"<error message="no port is free">"#),
             "{xml}"

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::{Context, Result, bail};
 use askama::Template;
 use itertools::Itertools;
 use jepsen_checker::format::Format;
@@ -30,20 +31,20 @@ use timeline::Timeline;
 /// The maximum length of each list of errors, findings or faults.
 const MOST_LISTED: usize = 25;
 
-pub(crate) fn run(arguments: &ReportArguments) -> Result<u8, String> {
+pub(crate) fn run(arguments: &ReportArguments) -> Result<u8> {
     let page = write(&RunDirectory::open(&arguments.dir))?;
     message(&format!("report: {}", page.display()));
     Ok(command::VALID)
 }
 
 /// Writes `report.html` into the folder of a run, and returns its path.
-pub(crate) fn write(directory: &RunDirectory) -> Result<PathBuf, String> {
+pub(crate) fn write(directory: &RunDirectory) -> Result<PathBuf> {
     let sources = Sources::read(directory)?;
     let path = directory.path(REPORT);
     let page = Page::new(&sources).render();
     page.map_err(std::io::Error::other)
         .and_then(|page| std::fs::write(&path, page))
-        .map_err(|error| format!("{} cannot be written: {error}", path.display()))?;
+        .with_context(|| format!("{} cannot be written", path.display()))?;
     Ok(path)
 }
 
@@ -58,32 +59,30 @@ struct Sources {
 }
 
 impl Sources {
-    fn read(directory: &RunDirectory) -> Result<Self, String> {
-        let run: RunDescription = directory.read(RUN).map_err(|error| {
+    fn read(directory: &RunDirectory) -> Result<Self> {
+        let run: RunDescription = directory.read(RUN).with_context(|| {
             let folder = directory.root().display();
-            format!("{folder} is not the folder of a run: {RUN} cannot be read: {error}")
+            format!("{folder} is not the folder of a run: {RUN} cannot be read")
         })?;
         if run.version != 1 {
-            return Err(format!("{RUN} has the unknown version {}", run.version));
+            bail!("{RUN} has the unknown version {}", run.version);
         }
         let mut problems = Vec::new();
         let mut problem = |name: &str, error: &dyn ToString| {
             problems.push(format!("{name} cannot be read: {}", error.to_string()));
         };
-        let results = directory.read(RESULTS);
-        let results = results.map_err(|error| problem(RESULTS, &error));
+        let results = directory
+            .read(RESULTS)
+            .map_err(|error| problem(RESULTS, &error));
         let faults = directory
             .read_lines(NEMESIS)
             .map_err(|error| problem(NEMESIS, &error));
         let samples = directory
             .read_lines(CLUSTER)
             .map_err(|error| problem(CLUSTER, &error));
-        let history = std::fs::read(directory.path(HISTORY)).map_err(|error| error.to_string());
-        let history = history
-            .and_then(|text| {
-                let history = Format::JsonLines.read(&text[..], FailMeaning::Observation);
-                history.map_err(|error| error.to_string())
-            })
+        let history = std::fs::read(directory.path(HISTORY))
+            .map_err(anyhow::Error::from)
+            .and_then(|text| Ok(Format::JsonLines.read(&text[..], FailMeaning::Observation)?))
             .map_err(|error| problem(HISTORY, &error));
         Ok(Sources {
             directory: directory.clone(),

@@ -175,7 +175,9 @@ fn page_of_a_killed_run_has_no_verdict() {
 #[test]
 fn report_rejects_other_folders() {
     let folder = tempfile::tempdir().unwrap();
-    let error = write(&RunDirectory::open(folder.path())).unwrap_err();
+    let error = write(&RunDirectory::open(folder.path()))
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("run.json cannot be read"), "{error}");
 }
 

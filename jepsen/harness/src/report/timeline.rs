@@ -456,8 +456,8 @@ mod tests {
         };
         let samples = [(0, true, 1), (10, true, 1), (20, false, 1), (30, true, 3)]
             .map(|(time_ns, leads, term)| sample(time_ns, leads, term));
-        let periods = find_periods(&samples, |sample| Some(node_state(&sample.nodes[0]).1));
-        let periods = periods.iter();
+        let found = find_periods(&samples, |sample| Some(node_state(&sample.nodes[0]).1));
+        let periods = found.iter();
         let words = periods.map(|(state, from, until)| format!("{state}: {from} to {until}"));
         let expected = [
             "leads, term 1: 0 to 20",

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use jepsen_checker::{EventKind, Value};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -40,7 +41,7 @@ impl Clients {
         directory: &RunDirectory,
         addresses: &[Vec<impl ToString>],
         members: Vec<usize>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         let starting = start_processes(plan, addresses, members.len());
         let processes = limit_start(
             &plan.limits,
@@ -51,8 +52,7 @@ impl Clients {
         let handles: Vec<ClientHandle> = processes.iter().map(ClientProcess::handle).collect();
         let (stop, stopping) = watch::channel(false);
         let features = plan.system.features.clone();
-        let history = std::fs::File::create(directory.path(HISTORY))
-            .map_err(|error| format!("{HISTORY}: {error}"))?;
+        let history = std::fs::File::create(directory.path(HISTORY)).context(HISTORY)?;
         let recorder = Recorder::new(history);
         let shared = Shared::new(recorder, features, handles, members, stopping);
         let shared = Arc::new(shared);
@@ -158,15 +158,18 @@ async fn start_processes(
     plan: &Plan,
     addresses: &[Vec<impl ToString>],
     members: usize,
-) -> Result<Vec<ClientProcess>, String> {
+) -> Result<Vec<ClientProcess>> {
     let mut processes = Vec::new();
     for (number, nodes) in addresses.iter().enumerate() {
-        let failed = |error: io::Error| format!("client {number} does not start: {error}");
+        let failed = || format!("client {number} does not start");
         let mut process = ClientProcess::start(&plan.system, nodes)
             .await
-            .map_err(failed)?;
+            .with_context(failed)?;
         if let Some(remote) = &plan.remote {
-            process.use_remote(remote.clone()).await.map_err(failed)?;
+            process
+                .use_remote(remote.clone())
+                .await
+                .with_context(failed)?;
         }
         processes.push(process);
     }
@@ -177,7 +180,7 @@ async fn start_processes(
 }
 
 /// Lets the adapter create what its clients need. Tries the nodes in turn until the request succeeds.
-async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<(), String> {
+async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<()> {
     let request = Invocation::new("setup", None, Value::Nil);
     let deadline = Instant::now() + SETUP_LIMIT;
     for node in (0..nodes).cycle() {
@@ -187,7 +190,7 @@ async fn set_up(client: &mut ClientProcess, nodes: usize) -> Result<(), String> 
         }
         let error = answer.error.unwrap_or_default();
         if client.handle().failure().is_some() || Instant::now() >= deadline {
-            return Err(format!("the adapter's `setup` fails: {error}"));
+            bail!("the adapter's `setup` fails: {error}");
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

@@ -1,8 +1,8 @@
 //! Starts a cluster, runs the clients while the nemesis injects faults, and then without faults. Records what happens.
 
-use std::io;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::clients::{Clients, SERVE_LIMIT, clear_progress};
@@ -10,7 +10,7 @@ use super::interrupt::Interrupt;
 use super::limits::{Phase, RECOVERY};
 use super::{Plan, limit_start};
 use crate::cluster::{Cluster, Sampler};
-use crate::command::message;
+use crate::command::{error_text, message};
 use crate::history::Recorder;
 use crate::judge::Recorded;
 use crate::nemesis::Nemesis;
@@ -25,11 +25,11 @@ pub(super) async fn drive(
     plan: &Plan,
     directory: &RunDirectory,
     cluster: &mut Cluster,
-) -> Result<Recorded, String> {
+) -> Result<Recorded> {
     let started = limit_start(&plan.limits, "the start of the nodes", cluster.start_all());
     if let Err(why) = started.await {
         cluster.kill_all();
-        return Err(format!("the cluster does not start: {why}"));
+        bail!("the cluster does not start: {why:#}");
     }
     let recorded = use_cluster(plan, directory, cluster).await;
     let deadline = plan.limits.deadline(Phase::CleanUp, Instant::now());
@@ -45,13 +45,13 @@ async fn use_cluster(
     plan: &Plan,
     directory: &RunDirectory,
     cluster: &mut Cluster,
-) -> Result<Recorded, String> {
-    let file_error = |error: io::Error| format!("{}: {error}", directory.root().display());
+) -> Result<Recorded> {
+    let folder = || directory.root().display().to_string();
     let limits = &plan.limits;
     let members = cluster.members.clone();
     let clients = Clients::start(plan, directory, &cluster.client_addresses, members).await?;
     let shared = clients.shared.clone();
-    let samples = directory.lines(CLUSTER).map_err(file_error)?;
+    let samples = directory.lines(CLUSTER).with_context(folder)?;
     let sampling = tokio::spawn(sample(cluster.sampler(), shared.recorder.clone(), samples));
 
     // Wait until the system serves, so that the first fault hits a working cluster. A system that accepts connections
@@ -72,7 +72,7 @@ async fn use_cluster(
     let mut nemesis = Nemesis::new(
         cluster,
         &shared,
-        directory.lines(NEMESIS).map_err(file_error)?,
+        directory.lines(NEMESIS).with_context(folder)?,
         plan.faults.clone(),
         plan.seed,
         end,
@@ -103,7 +103,7 @@ async fn use_cluster(
         }
     }
     if is_abandoned {
-        cut_short.extend(nemesis.abandon().err());
+        cut_short.extend(nemesis.abandon().err().map(error_text));
     }
     let faults = std::mem::take(&mut nemesis.records);
     drop(nemesis);
@@ -123,7 +123,7 @@ async fn use_cluster(
     sampling.abort();
     Ok(Recorded {
         faults,
-        failures,
+        failures: failures.iter().map(error_text).collect(),
         was_too_busy,
         ..recorded
     })

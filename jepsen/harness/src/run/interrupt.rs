@@ -1,5 +1,6 @@
 //! The signals that end a run early. The run still heals its faults, and is judged.
 
+use anyhow::{Context, Result};
 use futures::FutureExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -9,7 +10,7 @@ use crate::run_directory::INTERRUPTED;
 pub(super) struct Interrupt(Vec<Signal>);
 
 impl Interrupt {
-    pub(super) fn listen() -> Result<Self, String> {
+    pub(super) fn listen() -> Result<Self> {
         let hangup = (!is_hangup_ignored()).then(SignalKind::hangup);
         [SignalKind::interrupt(), SignalKind::terminate()]
             .into_iter()
@@ -17,7 +18,7 @@ impl Interrupt {
             .map(signal)
             .collect::<Result<_, _>>()
             .map(Interrupt)
-            .map_err(|error| format!("signals cannot be received: {error}"))
+            .context("signals cannot be received")
     }
 
     /// Waits for a signal, and returns [`INTERRUPTED`].

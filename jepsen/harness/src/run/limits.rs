@@ -4,6 +4,7 @@
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use tokio::time::Instant;
 
 use crate::arguments::RunArguments;
@@ -50,7 +51,7 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub(super) fn new(arguments: &RunArguments) -> Result<Self, String> {
+    pub(super) fn new(arguments: &RunArguments) -> Result<Self> {
         let remote = &arguments.remote;
         let heal_command = match remote.faults[..] {
             [] => Duration::ZERO,
@@ -63,7 +64,7 @@ impl Limits {
             ("--command-timeout", remote.command_timeout),
         ];
         if let Some((option, _)) = durations.iter().find(|(_, duration)| *duration > LONGEST) {
-            return Err(format!("{option} must be at most a year"));
+            bail!("{option} must be at most a year");
         }
         let mut limits = Limits {
             time: arguments.time,
@@ -80,7 +81,7 @@ impl Limits {
                     ": 25s and the --command-timeout"
                 };
                 let least = (SHORTEST_WITHIN + heal_command).as_secs_f64();
-                return Err(format!("--within must be {least}s or more{why}"));
+                bail!("--within must be {least}s or more{why}");
             }
             let usable = within - heal_command;
             let reserve = Duration::from_secs((usable.as_secs() / 4).clamp(18, 180));

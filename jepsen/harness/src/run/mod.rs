@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use itertools::Itertools;
 use jepsen_checker::format::{write_edn, write_json_lines};
 use jepsen_checker::transactions::Isolation;
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 
 use crate::arguments::RunArguments;
 use crate::cluster::Cluster;
-use crate::command::{message, printable, random_seed};
+use crate::command::{error_text, message, printable, random_seed};
 use crate::judge::{RunRecord, judge};
 use crate::nemesis::{self, Fault, Library};
 use crate::report;
@@ -44,7 +45,7 @@ const MAX_FINDING_CHARS: usize = 500;
 /// The environment variable that selects the bug in `palisaded-planted`.
 pub(crate) const PLANTED_BUG: &str = "PALISADE_PLANTED_BUG";
 
-pub(crate) async fn run(arguments: &RunArguments) -> Result<u8, String> {
+pub(crate) async fn run(arguments: &RunArguments) -> Result<u8> {
     if let Some(file) = &arguments.junit {
         report::check_junit(file)?;
     }
@@ -64,14 +65,14 @@ pub(crate) async fn run(arguments: &RunArguments) -> Result<u8, String> {
 async fn limit_start<T>(
     limits: &Limits,
     what: &str,
-    work: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let deadline = limits.deadline(Phase::Start, limits.began);
     let done = tokio::time::timeout_at(deadline, work).await;
     done.unwrap_or_else(|_| {
         let seconds = limits.began.elapsed().as_secs();
         let advice = limits.within.map_or("", |_| "; use a longer --within");
-        Err(format!(
+        Err(anyhow!(
             "the run has not begun after {seconds} s, because {what} takes too long{advice}"
         ))
     })
@@ -82,14 +83,14 @@ const DEFAULT_NODES: usize = 3;
 const DEFAULT_NEMESIS: [&str; 3] = ["partition", "kill", "pause"];
 
 /// Returns the workloads that `name` selects. Without a name, returns the first workload that the system supports.
-fn choose_workloads(name: Option<&str>, system: &System) -> Result<Vec<Workload>, String> {
+fn choose_workloads(name: Option<&str>, system: &System) -> Result<Vec<Workload>> {
     let is_possible = |workload: &Workload| workload.missing_feature(&system.features).is_none();
     let Some(name) = name else {
         let first = Workload::ALL
             .iter()
             .copied()
             .find(is_possible)
-            .ok_or("the adapter offers nothing that a workload could use")?;
+            .context("the adapter offers nothing that a workload could use")?;
         return Ok(vec![first]);
     };
     let mut workloads = workload::by_name(name)?;
@@ -97,7 +98,7 @@ fn choose_workloads(name: Option<&str>, system: &System) -> Result<Vec<Workload>
         && let Some(missing) = only.missing_feature(&system.features)
     {
         let (system, missing) = (&system.name, missing.description());
-        return Err(format!("{name}: {system} has no {missing}"));
+        bail!("{name}: {system} has no {missing}");
     }
     workloads.retain(is_possible);
     Ok(workloads)
@@ -128,9 +129,7 @@ struct Plan {
 }
 
 /// Finds the system under test, and with `--endpoints` the cluster that already runs.
-async fn find_system(
-    arguments: &RunArguments,
-) -> Result<(Arc<System>, Option<Arc<Remote>>), String> {
+async fn find_system(arguments: &RunArguments) -> Result<(Arc<System>, Option<Arc<Remote>>)> {
     let is_palisade = arguments.system == system::PALISADE;
     let remote = match arguments.remote.endpoints[..] {
         [] => None,
@@ -149,16 +148,16 @@ async fn find_system(
         }
     };
     if !is_palisade && remote.is_none() && system.faults.is_none() {
-        return Err(format!(
+        bail!(
             "`{} info` names no `faults`; add them, or use --endpoints for a cluster that already runs",
             arguments.system
-        ));
+        );
     }
     Ok((system, remote))
 }
 
 impl Plan {
-    async fn new(arguments: &RunArguments, limits: Limits) -> Result<Self, String> {
+    async fn new(arguments: &RunArguments, limits: Limits) -> Result<Self> {
         let (system, remote) = find_system(arguments).await?;
         let (name, features) = (&system.name, &system.features);
         let mut left_out = Vec::new();
@@ -168,17 +167,13 @@ impl Plan {
             None => system.nodes.unwrap_or(wanted),
         };
         if nodes == 1 && system.adapter().is_none() && remote.is_none() {
-            let problem = "a Palisade cluster is bootstrapped by two nodes or more: --nodes 2";
-            return Err(problem.to_owned());
+            bail!("a Palisade cluster is bootstrapped by two nodes or more: --nodes 2");
         }
         if arguments.nodes.is_some_and(|wanted| wanted != nodes) {
             left_out.push(format!("--nodes: {name} always has {nodes}"));
         }
         if remote.is_some() && arguments.workload.as_deref() == Some(Workload::Events.into_str()) {
-            return Err(
-                "--workload events needs the nodes' logs, so it does not work with --endpoints"
-                    .to_owned(),
-            );
+            bail!("--workload events needs the nodes' logs, so it does not work with --endpoints");
         }
         // A fault can be injected if the system promises to survive it, and if this machine has what the fault needs.
         let workloads = choose_workloads(arguments.workload.as_deref(), &system)?;
@@ -187,14 +182,14 @@ impl Plan {
             .as_deref()
             .map(nemesis::select)
             .transpose()
-            .map_err(|why| format!("the faults of {name}: {why}"))?;
+            .with_context(|| format!("the faults of {name}"))?;
         let offered = |fault: Fault| {
             let missing = fault
                 .needed_features()
                 .iter()
                 .find(|feature| !features.contains(feature));
             match (missing, &possible) {
-                (Some(missing), _) => Err(format!("{name} has no {}", missing.description())),
+                (Some(missing), _) => Err(anyhow!("{name} has no {}", missing.description())),
                 (None, Some(possible)) if !possible.contains(&fault) => {
                     let why = match fault.group() {
                         "partition" | "links" => {
@@ -202,7 +197,7 @@ impl Plan {
                         }
                         _ => "",
                     };
-                    Err(format!("not among the faults of {name}{why}"))
+                    Err(anyhow!("not among the faults of {name}{why}"))
                 }
                 _ => Ok(()),
             }
@@ -215,7 +210,7 @@ impl Plan {
             if let Some(Some(why)) = refused.next()
                 && refused.all(|why| why.is_some())
             {
-                return Err(format!("--nemesis {asked}: {why}"));
+                bail!("--nemesis {asked}: {why:#}");
             }
         }
         let mut nemesis = arguments.nemesis.clone();
@@ -238,7 +233,10 @@ impl Plan {
         for fault in nemesis::select(&nemesis)? {
             match usable(fault) {
                 Ok(()) => faults.push(fault),
-                Err(why) => impossible.entry(why).or_default().push(fault.into_str()),
+                Err(why) => impossible
+                    .entry(error_text(why))
+                    .or_default()
+                    .push(fault.into_str()),
             }
         }
         let impossible = impossible.into_iter();
@@ -262,7 +260,7 @@ impl Plan {
             nemesis.clone_from(&expected_faults);
             left_out.push(remote::describe_unchecked(&system));
             if arguments.remote.setup && !sends_setup {
-                return Err(format!("--setup: {name} has no feature `setup`"));
+                bail!("--setup: {name} has no feature `setup`");
             }
             // An adapter may have been written for a cluster of its own, and drop tables in its `setup`.
             sends_setup = arguments.remote.setup;
@@ -400,7 +398,7 @@ impl Plan {
     }
 
     /// Prepares the nodes, but does not start them.
-    fn new_cluster(&self, directory: &RunDirectory) -> Result<Cluster, String> {
+    fn new_cluster(&self, directory: &RunDirectory) -> Result<Cluster> {
         let spares = 3 * usize::from(self.faults.contains(&Fault::ReplaceMember));
         let system = self.system.clone();
         let mut cluster = Cluster::new(
@@ -446,15 +444,15 @@ fn default_folder(plan: &Plan) -> PathBuf {
     Path::new("jepsen-runs").join(name)
 }
 
-async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results, String> {
+async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results> {
     let folder = arguments
         .out
         .clone()
         .unwrap_or_else(|| default_folder(plan));
     let directory = RunDirectory::create(&folder)?;
-    let file_error = |error: io::Error| format!("{}: {error}", directory.root().display());
+    let in_folder = || directory.root().display().to_string();
     let mut description = plan.describe(arguments);
-    directory.write(RUN, &description).map_err(file_error)?;
+    directory.write(RUN, &description).with_context(in_folder)?;
     let folder = directory.root().display();
     message(&format!("seed {}, in {folder}", plan.seed));
     message(&format!("to repeat: {}", description.command));
@@ -492,14 +490,14 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
             .left_out
             .extend(remote::describe_unused_endpoints(remote, &history));
     }
-    directory.write(RUN, &description).map_err(file_error)?;
+    directory.write(RUN, &description).with_context(in_folder)?;
     write_file(&directory, HISTORY_EDN, |out| write_edn(&history, out))?;
     let applied = nodes.iter().map(|node| (&*node.name, &*node.applied));
     let applied = match (plan.system.adapter(), &plan.remote) {
-        (None, None) => Some(applied_log::read(applied).map_err(file_error)?),
+        (None, None) => Some(applied_log::read(applied).with_context(in_folder)?),
         _ => None,
     };
-    let samples = directory.read_lines(CLUSTER).map_err(file_error)?;
+    let samples = directory.read_lines(CLUSTER).with_context(in_folder)?;
     // Judge the history, the logs of the nodes, and whether the faults happened.
     let isolation = plan.system.isolation;
     let judged = judge(&RunRecord {
@@ -518,7 +516,7 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
             .into_std(),
         is_remote: plan.remote.is_some(),
     })
-    .map_err(|error| format!("the history cannot be judged: {error}"))?;
+    .context("the history cannot be judged")?;
     // Write the results and the report. The nodes' data is deleted if the run is valid.
     if let Some(locks) = &judged.locks {
         write_file(&directory, CHECKED, |out| write_json_lines(locks, out))?;
@@ -527,13 +525,13 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
         write_events(&directory, &recorded.streams)?;
     }
     if let Some(page) = &judged.violation {
-        std::fs::write(directory.path(VIOLATION), page).map_err(file_error)?;
+        std::fs::write(directory.path(VIOLATION), page).with_context(in_folder)?;
     }
     let results = judged.results;
-    directory.write(RESULTS, &results).map_err(file_error)?;
+    directory.write(RESULTS, &results).with_context(in_folder)?;
     match report::write(&directory) {
         Ok(page) => message(&format!("report: {}", page.display())),
-        Err(why) => message(&format!("no report: {why}")),
+        Err(why) => message(&format!("no report: {why:#}")),
     }
     if results.verdict == RunVerdict::Valid {
         for node in &nodes {
@@ -542,11 +540,11 @@ async fn run_and_judge(arguments: &RunArguments, plan: &Plan) -> Result<Results,
         }
     }
     print_results(&results, &description.left_out, &directory)
-        .map_err(|error| format!("cannot print the results: {error}"))?;
+        .context("cannot print the results")?;
     Ok(results)
 }
 
-fn write_events(directory: &RunDirectory, streams: &[Vec<LockEvent>]) -> Result<(), String> {
+fn write_events(directory: &RunDirectory, streams: &[Vec<LockEvent>]) -> Result<()> {
     write_file(directory, EVENTS, |out| {
         for (number, stream) in streams.iter().enumerate() {
             let node = format!("subscription {number}");
@@ -562,13 +560,13 @@ fn write_file(
     directory: &RunDirectory,
     name: &str,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<(), String> {
+) -> Result<()> {
     let create = || {
         let mut out = io::BufWriter::new(std::fs::File::create(directory.path(name))?);
         write(&mut out)?;
         out.flush()
     };
-    create().map_err(|error| format!("{name}: {error}"))
+    create().with_context(|| name.to_string())
 }
 
 fn print_results(

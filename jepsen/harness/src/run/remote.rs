@@ -1,9 +1,9 @@
 //! Runs the clients against a cluster that already runs, while the user's commands or hands cause faults.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::time::Duration;
 
+use anyhow::{Context, Result, bail};
 use futures::StreamExt;
 use itertools::Itertools;
 use jepsen_checker::History;
@@ -14,7 +14,7 @@ use super::clients::{Clients, SERVE_LIMIT, clear_progress};
 use super::interrupt::Interrupt;
 use super::limits::{Phase, RECOVERY};
 use crate::arguments::RemoteArguments;
-use crate::command::message;
+use crate::command::{error_text, message};
 use crate::judge::Recorded;
 use crate::nemesis::{HEALED, UserFaults};
 use crate::run_directory::{CLUSTER, OUT_OF_TIME, RunDirectory};
@@ -32,16 +32,16 @@ pub(super) async fn drive(
     arguments: &RemoteArguments,
     remote: &Remote,
     directory: &RunDirectory,
-) -> Result<Recorded, String> {
-    let file_error = |error: io::Error| format!("{}: {error}", directory.root().display());
+) -> Result<Recorded> {
+    let folder = || directory.root().display().to_string();
     // The nodes are not asked for their status.
-    directory.lines(CLUSTER).map_err(file_error)?;
+    directory.lines(CLUSTER).with_context(folder)?;
     let addresses = vec![remote.endpoints.clone(); plan.clients];
     let members = (0..remote.endpoints.len()).collect();
     let clients = Clients::start(plan, directory, &addresses, members).await?;
     let shared = clients.shared.clone();
     let mut interrupt = Interrupt::listen()?;
-    let mut faults = UserFaults::new(arguments, remote, &shared, directory).map_err(file_error)?;
+    let mut faults = UserFaults::new(arguments, remote, &shared, directory).with_context(folder)?;
 
     // Nothing is broken unless the cluster works at first.
     let serves_by = plan.start_deadline().min(Instant::now() + SERVE_LIMIT);
@@ -62,7 +62,7 @@ pub(super) async fn drive(
         revoke_leases(remote, palisade, deadline).await;
     }
     if served == Ok(false) && recorded.cut_short.is_empty() {
-        return Err(describe_failed_start(plan, &recorded.recorder.history()?));
+        bail!(describe_failed_start(plan, &recorded.recorder.history()?));
     }
     Ok(recorded)
 }
@@ -93,13 +93,13 @@ async fn disturb(
     };
     let mut cut_short = Vec::new();
     tokio::select! {
-        ran = faults.run(end, plan.seed) => cut_short.extend(ran.err()),
+        ran = faults.run(end, plan.seed) => cut_short.extend(ran.err().map(error_text)),
         why = interrupt.wait() => cut_short.push(why),
         () = watch_clients => {}
     }
     // Nothing cancels this, not even another Ctrl-C. A cluster that is still broken is the most urgent news.
     if let Err(why) = faults.heal().await {
-        cut_short.insert(0, why);
+        cut_short.insert(0, error_text(why));
     }
     if !cut_short.is_empty() || !clients.are_all_running() {
         return cut_short;
@@ -110,10 +110,10 @@ async fn disturb(
         clients.shared.end_faults();
         clients.shared.recorder.nemesis(HEALED, "everything", None);
         tokio::time::sleep(RECOVERY).await;
-        Ok::<(), String>(())
+        anyhow::Ok(())
     };
     tokio::select! {
-        recovered = recover => Vec::from_iter(recovered.err()),
+        recovered = recover => Vec::from_iter(recovered.err().map(error_text)),
         why = interrupt.wait() => vec![why],
     }
 }
@@ -124,17 +124,17 @@ async fn wait_until_healed(
     remote: &Remote,
     clients: &Clients,
     deadline: Instant,
-) -> Result<(), String> {
+) -> Result<()> {
     let late = format!("{OUT_OF_TIME} before the cluster served again");
     let Kind::Palisade(palisade) = &system.kind else {
         let serves = clients.wait_for_successes(SUCCESSES_AFTER_HEALING, deadline);
-        return serves.await.then_some(()).ok_or(late);
+        return serves.await.then_some(()).context(late);
     };
     // The last attempt begins a little earlier, so that its error can be reported.
     let granting = remote.wait_for_grants(palisade, deadline - Duration::from_secs(1));
     match timeout_at(deadline, granting).await {
-        Ok(granted) => granted.map_err(|why| format!("the cluster does not serve again: {why}")),
-        Err(_) => Err(late),
+        Ok(granted) => granted.context("the cluster does not serve again"),
+        Err(_) => bail!(late),
     }
 }
 

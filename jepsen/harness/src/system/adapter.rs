@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use jepsen_checker::transactions::Isolation;
 use jepsen_checker::{EventKind, Value};
 use parking_lot::Mutex;
@@ -58,10 +59,10 @@ pub(crate) struct Adapter {
 
 type Asker = Arc<tokio::sync::Mutex<Option<ClientProcess>>>;
 
-pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result<System, String> {
+pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result<System> {
     let shown = program.display();
     let program = program.canonicalize().map_err(|error| {
-        format!(
+        anyhow!(
             "there is no adapter {shown}: {error}; --system takes `palisade` or the path of an \
              adapter, which `palisade-jepsen new` writes"
         )
@@ -73,29 +74,29 @@ pub(super) async fn find(program: &Path, isolation: Option<Isolation>) -> Result
         .output();
     let output = tokio::time::timeout(INFO_LIMIT, output)
         .await
-        .map_err(|_| format!("`{shown} info` did not end within {INFO_LIMIT:?}"))?
+        .map_err(|_| anyhow!("`{shown} info` did not end within {INFO_LIMIT:?}"))?
         .map_err(|error| {
-            format!("{shown} cannot be started: {error}; is it executable (chmod +x)?")
+            anyhow!("{shown} cannot be started: {error}; is it executable (chmod +x)?")
         })?;
     // The adapter's standard error is the best hint at what is wrong.
     let said = String::from_utf8_lossy(&output.stderr);
     let with_output = |problem: String| match said.trim() {
-        "" => problem,
-        said => format!("{said}\n{problem}"),
+        "" => anyhow!(problem),
+        said => anyhow!("{said}\n{problem}"),
     };
     if !output.status.success() {
         let problem = format!("`{shown} info` failed with {}", output.status);
         return Err(with_output(problem));
     }
     let info = parse_info(&output.stdout).map_err(|problem| {
-        let printed = String::from_utf8_lossy(&output.stdout);
-        let printed: String = printed.trim().chars().take(MAX_QUOTED_CHARS).collect();
+        let whole = String::from_utf8_lossy(&output.stdout);
+        let printed: String = whole.trim().chars().take(MAX_QUOTED_CHARS).collect();
         let printed = match &*printed {
             "" => "nothing".to_owned(),
             printed => format!("`{printed}`"),
         };
         with_output(format!(
-            "`{shown} info` printed {printed}, and not what the handbook describes: {problem}"
+            "`{shown} info` printed {printed}, and not what the handbook describes: {problem:#}"
         ))
     })?;
     let isolation = choose_isolation(&info.isolation, isolation)?;
@@ -133,7 +134,7 @@ impl Adapter {
         system: &System,
         node: &NodeSpec,
         request: &AdminRequest,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let (function, value) = match request {
             AdminRequest::TransferLeadership(to) => {
                 let to = to.as_deref().map_or(Value::Nil, Value::text);
@@ -152,7 +153,7 @@ impl Adapter {
         system: &System,
         asked: &NodeSpec,
         new: &NodeSpec,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let peer = Value::text(&new.addresses.advertised_peer.to_string());
         let member = map([("name", Value::text(&new.name)), ("peer", peer)]);
         self.administer(system, asked, "add-member", member).await
@@ -164,13 +165,13 @@ impl Adapter {
         node: &NodeSpec,
         function: &'static str,
         value: Value,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let request = Invocation::new(function, None, value);
         match self.ask(system, node, &request, ADMIN_LIMIT).await.error {
             None => Ok(()),
             Some(error) => {
                 let error = error.field("code").unwrap_or(&error).to_plain_text();
-                Err(format!("`{function}` at {}: {error}", node.name))
+                Err(anyhow!("`{function}` at {}: {error}", node.name))
             }
         }
     }
@@ -241,33 +242,31 @@ pub(super) async fn is_ready(node: &NodeSpec) -> bool {
     matches!(connected, Ok(Ok(_)))
 }
 
-fn parse_info(printed: &[u8]) -> Result<Info, String> {
-    let info: Info = serde_json::from_slice(printed).map_err(|error| error.to_string())?;
+fn parse_info(printed: &[u8]) -> Result<Info> {
+    let info: Info = serde_json::from_slice(printed)?;
     let can_offer = |feature: &&Feature| {
         **feature <= Feature::Leader || (Feature::Transfer..=Feature::Snapshots).contains(*feature)
     };
     if let Some(other) = info.features.iter().find(|feature| !can_offer(feature)) {
         let offers: Vec<&Feature> = Feature::ALL.iter().filter(can_offer).collect();
         let (other, offers) = (json!(other), json!(offers));
-        return Err(format!(
-            "adapters cannot offer {other}; choose from {offers}"
-        ));
+        bail!("adapters cannot offer {other}; choose from {offers}");
     }
     if info.features.contains(&Feature::Transfer) && !info.features.contains(&Feature::Leader) {
-        return Err("the feature `transfer` needs the feature `leader`".to_owned());
+        bail!("the feature `transfer` needs the feature `leader`");
     }
     Ok(info)
 }
 
 /// Returns the wanted isolation level, or by default the strongest offered level.
-fn choose_isolation(
-    offered: &[String],
-    wanted: Option<Isolation>,
-) -> Result<Option<Isolation>, String> {
-    let known: Result<Vec<Isolation>, String> = offered.iter().map(|name| name.parse()).collect();
-    let known = known?;
+fn choose_isolation(offered: &[String], wanted: Option<Isolation>) -> Result<Option<Isolation>> {
+    let known = offered
+        .iter()
+        .map(|name| name.parse())
+        .collect::<Result<Vec<Isolation>, _>>()
+        .map_err(anyhow::Error::msg)?;
     match wanted {
-        Some(wanted) if !known.contains(&wanted) => Err(format!(
+        Some(wanted) if !known.contains(&wanted) => Err(anyhow!(
             "the adapter does not offer the isolation {wanted}, but {offered:?}"
         )),
         Some(wanted) => Ok(Some(wanted)),
@@ -287,21 +286,31 @@ mod tests {
         };
         let known = info("cas-register").unwrap();
         assert_eq!(known.features, [Feature::CasRegister]);
-        assert!(info("chess").unwrap_err().contains("chess"));
-        assert!(info("events").unwrap_err().contains("cas-register"));
+        assert!(info("chess").unwrap_err().to_string().contains("chess"));
+        assert!(
+            info("events")
+                .unwrap_err()
+                .to_string()
+                .contains("cas-register")
+        );
         assert!(info("membership").is_ok() && info("snapshots").is_ok());
-        assert!(info("transfer").unwrap_err().contains("`leader`"));
+        assert!(
+            info("transfer")
+                .unwrap_err()
+                .to_string()
+                .contains("`leader`")
+        );
     }
 
     #[test]
     fn choose_isolation_prefers_the_strongest() {
         let offered = ["serializable".to_owned(), "read-committed".to_owned()];
         let chosen = |wanted| choose_isolation(&offered, wanted);
-        assert_eq!(chosen(None), Ok(Some(Isolation::Serializable)));
+        assert_eq!(chosen(None).unwrap(), Some(Isolation::Serializable));
         let weaker = Some(Isolation::ReadCommitted);
-        assert_eq!(chosen(weaker), Ok(weaker));
+        assert_eq!(chosen(weaker).unwrap(), weaker);
         assert!(chosen(Some(Isolation::StrictSerializable)).is_err());
-        assert_eq!(choose_isolation(&[], None), Ok(None));
+        assert_eq!(choose_isolation(&[], None).unwrap(), None);
         assert!(choose_isolation(&["none".to_owned()], None).is_err());
     }
 }

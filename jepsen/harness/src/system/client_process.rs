@@ -10,6 +10,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use faults::is_machine_overloaded;
 use jepsen_checker::Value;
 use nix::sys::signal::{Signal, kill};
@@ -22,7 +23,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::children::{spawn_line_process, this_program};
-use crate::command::printable;
+use crate::command::{error_text, printable};
 use crate::history::{Completion, Invocation, map};
 
 use super::remote::{Access, Remote};
@@ -280,7 +281,7 @@ impl ClientProcess {
         duration: Duration,
     ) -> Watched {
         let line = request_line(request, &self.nodes[node], duration, []);
-        let read = |answer: &str| serde_json::from_str(answer).map_err(|error| error.to_string());
+        let read = |answer: &str| Ok(serde_json::from_str(answer)?);
         let watched = self.exchange(line, duration, read).await;
         watched.unwrap_or_else(|why| Watched::nothing(WatchEnd::Failed(why.to_string())))
     }
@@ -311,7 +312,7 @@ impl ClientProcess {
         &mut self,
         mut line: Vec<u8>,
         expected: Duration,
-        read: impl FnOnce(&str) -> Result<T, String>,
+        read: impl FnOnce(&str) -> Result<T>,
     ) -> io::Result<T> {
         self.refuse_unasked().await;
         if let Some(why) = self.handle.failure() {
@@ -330,7 +331,7 @@ impl ClientProcess {
         let asked = Instant::now();
         let answered = loop {
             match tokio::time::timeout(limit, &mut answer).await {
-                Ok(answered) => break answered.map_err(|error| error.to_string()),
+                Ok(answered) => break answered.map_err(anyhow::Error::from),
                 // The client was paused, so it had less time than the limit.
                 Err(_) if *was_paused.borrow() || was_paused.has_changed().unwrap_or(false) => {
                     was_paused.mark_unchanged();
@@ -338,7 +339,7 @@ impl ClientProcess {
                 Err(_) if is_machine_overloaded() && asked.elapsed() < limit * OVERLOAD_FACTOR => {}
                 Err(_) => {
                     let seconds = asked.elapsed().as_secs();
-                    break Err(format!(
+                    break Err(anyhow!(
                         "it hangs: it did not answer {request} in {seconds} s"
                     ));
                 }
@@ -348,8 +349,8 @@ impl ClientProcess {
         *self.handle.pending.lock() = None;
         match answered.map(|line| read(&line)) {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(why)) => Err(self.fail(&why, true).await),
-            Err(why) => Err(self.fail(&why, false).await),
+            Ok(Err(why)) => Err(self.fail(&error_text(why), true).await),
+            Err(why) => Err(self.fail(&error_text(why), false).await),
         }
     }
 

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use anyhow::{Result, anyhow};
 use faults::NodeAddresses;
 use jepsen_checker::transactions::Isolation;
 use serde::{Deserialize, Serialize};
@@ -194,7 +195,7 @@ impl System {
         &self,
         node: &NodeSpec,
         request: &AdminRequest,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         match &self.kind {
             Kind::Palisade(palisade) => palisade.send_admin_request(node, request).await,
             Kind::Adapter(adapter) => adapter.send_admin_request(self, node, request).await,
@@ -202,11 +203,7 @@ impl System {
     }
 
     /// Tells the member `asked` that the node `new` will join. Palisade's nodes do that themselves.
-    pub(crate) async fn announce_member(
-        &self,
-        asked: &NodeSpec,
-        new: &NodeSpec,
-    ) -> Result<(), String> {
+    pub(crate) async fn announce_member(&self, asked: &NodeSpec, new: &NodeSpec) -> Result<()> {
         match &self.kind {
             Kind::Palisade(_) => Ok(()),
             Kind::Adapter(adapter) => adapter.announce_member(self, asked, new).await,
@@ -220,13 +217,13 @@ pub(crate) async fn find(
     name: &str,
     binary: Option<PathBuf>,
     isolation: Option<Isolation>,
-) -> Result<Arc<System>, String> {
+) -> Result<Arc<System>> {
     let found = match (name, binary, isolation) {
         (PALISADE, binary, None) => palisade::find(binary),
-        (PALISADE, _, Some(_)) => Err("palisade has no transactions to isolate".to_owned()),
-        (_, Some(_), _) => {
-            Err("--binary is for palisade; an adapter finds its own programs".to_owned())
-        }
+        (PALISADE, _, Some(_)) => Err(anyhow!("palisade has no transactions to isolate")),
+        (_, Some(_), _) => Err(anyhow!(
+            "--binary is for palisade; an adapter finds its own programs"
+        )),
         (path, None, isolation) => adapter::find(Path::new(path), isolation).await,
     };
     found.map(Arc::new)

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use itertools::Itertools;
 use jepsen_checker::format::{read_json_value, write_json_value};
 use jepsen_checker::lock_operation::Mode;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use sha2::{Digest, Sha256};
 
+use crate::command::error_text;
 use crate::history::{ChosenIds, Completion, Invocation, map, number};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,11 +199,11 @@ pub(crate) fn request_line<'a>(
 pub(crate) fn read_answer(
     request: &Invocation,
     line: &str,
-) -> Result<(Completion, Option<String>), String> {
+) -> Result<(Completion, Option<String>)> {
     let function = request.function;
     let wrong = |problem: &str| {
         let shown: String = line.chars().take(MAX_QUOTED_CHARS).collect();
-        format!("the client answered `{shown}` to `{function}`: {problem}")
+        anyhow!("the client answered `{shown}` to `{function}`: {problem}")
     };
     let answer = read_json_value(line).map_err(|problem| wrong(&problem))?;
     let mut doubt = None;
@@ -209,12 +211,12 @@ pub(crate) fn read_answer(
         let as_written: Json = serde_json::from_str(line).unwrap_or_default();
         match as_written.get("value") {
             Some(value) => {
-                check_data(request, value).map_err(|problem| wrong(&problem))?;
+                check_data(request, value).map_err(|problem| wrong(&error_text(problem)))?;
                 doubt = is_default_for_nothing(request, value)
                     .then(|| wrong("no client wrote that: answer null if there is no value"));
             }
             None => {
-                check_names(function, &answer).map_err(|problem| wrong(&problem))?;
+                check_names(function, &answer).map_err(|problem| wrong(&error_text(problem)))?;
                 let needs_value = matches!(function, "read" | "dequeue");
                 doubt = needs_value.then(|| wrong("it has no `value`, which was read as null"));
             }
@@ -225,7 +227,9 @@ pub(crate) fn read_answer(
     let mut completion = match answer.field("type").and_then(Value::as_str) {
         Some("ok") => {
             let value = answer.field("value").cloned().unwrap_or_default();
-            Completion::ok(history_value(function, value).map_err(&wrong)?)
+            Completion::ok(
+                history_value(function, value).map_err(|problem| wrong(&error_text(problem)))?,
+            )
         }
         Some("fail") => match error {
             Value::Map(_) => Completion::failed(error.clone()),
@@ -240,7 +244,7 @@ pub(crate) fn read_answer(
         let as_written: Json = serde_json::from_str(line).unwrap_or_default();
         completion.chosen_ids = ChosenIds::deserialize(&as_written["ids"]).ok();
     }
-    Ok((completion, doubt))
+    Ok((completion, doubt.map(error_text)))
 }
 
 /// Names that authors of adapters use by mistake instead of `value`.
@@ -249,17 +253,20 @@ const WRONG_NAMES: [&str; 8] = [
 ];
 
 /// For an answer without `value`, checks that the value is not in a field with another name.
-fn check_names(function: &str, answer: &Value) -> Result<(), String> {
+fn check_names(function: &str, answer: &Value) -> Result<()> {
     let needs_value = matches!(function, "read" | "dequeue" | "txn" | "acquire" | "renew");
     let other = WRONG_NAMES.iter().find(|name| answer.field(name).is_some());
     match (other, function) {
-        (Some(other), _) if needs_value => Err(format!(
+        (Some(other), _) if needs_value => Err(anyhow!(
             "it has no `value`, but `{other}`: rename it to `value`"
         )),
-        (_, "acquire") if answer.field("token").is_some() => {
-            Err(r#"`token` belongs into `value`: {"type":"ok","value":{"token":7}}"#.to_owned())
-        }
-        (_, "txn") => Err("it has no `value`: a transaction answers its steps".to_owned()),
+        (_, "acquire") if answer.field("token").is_some() => Err(anyhow!(
+            "{}",
+            r#"`token` belongs into `value`: {"type":"ok","value":{"token":7}}"#
+        )),
+        (_, "txn") => Err(anyhow!(
+            "it has no `value`: a transaction answers its steps"
+        )),
         _ => Ok(()),
     }
 }
@@ -278,9 +285,12 @@ fn is_default_for_nothing(request: &Invocation, value: &Json) -> bool {
 
 /// Checks the type of the value in an answer. The harness writes whole numbers, so it must read whole numbers.
 /// Otherwise, an adapter that answers `"2"` instead of 2 would make a correct system look faulty.
-fn check_data(request: &Invocation, value: &Json) -> Result<(), String> {
-    let workload = request.key.as_deref().and_then(|key| key.split_once('/'));
-    let workload = workload.map_or("", |(workload, _)| workload);
+fn check_data(request: &Invocation, value: &Json) -> Result<()> {
+    let workload = request
+        .key
+        .as_deref()
+        .and_then(|key| key.split_once('/'))
+        .map_or("", |(workload, _)| workload);
     let is_whole = |value: &Json| value.is_i64() || value.is_u64();
     let may_be = |value: &Json, name, is_right: fn(&Json) -> bool| {
         let field = value.get(name);
@@ -339,13 +349,13 @@ fn check_data(request: &Invocation, value: &Json) -> Result<(), String> {
         return Ok(());
     }
     let shown: String = value.to_string().chars().take(MAX_QUOTED_CHARS).collect();
-    Err(format!("`value` must be {wanted}, not {shown}"))
+    Err(anyhow!("`value` must be {wanted}, not {shown}"))
 }
 
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// Converts the value of a successful answer to the form that the history records.
-fn history_value(function: &str, answer: Value) -> Result<Value, &'static str> {
+fn history_value(function: &str, answer: Value) -> Result<Value> {
     let is_anonymous =
         |holder: &Value| matches!(holder, Value::Map(_)) && holder.field("lease").is_none();
     let mut holders = answer.as_list().unwrap_or_default().iter();
@@ -353,9 +363,9 @@ fn history_value(function: &str, answer: Value) -> Result<Value, &'static str> {
         // For these functions, only the success matters, not the value.
         "write" | "cas" | "add" | "append" | "enqueue" | "transfer" => Ok(Value::Nil),
         "renew" if read_count(&answer, "ttl_ms").is_none() => {
-            Err("`value` needs the number `ttl_ms`")
+            Err(anyhow!("`value` needs the number `ttl_ms`"))
         }
-        "read" if holders.any(is_anonymous) => Err("every holder needs its `lease`"),
+        "read" if holders.any(is_anonymous) => Err(anyhow!("every holder needs its `lease`")),
         _ => Ok(answer),
     }
 }
@@ -428,18 +438,18 @@ mod tests {
     fn read_answer_accepts_ok_fail_and_info() {
         let request = |function| Invocation::new(function, None, Value::Nil);
         let answer = |line| {
-            let (answer, _) = read_answer(&request("write"), line)?;
+            let (answer, _) = read_answer(&request("write"), line).ok()?;
             let error = answer.error.map(|error| error.to_string());
-            Ok::<_, String>((answer.kind, answer.value, error.unwrap_or_default()))
+            Some((answer.kind, answer.value, error.unwrap_or_default()))
         };
-        let of = |kind, error: &str| Ok((kind, Value::Nil, error.to_owned()));
+        let of = |kind, error: &str| Some((kind, Value::Nil, error.to_owned()));
         assert_eq!(answer(r#"{"type":"ok","value":7}"#), of(EventKind::Ok, ""));
         let failed = of(EventKind::Fail, r#"{"code" "refused"}"#);
         assert_eq!(answer(r#"{"type":"fail","error":"refused"}"#), failed);
         let unknown = of(EventKind::Info, r#""no reason""#);
         assert_eq!(answer(r#"{"type":"info"}"#), unknown);
         for line in ["", "done", "{}", r#"{"type":"okay"}"#] {
-            assert!(answer(line).is_err(), "{line}");
+            assert!(answer(line).is_none(), "{line}");
         }
         assert!(read_answer(&request("renew"), r#"{"type":"ok"}"#).is_err());
     }
@@ -475,7 +485,10 @@ mod tests {
                 .find(|known| *known == function);
             let request = Invocation::new(function.unwrap(), Some(key), Value::Nil);
             let line = format!(r#"{{"type":"ok","value":{}}}"#, value.trim());
-            let refused = read_answer(&request, &line).err().unwrap_or_default();
+            let refused = read_answer(&request, &line)
+                .err()
+                .map(error_text)
+                .unwrap_or_default();
             let refusal = refusal.trim();
             assert!(refused.contains(refusal), "{row}: {refused}");
             assert_eq!(refused.is_empty(), refusal.is_empty(), "{row}: {refused}");
@@ -485,7 +498,9 @@ mod tests {
     #[test]
     fn read_answer_refuses_a_misnamed_value() {
         let request = Invocation::new("read", Some("register/1"), Value::Nil);
-        let refused = read_answer(&request, r#"{"type":"ok","result":2}"#).unwrap_err();
+        let refused = read_answer(&request, r#"{"type":"ok","result":2}"#)
+            .unwrap_err()
+            .to_string();
         assert!(refused.contains("rename it to `value`"), "{refused}");
         // Programs in Go leave out null.
         let (completion, doubt) = read_answer(&request, r#"{"type":"ok"}"#).unwrap();

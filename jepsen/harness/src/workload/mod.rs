@@ -16,6 +16,7 @@ mod resources;
 mod shared;
 mod waiters;
 
+use anyhow::{Result, bail};
 use itertools::Itertools;
 use jepsen_checker::lock_operation::Mode;
 use jepsen_checker::models::DataType;
@@ -135,14 +136,12 @@ impl Workload {
 /// The value of `--workload` that runs all workloads side by side.
 pub(crate) const MIXED: &str = "mixed";
 
-pub(crate) fn by_name(name: &str) -> Result<Vec<Workload>, String> {
+pub(crate) fn by_name(name: &str) -> Result<Vec<Workload>> {
     let mut chosen = Workload::ALL.to_vec();
     chosen.retain(|workload| name == MIXED || name == workload.into_str());
     if chosen.is_empty() {
         let names = Workload::ALL.iter().map(|it| it.into_str()).join(", ");
-        return Err(format!(
-            "unknown workload {name:?}; choose one of {names}, {MIXED}"
-        ));
+        bail!("unknown workload {name:?}; choose one of {names}, {MIXED}");
     }
     Ok(chosen)
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use hyper::StatusCode;
 use itertools::Itertools;
 use serde::Deserialize;
@@ -40,8 +41,8 @@ pub(crate) struct Palisade {
 }
 
 /// Uses `binary`, or finds `palisaded` in `PALISADE_BIN_DIR`. Without both, searches this program's folder and its parent.
-pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
-    let own = std::env::current_exe().map_err(|error| error.to_string())?;
+pub(crate) fn find(binary: Option<PathBuf>) -> Result<System> {
+    let own = std::env::current_exe()?;
     let folders: Vec<PathBuf> = match std::env::var_os("PALISADE_BIN_DIR") {
         Some(folder) => vec![folder.into()],
         None => own.ancestors().skip(1).take(2).map(PathBuf::from).collect(),
@@ -52,7 +53,7 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
             .map(|folder| folder.join("palisaded"))
             .find(|program| program.is_file())
     });
-    let program = found.ok_or_else(|| {
+    let program = found.with_context(|| {
         let mut folders = folders.iter().map(|folder| folder.display());
         format!(
             "palisaded was not found in {}; build it (cargo build --release -p lock-service) or name \
@@ -60,7 +61,7 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
             folders.join(" or ")
         )
     })?;
-    let program = std::path::absolute(program).map_err(|error| error.to_string())?;
+    let program = std::path::absolute(program)?;
     let features = Feature::ALL.iter().copied();
     Ok(System {
         name: super::PALISADE.to_owned(),
@@ -78,18 +79,18 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System, String> {
 }
 
 /// Returns the first line that `program --version` prints.
-fn version(program: &Path) -> Result<String, String> {
+fn version(program: &Path) -> Result<String> {
     let shown = program.display();
     let mut command = Command::new(program);
     crate::children::bind_to_this_thread(&mut command);
     let output = command
         .arg("--version")
         .output()
-        .map_err(|error| format!("{shown} cannot be started: {error}"))?;
+        .with_context(|| format!("{shown} cannot be started"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     match text.lines().next() {
         Some(line) if output.status.success() => Ok(line.trim().to_owned()),
-        _ => Err(format!("{shown} --version failed with {}", output.status)),
+        _ => Err(anyhow!("{shown} --version failed with {}", output.status)),
     }
 }
 
@@ -128,12 +129,7 @@ impl Palisade {
     }
 
     /// Sends a POST request once. Returns the body of a successful answer.
-    pub(crate) async fn post(
-        &self,
-        node: &NodeSpec,
-        path: &str,
-        body: &Json,
-    ) -> Result<Json, String> {
+    pub(crate) async fn post(&self, node: &NodeSpec, path: &str, body: &Json) -> Result<Json> {
         let bearer = self
             .access
             .as_ref()
@@ -146,8 +142,8 @@ impl Palisade {
             .await
         {
             Ok((head, answer)) if head.status == StatusCode::OK => Ok(answer),
-            Ok((_, problem)) => Err(format!("{path} failed: {problem}")),
-            Err(error) => Err(format!("{path} got no answer: {}", error.reason)),
+            Ok((_, problem)) => Err(anyhow!("{path} failed: {problem}")),
+            Err(error) => Err(anyhow!("{path} got no answer: {}", error.reason)),
         }
     }
 
@@ -157,16 +153,16 @@ impl Palisade {
         body["leases"].as_array().cloned()
     }
 
-    async fn member_id(&self, node: &NodeSpec, name: &str) -> Result<String, String> {
+    async fn member_id(&self, node: &NodeSpec, name: &str) -> Result<String> {
         let answer = self.get(node, "/v1/cluster").await;
-        let (_, cluster) = answer.ok_or_else(|| format!("{} does not answer", node.name))?;
+        let (_, cluster) = answer.with_context(|| format!("{} does not answer", node.name))?;
         cluster["members"]
             .as_array()
             .into_iter()
             .flatten()
             .find(|member| member["name"] == name)
             .and_then(|member| member["node_id"].as_str().map(String::from))
-            .ok_or_else(|| format!("{name} is not a member"))
+            .with_context(|| format!("{name} is not a member"))
     }
 
     pub(super) fn add_args(&self, command: &mut Command, node: &NodeSpec, membership: &Membership) {
@@ -216,7 +212,7 @@ impl Palisade {
         &self,
         node: &NodeSpec,
         request: &AdminRequest,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let (path, body) = match request {
             AdminRequest::TransferLeadership(None) => ("transfer", json!({})),
             AdminRequest::TransferLeadership(Some(to)) => {
@@ -234,12 +230,12 @@ impl Palisade {
         let header = Some((TIMEOUT_HEADER, timeout_ms.as_str()));
         let http = &self.http;
         let sent = http.call(address, &path, header, Some(&body), ADMIN_TIMEOUT);
-        let (head, problem) = sent.await.map_err(|error| error.reason)?;
+        let (head, problem) = sent.await.map_err(|error| anyhow!(error.reason))?;
         if head.status == StatusCode::OK {
             return Ok(());
         }
         let text = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
-        Err(format!("{}: {}", text("code"), text("detail")))
+        Err(anyhow!("{}: {}", text("code"), text("detail")))
     }
 }
 

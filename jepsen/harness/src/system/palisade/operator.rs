@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use http_body_util::BodyExt;
 use hyper::StatusCode;
 use serde_json::json;
@@ -44,7 +45,7 @@ impl Palisade {
         &self,
         node: &NodeSpec,
         change: TokenChange<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let hash = |secret: &str| hex(&Sha256::digest(secret));
         let (path, body) = match change {
             TokenChange::AddAdmin { secret } => {
@@ -73,30 +74,27 @@ impl Palisade {
             .await
         {
             Ok((head, _)) if head.status == StatusCode::OK => Ok(()),
-            Ok((_, problem)) => Err(format!("{path} failed: {problem}")),
-            Err(error) => Err(format!("{path} got no answer: {}", error.reason)),
+            Ok((_, problem)) => Err(anyhow!("{path} failed: {problem}")),
+            Err(error) => Err(anyhow!("{path} got no answer: {}", error.reason)),
         }
     }
 
-    pub(crate) async fn back_up(&self, node: &NodeSpec, file: &Path) -> Result<(), String> {
+    pub(crate) async fn back_up(&self, node: &NodeSpec, file: &Path) -> Result<()> {
         let download = async {
             let sent = self
                 .http
                 .send(node.addresses.client, "/v1/cluster/backup", None, None);
-            let response = sent.await.map_err(|error| error.reason)?;
+            let response = sent.await.map_err(|error| anyhow!(error.reason))?;
             if response.status() != StatusCode::OK {
-                return Err(format!("status {}", response.status()));
+                bail!("status {}", response.status());
             }
-            let body = response
-                .collect()
-                .await
-                .map_err(|error| error.to_string())?;
-            std::fs::write(file, body.to_bytes()).map_err(|error| error.to_string())
+            let body = response.collect().await?;
+            Ok(std::fs::write(file, body.to_bytes())?)
         };
         tokio::time::timeout(BACKUP_TIMEOUT, download)
             .await
-            .unwrap_or_else(|late| Err(late.to_string()))
-            .map_err(|why| format!("{} made no backup: {why}", node.name))
+            .unwrap_or_else(|late| Err(late.into()))
+            .with_context(|| format!("{} made no backup", node.name))
     }
 }
 
@@ -107,7 +105,7 @@ pub(crate) async fn restore(
     node: &NodeSpec,
     hold_ms: u64,
     has_access_tokens: bool,
-) -> Result<(), String> {
+) -> Result<()> {
     let mut command = tokio::process::Command::new(palisaded);
     command
         .args(["restore", "--hold-ms", &hold_ms.to_string(), "--backup"])
@@ -121,11 +119,11 @@ pub(crate) async fn restore(
     }
     let output = tokio::time::timeout(RESTORE_TIMEOUT, command.output())
         .await
-        .map_err(|_| format!("`palisaded restore` did not end within {RESTORE_TIMEOUT:?}"))?
-        .map_err(|error| format!("`palisaded restore` cannot be started: {error}"))?;
+        .map_err(|_| anyhow!("`palisaded restore` did not end within {RESTORE_TIMEOUT:?}"))?
+        .context("`palisaded restore` cannot be started")?;
     if output.status.success() {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("`palisaded restore` failed: {}", said.trim()))
+    Err(anyhow!("`palisaded restore` failed: {}", said.trim()))
 }

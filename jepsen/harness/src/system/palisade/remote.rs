@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
 use hyper::StatusCode;
 use serde_json::{Value as Json, json};
 
 use super::Palisade;
 use super::http::Http;
+use crate::command::error_text;
 use crate::system::remote::Access;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,22 +28,20 @@ pub(crate) struct Refusal {
 }
 
 impl Palisade {
-    pub(crate) fn with_access(access: &Access) -> Result<Self, String> {
-        let tls = access
-            .tls_config()
-            .map_err(|error| format!("--ca cannot be used: {error}"))?;
+    pub(crate) fn with_access(access: &Access) -> Result<Self> {
+        let tls = access.tls_config().context("--ca cannot be used")?;
         Ok(Palisade {
             http: Http::with_access(tls, access.token.clone()),
             access: None,
         })
     }
 
-    pub(crate) async fn identify(&self, endpoint: &str) -> Result<Identity, String> {
+    pub(crate) async fn identify(&self, endpoint: &str) -> Result<Identity> {
         let field = async |path: &str, name: &str| {
             let asked = self.http.call(endpoint, path, None, None, TIMEOUT).await;
-            let (head, body) = asked.map_err(|error| format!("{path}: {}", error.reason))?;
+            let (head, body) = asked.map_err(|error| anyhow!("{path}: {}", error.reason))?;
             let missing = || format!("the answer to {path} ({}) has no `{name}`", head.status);
-            body[name].as_str().map(String::from).ok_or_else(missing)
+            body[name].as_str().map(String::from).with_context(missing)
         };
         Ok(Identity {
             version: format!("palisaded {}", field("/version", "version").await?),
@@ -71,8 +71,8 @@ impl Palisade {
         match body["lease"].as_str() {
             Some(secret) if head.status == StatusCode::OK => {
                 let revoked = self.revoke(endpoint, secret).await;
-                revoked.map_err(|reason| Refusal {
-                    reason,
+                revoked.map_err(|error| Refusal {
+                    reason: error_text(error),
                     is_final: false,
                 })
             }
@@ -84,13 +84,13 @@ impl Palisade {
     }
 
     /// Ends a lease by its secret. Succeeds also if the lease has already ended.
-    pub(crate) async fn revoke(&self, endpoint: &str, secret: &str) -> Result<(), String> {
+    pub(crate) async fn revoke(&self, endpoint: &str, secret: &str) -> Result<()> {
         let request = json!({"lease": secret});
         let (head, body) = self
             .http
             .call(endpoint, "/v1/leases/revoke", None, Some(&request), TIMEOUT)
             .await
-            .map_err(|error| error.reason)?;
+            .map_err(|error| anyhow!(error.reason))?;
         let has_ended = matches!(
             body["code"].as_str(),
             Some("lease_ended" | "lease_not_found")
@@ -98,7 +98,7 @@ impl Palisade {
         if head.status.is_success() || has_ended {
             Ok(())
         } else {
-            Err(describe_refusal(head.status, &body))
+            bail!(describe_refusal(head.status, &body))
         }
     }
 }

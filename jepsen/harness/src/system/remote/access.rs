@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::{Context, Result, anyhow, bail};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_platform_verifier::BuilderVerifierExt;
 use serde::{Deserialize, Serialize};
@@ -27,13 +28,13 @@ impl std::fmt::Debug for Access {
 }
 
 impl Access {
-    pub(super) fn read(token_file: Option<&Path>, ca: Option<&Path>) -> Result<Self, String> {
+    pub(super) fn read(token_file: Option<&Path>, ca: Option<&Path>) -> Result<Self> {
         // The path is not quoted: it is the access token itself if the user has mixed them up.
         let token = token_file
-            .map(|file| read_token(file).map_err(|why| format!("the --token-file {why}")))
+            .map(|file| read_token(file).map_err(|why| anyhow!("the --token-file {why:#}")))
             .transpose()?;
         let authorities = ca
-            .map(|file| read_cas(file).map_err(|why| format!("--ca {} {why}", file.display())))
+            .map(|file| read_cas(file).map_err(|why| anyhow!("--ca {} {why:#}", file.display())))
             .transpose()?;
         Ok(Access {
             token,
@@ -66,28 +67,28 @@ impl Access {
     }
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+fn read_file(path: &Path) -> Result<Vec<u8>> {
     let mut content = Vec::new();
-    user_input::InputFile::open(&user_input::path(path)?)
+    user_input::InputFile::open(&user_input::path(path).map_err(anyhow::Error::msg)?)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut content))
-        .map_err(|error| format!("cannot be read: {error}"))?;
+        .context("cannot be read")?;
     if content.len() as u64 > MAX_FILE_BYTES {
-        return Err("is too large".to_owned());
+        bail!("is too large");
     }
     Ok(content)
 }
 
-fn read_token(path: &Path) -> Result<String, String> {
+fn read_token(path: &Path) -> Result<String> {
     let content = read_file(path)?;
-    let text = user_input::decode_text(&content).map_err(|_| "is not text")?;
+    let text = user_input::decode_text(&content).map_err(|_| anyhow!("is not text"))?;
     match user_input::unquote(&text) {
-        "" => Err("is empty".to_owned()),
+        "" => Err(anyhow!("is empty")),
         token if token.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(token.to_owned()),
-        _ => Err("must contain one access token and nothing else".to_owned()),
+        _ => Err(anyhow!("must contain one access token and nothing else")),
     }
 }
 
-fn read_cas(path: &Path) -> Result<Vec<Vec<u8>>, String> {
-    let found = user_input::certificates(&read_file(path)?).map_err(|error| error.to_string())?;
+fn read_cas(path: &Path) -> Result<Vec<Vec<u8>>> {
+    let found = user_input::certificates(&read_file(path)?)?;
     Ok(found.iter().map(|der| der.to_vec()).collect())
 }

@@ -8,6 +8,7 @@ mod names;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use hyper::Uri;
 use itertools::Itertools;
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use super::palisade::Palisade;
 use super::{Feature, Kind, PALISADE, System};
 use crate::arguments::RemoteArguments;
+use crate::command::error_text;
 pub(crate) use access::Access;
 use leases::Leases;
 use names::Names;
@@ -39,7 +41,7 @@ pub(crate) struct Remote {
 
 impl Remote {
     /// Checks the arguments, and reads the files that they name. Sends no request.
-    pub(crate) fn new(arguments: &RemoteArguments, is_palisade: bool) -> Result<Self, String> {
+    pub(crate) fn new(arguments: &RemoteArguments, is_palisade: bool) -> Result<Self> {
         let endpoints: Vec<String> = arguments
             .endpoints
             .iter()
@@ -47,18 +49,19 @@ impl Remote {
             .map(|endpoint| read_endpoint(endpoint, is_palisade))
             .try_collect()?;
         if endpoints.is_empty() {
-            return Err("--endpoints names no endpoint".to_owned());
+            bail!("--endpoints names no endpoint");
         }
         if let Some(twice) = endpoints.iter().duplicates().next() {
-            return Err(format!("--endpoints names {twice} twice"));
+            bail!("--endpoints names {twice} twice");
         }
         let (token_file, ca) = (arguments.token_file.as_deref(), arguments.ca.as_deref());
         let access = if is_palisade {
             Some(Access::read(token_file, ca)?)
         } else if token_file.or(ca).is_some() {
-            return Err("--token-file and --ca are for palisade; an adapter logs in by itself, for example with \
+            bail!(
+                "--token-file and --ca are for palisade; an adapter logs in by itself, for example with \
                         environment variables"
-                .to_owned());
+            );
         } else {
             None
         };
@@ -80,21 +83,19 @@ impl Remote {
     }
 
     /// Checks that all endpoints are nodes of one Palisade cluster, and grant locks of this run.
-    pub(crate) async fn find_palisade(&self, access: &Access) -> Result<System, String> {
+    pub(crate) async fn find_palisade(&self, access: &Access) -> Result<System> {
         let palisade = Palisade::with_access(access)?;
         let deadline = Instant::now() + FIRST_ANSWER_LIMIT;
         self.wait_for_grants(&palisade, deadline).await?;
         let mut identities = Vec::new();
         for endpoint in &self.endpoints {
             let identity = palisade.identify(endpoint).await;
-            identities.push(identity.map_err(|why| self.describe(endpoint, &why))?);
+            identities.push(identity.map_err(|why| self.describe(endpoint, &error_text(why)))?);
         }
         let first = &identities[0].cluster_id;
         if let Some(other) = identities.iter().position(|it| it.cluster_id != *first) {
             let (one, other) = (&self.endpoints[0], &self.endpoints[other]);
-            return Err(format!(
-                "--endpoints: {one} and {other} belong to different clusters"
-            ));
+            bail!("--endpoints: {one} and {other} belong to different clusters");
         }
         let versions = identities.iter().map(|it| &it.version).unique().join(", ");
         // Only the nodes' logs show which events a stream must have.
@@ -119,7 +120,7 @@ impl Remote {
         &self,
         palisade: &Palisade,
         deadline: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let wait = async |endpoint: &String| loop {
             let lock = self.names.key(&format!("probe/{}", rand::random::<u32>()));
             match palisade.probe(endpoint, &lock).await {
@@ -135,27 +136,24 @@ impl Remote {
         waited.into_iter().collect()
     }
 
-    fn describe(&self, endpoint: &str, problem: &str) -> String {
-        self.hide_token(&format!("{endpoint}: {problem}"))
+    fn describe(&self, endpoint: &str, problem: &str) -> anyhow::Error {
+        anyhow!(self.hide_token(&format!("{endpoint}: {problem}")))
     }
 }
 
 /// Returns an endpoint as clients use it. As in Palisade's clients, the default is `http` and port 7101.
-fn read_endpoint(text: &str, is_palisade: bool) -> Result<String, String> {
+fn read_endpoint(text: &str, is_palisade: bool) -> Result<String> {
     if text.contains('@') {
         // The text is not quoted, because it may contain a password.
-        return Err(
-            "--endpoints must not contain a user or a password, because the report shows them"
-                .to_owned(),
-        );
+        bail!("--endpoints must not contain a user or a password, because the report shows them");
     }
     if !is_palisade {
         return Ok(text.to_owned());
     }
     if text.contains(['?', '#']) {
-        return Err("--endpoints must not contain `?` or `#`".to_owned());
+        bail!("--endpoints must not contain `?` or `#`");
     }
-    let wrong = |problem: &str| format!("--endpoints: {text} {problem}");
+    let wrong = |problem: &str| anyhow!("--endpoints: {text} {problem}");
     let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
     let scheme = scheme.to_ascii_lowercase();
     if scheme != "http" && scheme != "https" {
@@ -204,7 +202,7 @@ mod tests {
             "a?token=secret",
             "me:secret@a",
         ] {
-            let error = read_endpoint(text, true).unwrap_err();
+            let error = error_text(read_endpoint(text, true).unwrap_err());
             assert!(
                 error.contains("--endpoints") && !error.contains("secret"),
                 "{error}"
