@@ -503,8 +503,8 @@ async fn trusts(ca: &Path, address: SocketAddr) -> bool {
     let get = async |version: &str| {
         let url = format!("https://{address}/healthz");
         let options = format!("--silent --tls-max {version} --tlsv{version} {url}");
-        let mut curl = tokio::process::Command::new("curl");
-        let curl = curl.args(options.split(' ')).arg("--cacert").arg(ca);
+        let mut command = tokio::process::Command::new("curl");
+        let curl = command.args(options.split(' ')).arg("--cacert").arg(ca);
         curl.output().await.unwrap().stdout == b"ok\n"
     };
     let (old, new) = (get("1.2").await, get("1.3").await);

@@ -28,8 +28,8 @@ async fn backup_has_everything_that_was_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     let view = cluster.http(0).cluster().await;
     for node in 0..3 {
-        let newest = cluster.take(node, &format!("lock-{node}"), 10).await;
-        let newest = newest.last().unwrap().position.index;
+        let grants = cluster.take(node, &format!("lock-{node}"), 10).await;
+        let newest = grants.last().unwrap().position.index;
         let file = back_up(&cluster.http(node), folder.path()).await;
         let verify = format!("verify --json --backup {}", file.display());
         let (told, _) = run_palisaded(&verify, 0).await;

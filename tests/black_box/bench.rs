@@ -65,8 +65,8 @@ async fn bench_prints_its_results_after_ctrl_c() {
 
 #[tokio::test]
 async fn bench_needs_the_name_of_a_cluster() {
-    let mut bench = palisade_command();
-    let bench = bench.arg("bench").env_remove("PALISADE_ENDPOINTS");
+    let mut command = palisade_command();
+    let bench = command.arg("bench").env_remove("PALISADE_ENDPOINTS");
     let (_, said) = run_to_end(bench, 2).await;
     assert!(said.contains("--endpoints"), "{said}");
 }

@@ -145,8 +145,11 @@ async fn wait_until_renewed(http: &Http) {
 #[tokio::test]
 async fn lock_command_survives_the_loss_of_each_node() {
     let mut cluster = Cluster::start().await;
-    let mut palisade = cluster.palisade("lock job --ttl 10s -- cat");
-    let mut palisade = palisade.stdin(Stdio::piped()).spawn().unwrap();
+    let mut palisade = cluster
+        .palisade("lock job --ttl 10s -- cat")
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
     let leader = cluster.leader().await;
     for node in (0..3).map(|step| (leader + step) % 3) {
         cluster.kill9(node);
@@ -170,9 +173,12 @@ async fn lock_command_ends_in_time_if_it_is_cut_off() {
         file.display()
     );
     let nodes = links.endpoints().join(",");
-    let mut palisade = cluster.palisade("lock job --ttl 6s -- sh -c");
-    let palisade = palisade.arg(&script).env("PALISADE_ENDPOINTS", nodes);
-    let palisade = palisade.spawn().unwrap();
+    let palisade = cluster
+        .palisade("lock job --ttl 6s -- sh -c")
+        .arg(&script)
+        .env("PALISADE_ENDPOINTS", nodes)
+        .spawn()
+        .unwrap();
     let written = async || std::fs::read_to_string(&file).ok();
     let pids = eventually("the group runs", written).await;
     let group = pids.split_whitespace().map(|pid| pid.parse().unwrap());
@@ -192,8 +198,8 @@ async fn lock_command_ends_in_time_if_it_is_cut_off() {
 #[tokio::test]
 async fn commands_can_print_json() {
     let cluster = Cluster::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path().display();
+    let temporary = tempfile::tempdir().unwrap();
+    let folder = temporary.path().display();
     let granted = Acquire::new("a").granted(&cluster.http(0)).await;
     let (token, lease) = (granted.token, granted.request.lease_id());
     for (line, field) in [

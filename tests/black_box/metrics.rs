@@ -70,8 +70,8 @@ async fn metrics_change_and_contain_no_names() {
         }
         let file = cluster.folder().join("metrics");
         std::fs::write(&file, &scrape.text).unwrap();
-        let mut promtool = tokio::process::Command::new("promtool");
-        let promtool = promtool.args(["check", "metrics"]);
+        let mut command = tokio::process::Command::new("promtool");
+        let promtool = command.args(["check", "metrics"]);
         run_to_end(promtool.stdin(File::open(file).unwrap()), 0).await;
     }
     let applied = ("raft_proposals_total", [("outcome", "applied")]);

@@ -95,11 +95,10 @@ async fn damaged_node_does_not_start_and_says_why() {
         let mut damaged = sound.clone();
         let (path, bytes) = damaged
             .iter_mut()
-            .filter(|(path, bytes)| {
+            .find(|(path, bytes)| {
                 let is_found = path.to_string_lossy().ends_with(ending);
                 is_found && !bytes.is_empty()
             })
-            .next()
             .unwrap();
         change(bytes);
         fs::write(path, bytes).unwrap();

@@ -43,11 +43,11 @@ pub fn broken_links(root: &Path, book: &[PathBuf], others: &[PathBuf]) -> Vec<St
 fn problem(root: &Path, book: &[PathBuf], page: &Path, link: &str) -> Option<&'static str> {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let from = root.join(page);
-    let target = match file {
+    let path = match file {
         "" => from,
         file => from.with_file_name(file),
     };
-    let target = target.canonicalize().unwrap_or_default();
+    let target = path.canonicalize().unwrap_or_default();
     let Ok(target) = target.strip_prefix(root) else {
         return Some("there is no such file");
     };

@@ -239,8 +239,8 @@ fn read_folder(folder: &Path, module: Option<&str>, sources: &mut Sources) {
         if path.is_dir() {
             read_folder(&path, Some(module), sources);
         } else {
-            let text = read_to_string(&path).unwrap();
-            let text = text.split("#[cfg(test)]\nmod ").next().unwrap().lines();
+            let whole = read_to_string(&path).unwrap();
+            let text = whole.split("#[cfg(test)]\nmod ").next().unwrap().lines();
             let code = text.filter(|line| !line.trim_start().starts_with("//"));
             let source = sources.entry(module.to_owned()).or_default();
             source.extend(code.flat_map(|line| [line, "\n"]));

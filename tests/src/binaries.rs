@@ -54,8 +54,8 @@ pub fn palisaded() -> Command {
 
 /// Runs `palisaded` with the words of `line` as arguments. See [`run_to_end`].
 pub async fn run_palisaded(line: &str, status: i32) -> (String, String) {
-    let mut palisaded = tokio::process::Command::from(palisaded());
-    let palisaded = palisaded.args(line.split_whitespace()).kill_on_drop(true);
+    let mut command = tokio::process::Command::from(palisaded());
+    let palisaded = command.args(line.split_whitespace()).kill_on_drop(true);
     run_to_end(palisaded, status).await
 }
 

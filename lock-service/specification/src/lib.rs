@@ -65,8 +65,8 @@ impl Specification {
         self.grant_waiters();
         let events = std::mem::take(&mut self.new_events);
         self.events.extend_from_slice(&events);
-        let surplus = self.events.len() as u64;
-        let surplus = surplus.saturating_sub(self.settings.events_max);
+        let stored = self.events.len() as u64;
+        let surplus = stored.saturating_sub(self.settings.events_max);
         self.events.drain(..surplus as usize);
         EntryOutcome {
             position,

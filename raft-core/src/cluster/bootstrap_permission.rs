@@ -60,8 +60,8 @@ impl BootstrapPermission {
             _ => return None,
         };
         // Use only the date, so that the message stays the same all day.
-        let tomorrow = format_rfc3339_seconds(now + DAY).to_string();
-        let tomorrow = tomorrow.split('T').next().unwrap_or_default();
+        let timestamp = format_rfc3339_seconds(now + DAY).to_string();
+        let tomorrow = timestamp.split('T').next().unwrap_or_default();
         Some(format!(
             "the data directory {} is empty, and this node begins no new cluster, which would forget all that the \
              old one has promised: {reason}. If its disk is not mounted, mount it and restart the node. If the data \

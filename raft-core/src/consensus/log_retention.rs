@@ -36,8 +36,8 @@ pub(crate) async fn limit_log(
             return;
         }
         let (snapshot, purged) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let receiver = raft.metrics();
+            let metrics = receiver.borrow_watched();
             (metrics.snapshot, metrics.purged)
         };
         let snapshot = snapshot.map(|last| last.index);

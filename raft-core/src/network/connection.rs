@@ -127,11 +127,11 @@ impl Dialer {
         limit: Duration,
     ) -> Result<Reply, CallError> {
         let called = async {
-            let connection = match to {
+            let opened = match to {
                 Some(to) => self.connect(address, to).await,
                 None => self.open(address, None).await,
             };
-            let connection = connection.map_err(CallError::NotSent)?;
+            let connection = opened.map_err(CallError::NotSent)?;
             connection.call(request, limit).await
         };
         let called = timeout(limit, called).await;
@@ -354,12 +354,12 @@ impl Connection {
         held: H,
     ) -> Result<PendingReply, CallError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let frame = match trace {
+        let encoded = match trace {
             None => frame::encode(number, request),
             // The trace context comes after the request, so that peers that do not expect it ignore it.
             Some(trace) => frame::encode(number, &(request, trace)),
         };
-        let frame = frame.map_err(CallError::NotSent)?;
+        let frame = encoded.map_err(CallError::NotSent)?;
         let frame = Bytes::from_owner(GuardedFrame { frame, _held: held });
         self.send_frame(number, frame, false).await
     }

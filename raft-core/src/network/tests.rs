@@ -266,8 +266,8 @@ async fn unverified_connections_do_not_keep_members_out() {
         for _ in 0..2 * MAX {
             silent.push(TcpStream::connect(&address).await.unwrap());
         }
-        let member = dialer(Channel::Plaintext);
-        let member = member.open(&address, Some(HERE)).await.unwrap();
+        let members_dialer = dialer(Channel::Plaintext);
+        let member = members_dialer.open(&address, Some(HERE)).await.unwrap();
         (member, silent, newcomers)
     };
     let (accepted, (_member, mut silent, newcomers)) =
@@ -296,8 +296,8 @@ async fn call_through_spare(ca: &Authority, host: &str) -> io::Result<Connection
     here.spares.hold_connection(held.from, held.stream);
     let mut tasks = JoinSet::<io::Result<()>>::new();
     tasks.spawn(async move {
-        let there = Acceptor::new(TcpListener::bind("127.0.0.1:0").await?, Channel::Plaintext);
-        let there = there.handshaker(CALLER, Some(CLUSTER));
+        let acceptor = Acceptor::new(TcpListener::bind("127.0.0.1:0").await?, Channel::Plaintext);
+        let there = acceptor.handshaker(CALLER, Some(CLUSTER));
         let user = there.handshake_on_spare(opened?).await?;
         assert!(user.from == HERE && user.is_member && !user.is_spare);
         std::future::pending().await

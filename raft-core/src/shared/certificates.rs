@@ -57,12 +57,12 @@ pub fn is_der(content: &[u8]) -> bool {
 /// as `\n`. Removes zero bytes and bytes that are not ASCII, which drops byte-order marks and turns UTF-16 into ASCII.
 /// Leaves out what is commented out with `#`, `;` or `//`.
 pub fn tidy_pem(content: &[u8]) -> String {
-    let text: String = content
+    let ascii: String = content
         .iter()
         .filter(|byte| (1..=127).contains(*byte))
         .map(|byte| char::from(*byte))
         .collect();
-    let text = text.replace("\\r", "").replace("\\n", "\n");
+    let text = ascii.replace("\\r", "").replace("\\n", "\n");
     let text = without_commented_markers(&text);
     text.split("-----")
         .map(|part| {

@@ -265,8 +265,8 @@ fn check_has_not_diverged(path: &Path, identity: &Identity) -> Result<(), StartE
 
 fn open_locked(path: &Path) -> Result<File, StartError> {
     durable_fs::create_durable(path).map_err(in_directory(path))?;
-    let mut options = OpenOptions::new();
-    let options = options.create(true).truncate(false).write(true);
+    let mut builder = OpenOptions::new();
+    let options = builder.create(true).truncate(false).write(true);
     let file = options.open(path.join(LOCK)).map_err(in_directory(path))?;
     lock(file, path)
 }

@@ -47,8 +47,12 @@ impl Default for Seen {
 
 impl Healthy {
     pub async fn start(client: &Client, others: usize) -> Self {
-        let kept = client.lock("healthy/kept").ttl(TTL).acquire().await;
-        let kept = kept.expect("a calm cluster grants a lock");
+        let kept = client
+            .lock("healthy/kept")
+            .ttl(TTL)
+            .acquire()
+            .await
+            .expect("a calm cluster grants a lock");
         let (stop, stopped) = oneshot::channel();
         let loss = tokio::spawn(async move {
             tokio::select! {

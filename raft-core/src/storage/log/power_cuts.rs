@@ -106,8 +106,10 @@ impl State {
                 Step::Purge { term, upto }
             }
             _ => {
-                let term = self.vote.0;
-                let term = term.max(self.last_entry().map_or(0, |(term, _)| term));
+                let term = self
+                    .vote
+                    .0
+                    .max(self.last_entry().map_or(0, |(term, _)| term));
                 let entries = (0..random.random_range(1..20)).map(|offset| {
                     // Most commands are small, but some commands fill several blocks of the WAL.
                     let most = if random.random_bool(0.02) {
