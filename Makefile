@@ -1,5 +1,5 @@
-# `make run` and `make test` are all that a new machine needs. Everything is built in one profile
-# (release), tests included, so that all compiles once. CARGO_TARGET_DIR is honoured.
+# `make run` and `make test` are all that a new machine needs. Everything is built in the profile `release`, tests
+# included. CARGO_TARGET_DIR is honoured.
 
 NODES ?= 3
 DATA ?= ./palisade-data
@@ -17,6 +17,8 @@ BUG ?=
 
 # rustup installs cargo there, and a shell that was open before does not know yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
+# scripts/set-up installs there what Debian does not have.
+export PATH := $(PATH):$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/palisade-tools/bin
 
 # Where cargo puts what it builds; asked only when a recipe needs it.
 target_dir = $(shell cargo metadata --format-version 1 --no-deps --locked \
@@ -24,25 +26,35 @@ target_dir = $(shell cargo metadata --format-version 1 --no-deps --locked \
 
 .PHONY: help
 help:
-	@echo 'make run     build, and start a cluster of $(NODES) nodes on this machine, in $(DATA)'
-	@echo 'make test    build, and run every test'
-	@echo 'make test-clients  tests the clients of all languages, which it installs'
-	@echo 'make test-library  packages raft-core, and runs programs for its released builds in a new project'
-	@echo 'make package a .deb for Debian 12, Ubuntu 22.04 and newer ones; make package-test also installs it somewhere empty'
-	@echo 'make release what one would publish, from a checkout without changes, in a folder; nothing is uploaded'
-	@echo 'make check   formatting, lints, licences: what changes nothing and must be clean'
-	@echo 'make soak    faults for $(SECONDS) s, $(CUTS) power cuts of a log, $(SIMULATIONS) simulations; SEED=N repeats'
-	@echo 'make simulate  whole nodes and their clients on virtual time, with $(SIMULATIONS) seeds; SEED=N is the first'
-	@echo 'make find-bugs  puts bugs of earlier builds back, and lets the simulation search for each; BUG=NAME for one'
-	@echo 'make bench-peers     compares Palisade with etcd on this machine, and writes docs/performance.md'
-	@echo 'make jepsen  the long matrix of the harness: hours of real clusters under real faults'
-	@echo 'make find-old-bugs   shows that the harness finds the bugs of a released build, and none in this one'
-	@echo 'make attack  what attackers can do to a cluster on this machine, with a healthy client beside each; a table'
-	@echo 'make stored-data    adds data of this commit to those that later builds must open'
-	@echo 'make test-upgrade FROM=COMMIT  upgrades a cluster under load, from that commit to this one'
-	@echo 'make interfaces      adds new commands, fields, functions and so on to the lists of what must not go away'
-	@echo 'make fix     repair what formatter and linter can'
-	@echo 'make set-up  install what building needs (done by run, test and check)'
+	@echo 'Build and run:'
+	@echo '  make run              start a cluster of $(NODES) nodes on this machine, in $(DATA)'
+	@echo '  make package          a .deb for Debian 12, Ubuntu 22.04 and newer systems'
+	@echo '  make release          what one would publish, from a checkout without changes; nothing is uploaded'
+	@echo '  make set-up           install what building needs; the other targets do this themselves'
+	@echo 'Check (tests/README.md lists the folders, and .ci/run what a change must pass):'
+	@echo '  make check            formatting, lints and licences; make fix repairs what it can'
+	@echo '  make lint             ruff and shellcheck, for scripts'
+	@echo '  make test             the Rust tests, the installed clients, the console and the interfaces'
+	@echo '  make test-clients     the clients of all languages, which it installs'
+	@echo '  make test-library     raft-core as a package, and programs for its released builds'
+	@echo '  make test-protocols   lock libraries for Redis, and generated requests for the HTTP API'
+	@echo '  make test-operations  recovery from emergencies, and sick clusters'
+	@echo '  make test-deployment  the chart, the manifests, the package, its unit, and the set-up script'
+	@echo '  make package-test     only the package: installs it in an empty system'
+	@echo '  make test-kubernetes  a real Kubernetes on this machine; needs root'
+	@echo '  make test-upgrade     upgrades a cluster under load, from FROM=COMMIT to this build'
+	@echo '  make test-speed       counts the instructions of a lock cycle'
+	@echo 'Long campaigns and benchmarks (SEED=N repeats a run):'
+	@echo '  make soak             faults for $(SECONDS) s, $(CUTS) power cuts of a log, $(SIMULATIONS) simulations'
+	@echo '  make simulate         whole nodes and their clients on virtual time, with $(SIMULATIONS) seeds'
+	@echo '  make find-bugs        lets the simulation search for bugs of earlier builds; BUG=NAME for one'
+	@echo '  make jepsen           hours of real clusters under real faults'
+	@echo '  make find-old-bugs    shows that the harness finds the bugs of a released build, and none in this one'
+	@echo '  make attack           what attackers can do to a cluster on this machine, beside a healthy client'
+	@echo '  make bench-peers      compares Palisade with etcd on this machine, and writes docs/performance.md'
+	@echo 'Record what must keep working:'
+	@echo '  make interfaces       adds new commands, fields and functions to the lists'
+	@echo '  make stored-data      adds data of this commit to those that later builds must open'
 
 .PHONY: set-up set-up-tests set-up-package set-up-bench
 set-up:
@@ -96,6 +108,38 @@ test-clients:
 .PHONY: test-library
 test-library: set-up
 	tests/compatibility/test-library '$(target_dir)'
+
+.PHONY: programs test-protocols test-operations test-speed test-deployment test-kubernetes lint
+programs: set-up-tests
+	cargo build --release --workspace --bins --examples --locked
+
+test-protocols: programs
+	@scripts/set-up clients
+	tests/openapi/schemathesis '$(target_dir)/release/palisaded'
+	tests/redis-clients/test-redis-clients '$(target_dir)/release/palisaded' -q
+
+test-operations: programs
+	tests/operations/rehearse-recovery '$(target_dir)/release'
+	tests/operations/rehearse-sickness '$(target_dir)/release'
+
+test-speed: programs
+	tests/speed/count-instructions '$(target_dir)/release/palisaded'
+
+test-deployment: programs set-up-package
+	@scripts/set-up deploy
+	tests/deployment/test-set-up
+	tests/deployment/check-deploy
+	scripts/package '$(target_dir)/release'
+	tests/deployment/test-package '$(target_dir)/release'
+	tests/deployment/test-service '$(target_dir)/release'
+
+test-kubernetes: programs set-up-package
+	@scripts/set-up kubernetes
+	scripts/package '$(target_dir)/release'
+	tests/deployment/test-kubernetes '$(target_dir)/release'
+
+lint: set-up-tests
+	scripts/lint
 
 # Quickest to fail first.
 .PHONY: check
