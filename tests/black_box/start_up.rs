@@ -1,12 +1,15 @@
 //! Tests what reaches a program while it starts: files without an end, pipes, and signals.
 
+use std::fs::{self, Permissions};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
-use nix::unistd::mkfifo;
-use tests::{Cluster, eventually, palisade_command, run_palisaded, run_to_end, send_signal};
+use nix::unistd::{geteuid, mkfifo};
+use tests::{
+    Cluster, eventually, palisade_command, palisaded, run_palisaded, run_to_end, send_signal,
+};
 
 #[tokio::test]
 async fn programs_refuse_files_without_an_end() {
@@ -58,7 +61,7 @@ async fn signals_that_ask_for_no_stop_do_not_end_a_node() {
     let mut cluster = builder.prepare();
     cluster.restart_all();
     let mut settings = eventually("the node opens its settings", async || {
-        let mut options = std::fs::File::options();
+        let mut options = fs::File::options();
         options
             .write(true)
             .custom_flags(nix::libc::O_NONBLOCK)
@@ -75,4 +78,44 @@ async fn signals_that_ask_for_no_stop_do_not_end_a_node() {
     cluster
         .until_logged(0, &["ignored SIGUSR1", "ignored SIGUSR2"])
         .await;
+}
+
+#[tokio::test]
+async fn serve_advises_chown_if_it_may_not_read_its_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    let options = format!(
+        "--listen-http 127.0.0.1:0 --listen-peer 127.0.0.1:0 --data-dir {}",
+        data.display()
+    );
+    run_palisaded(&format!("init {options}"), 0).await;
+    let serve = async || {
+        let mut command = tokio::process::Command::new("setpriv");
+        if geteuid().is_root() {
+            // Without these capabilities, permissions also apply to root.
+            command.arg("--bounding-set=-dac_override,-dac_read_search");
+        }
+        command
+            .arg(palisaded().get_program())
+            .arg("serve")
+            .args(options.split_whitespace())
+            .kill_on_drop(true);
+        let (_, said) = run_to_end(&mut command, 1).await;
+        said
+    };
+    // The node reads the first file itself, and RocksDB reads the second.
+    for name in ["identity.json", "log/rocksdb/CURRENT"] {
+        let file = data.join(name);
+        fs::set_permissions(&file, Permissions::from_mode(0o000)).unwrap();
+        let said = serve().await;
+        assert!(said.contains("Permission denied"), "{name}: {said}");
+        assert!(said.contains("sudo chown -R"), "{name}: {said}");
+        fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+    }
+    fs::write(data.join("identity.json"), "").unwrap();
+    let said = serve().await;
+    assert!(
+        said.contains("damaged") && !said.contains("chown"),
+        "{said}"
+    );
 }

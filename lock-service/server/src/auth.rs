@@ -12,6 +12,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::{Context, anyhow, bail, ensure};
 use derive_more::From;
 use itertools::Itertools;
 use lock_api::{Principal, TokenHash};
@@ -73,8 +74,9 @@ impl TryFrom<String> for FileRole {
     type Error = &'static str;
 
     fn try_from(name: String) -> Result<Self, Self::Error> {
-        let found = Self::all().find(|role| role.as_str().eq_ignore_ascii_case(name.trim()));
-        found.ok_or("unknown role, expected `read`, `lock`, `admin` or `backup`")
+        Self::all()
+            .find(|role| role.as_str().eq_ignore_ascii_case(name.trim()))
+            .ok_or("unknown role, expected `read`, `lock`, `admin` or `backup`")
     }
 }
 
@@ -220,7 +222,7 @@ impl Tokens {
 
 impl Auth {
     /// Reads the --auth-file at `path`, if any. `initial_admin` is the hash in --initial-admin. Blocking.
-    pub fn open(path: Option<&Path>, initial_admin: Option<TokenHash>) -> Result<Self, String> {
+    pub fn open(path: Option<&Path>, initial_admin: Option<TokenHash>) -> anyhow::Result<Self> {
         let initial_admin = initial_admin.map(administrator).transpose()?;
         let may_be_empty = initial_admin.is_some();
         let file = path.map(|path| read_file(path, may_be_empty)).transpose()?;
@@ -239,7 +241,7 @@ impl Auth {
 
     /// Reloads the file, and returns the number of its entries, or `None` without a file. If the reload fails, the old
     /// access tokens stay valid. Blocking.
-    pub fn reload(&self) -> Result<Option<usize>, String> {
+    pub fn reload(&self) -> anyhow::Result<Option<usize>> {
         let Some(path) = &self.path else {
             return Ok(None);
         };
@@ -253,16 +255,19 @@ impl Auth {
     /// Returns a hash of the file's entries, by which nodes can be compared. Returns `None` without a file.
     pub fn file_fingerprint(&self) -> Option<String> {
         let tokens = self.tokens.borrow();
-        let file = tokens.file.as_ref();
-        file.map(|file| TokenHash(file.fingerprint).to_string())
+        tokens
+            .file
+            .as_ref()
+            .map(|file| TokenHash(file.fingerprint).to_string())
     }
 
     /// Returns the change that adds the --initial-admin to the lock table. Returns `None` without this setting, or if
     /// the lock table already has access tokens.
     pub fn initial_admin_change(&self) -> Option<TokenChange> {
         let tokens = self.tokens.borrow();
-        let admin = tokens.initial_admin.as_ref();
-        admin
+        tokens
+            .initial_admin
+            .as_ref()
             .filter(|_| tokens.cluster_source.is_empty())
             .map(|admin| TokenChange::Add {
                 name: admin.name.clone(),
@@ -342,8 +347,8 @@ impl Auth {
             .get(&name)
             .into_iter()
             .flat_map(|token| owners(&name, token).map(|(_, owner)| owner));
-        let mut owners = file.chain(cluster);
-        owners.any(|owner| check(&Caller::TokenOwner(owner)))
+        file.chain(cluster)
+            .any(|owner| check(&Caller::TokenOwner(owner)))
     }
 
     /// Calls `check` now and after each change of the access tokens. Returns the first error of `check`.
@@ -360,8 +365,8 @@ impl Auth {
 }
 
 /// The owner of the access token in `--initial-admin`.
-fn administrator(hash: TokenHash) -> Result<Arc<TokenOwner>, String> {
-    let name = Principal::new(ADMIN).map_err(|error| error.to_string())?;
+fn administrator(hash: TokenHash) -> anyhow::Result<Arc<TokenOwner>> {
+    let name = Principal::new(ADMIN)?;
     let owner = TokenOwner::new(name, hash, Role::Admin.into(), Vec::new());
     Ok(Arc::new(owner))
 }
@@ -379,17 +384,17 @@ fn owners<'a>(
 }
 
 /// `may_be_empty` allows a file without entries. It is `true` if --initial-admin provides an access token.
-fn read_file(path: &Path, may_be_empty: bool) -> Result<FileTokens, String> {
+fn read_file(path: &Path, may_be_empty: bool) -> anyhow::Result<FileTokens> {
     let file = toml_file::read(path)
         .and_then(|file| check_file(file, may_be_empty))
-        .map_err(|why| format!("{}: {why}", path.display()))?;
+        .with_context(|| path.display().to_string())?;
     auth_file_loaded(file.fingerprint);
     Ok(file)
 }
 
-fn check_file(file: File, may_be_empty: bool) -> Result<FileTokens, String> {
+fn check_file(file: File, may_be_empty: bool) -> anyhow::Result<FileTokens> {
     if file.token.is_empty() && !may_be_empty {
-        return Err("it has no [[token]]; `palisaded token` creates one".to_owned());
+        bail!("it has no [[token]]; `palisaded token` creates one");
     }
     let entries: Vec<TokenOwner> = file
         .token
@@ -442,17 +447,16 @@ fn fingerprint(entries: &[TokenOwner]) -> [u8; 32] {
     hasher.finalize().into()
 }
 
-fn read_entry(record: Record) -> Result<TokenOwner, String> {
-    let name = Principal::new(record.name)
-        .map_err(|error| format!("a [[token]] has no valid `name`: {error}"))?;
+fn read_entry(record: Record) -> anyhow::Result<TokenOwner> {
+    let name = Principal::new(record.name).context("a [[token]] has no valid `name`")?;
     if record.prefixes.as_ref().is_some_and(Vec::is_empty) {
-        return Err(format!(
+        bail!(
             "[[token]] `{name}`: `prefixes` is empty, which allows no lock; omit it to allow all"
-        ));
+        );
     }
     let prefixes = record.prefixes.unwrap_or_default();
     for prefix in &prefixes {
-        check_prefix(prefix).map_err(|why| format!("[[token]] `{name}`: {why}"))?;
+        check_prefix(prefix).with_context(|| format!("[[token]] `{name}`"))?;
     }
     for prefix in prefixes.iter().filter(|prefix| prefix.ends_with('*')) {
         tracing::warn!(
@@ -460,41 +464,37 @@ fn read_entry(record: Record) -> Result<TokenOwner, String> {
              allow all names that begin so"
         );
     }
-    let hash: Result<TokenHash, _> = record.sha256.to_ascii_lowercase().parse();
-    let hash = hash.map_err(|_| {
-        format!(
+    let hash: TokenHash = record.sha256.to_ascii_lowercase().parse().map_err(|_| { anyhow!(
             "[[token]] `{name}`: `sha256` must be the 64 hexadecimal digits of the access token's SHA-256; \
              `palisaded token` creates both"
         )
     })?;
     if record.role == FileRole::Backup && !prefixes.is_empty() {
-        return Err(format!(
+        bail!(
             "[[token]] `{name}`: a backup has all locks, so the role `backup` takes no `prefixes`; omit them"
-        ));
+        );
     }
     Ok(TokenOwner::new(name, hash, record.role, prefixes))
 }
 
 /// Rejects prefixes that are probably typing mistakes.
-fn check_prefix(prefix: &str) -> Result<(), String> {
-    if prefix.trim().is_empty() {
-        Err(
-            "a prefix is empty, which would allow every lock; omit `prefixes` to allow all"
-                .to_owned(),
-        )
-    } else if prefix.trim() != prefix {
-        Err(format!(
-            "the prefix `{prefix}` begins or ends with a space; remove it"
-        ))
-    } else if let Some((one, other)) = prefix.split_once(',') {
-        Err(format!(
+fn check_prefix(prefix: &str) -> anyhow::Result<()> {
+    ensure!(
+        !prefix.trim().is_empty(),
+        "a prefix is empty, which would allow every lock; omit `prefixes` to allow all"
+    );
+    ensure!(
+        prefix.trim() == prefix,
+        "the prefix `{prefix}` begins or ends with a space; remove it"
+    );
+    if let Some((one, other)) = prefix.split_once(',') {
+        bail!(
             "the prefix `{prefix}` has a comma; write [\"{}\", \"{}\"]",
             one.trim(),
             other.trim()
-        ))
-    } else {
-        Ok(())
+        );
     }
+    Ok(())
 }
 
 /// Creates a random access token. Returns the access token and its entry for the file.
@@ -523,7 +523,7 @@ mod tests {
 
     use super::*;
 
-    fn parse(text: &str) -> Result<FileTokens, String> {
+    fn parse(text: &str) -> anyhow::Result<FileTokens> {
         toml_file::parse(text).and_then(|file| check_file(file, false))
     }
 
@@ -622,7 +622,7 @@ mod tests {
         for case in cases.trim().lines() {
             let (lines, expected) = case.trim().split_once(" | ").unwrap();
             let text = lines.replace("; ", "\n").replace("HASH", &hash);
-            let error = parse(&text).unwrap_err();
+            let error = format!("{:#}", parse(&text).unwrap_err());
             assert!(error.contains(expected), "{case}: {error}");
             assert!(!error.contains("hunter2"), "{error}");
         }

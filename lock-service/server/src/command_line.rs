@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
+use anyhow::Context;
+
 use crate::COMMIT;
 use crate::auth::{self, FileRole};
 use crate::files::file_owner::{self, FileOwner};
@@ -177,13 +179,12 @@ fn run(
         Command::Dev(args) => block_on(async {
             let _owner = FileOwner::of(&args.data);
             let shutdown = told_to_stop(args.stop_with_stdin);
-            let ended = dev::run(args, shutdown).await;
-            ended.map_or_else(fail_io, |()| ExitCode::SUCCESS)
+            dev::run(args, shutdown)
+                .await
+                .map_or_else(fail_io, |()| ExitCode::SUCCESS)
         }),
-        Command::Verify(args) => {
-            let verdict = verify::verify(&args, &mut Output);
-            verdict.map_or_else(fail_io, |verdict| ExitCode::from(verdict as u8))
-        }
+        Command::Verify(args) => verify::verify(&args, &mut Output)
+            .map_or_else(fail_io, |verdict| ExitCode::from(verdict as u8)),
         Command::Backup(args) => exit_with_advice(back_up(&args, &mut Output)),
         Command::Restore(args) => exit_with_advice(restore(&args).map(drop)),
         Command::Setup(args) => print(setup::run(&args)),
@@ -244,7 +245,7 @@ fn worker_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1))
 }
 
-fn print(result: Result<String, String>) -> ExitCode {
+fn print(result: anyhow::Result<String>) -> ExitCode {
     match result {
         Ok(text) => exit_status(FAILED, Output.write_all(text.as_bytes())),
         Err(error) => fail(USAGE, &error),
@@ -263,14 +264,13 @@ fn exit_with_advice(result: Result<(), raft_core::StartError>) -> ExitCode {
 }
 
 /// Creates an access token. Returns its entry for the --auth-file.
-fn create_token(args: &TokenArgs) -> Result<String, String> {
+fn create_token(args: &TokenArgs) -> anyhow::Result<String> {
     // A lone `*` means all names.
     let reaches_all = args.prefixes.iter().any(String::is_empty);
     let prefixes: &[String] = if reaches_all { &[] } else { &args.prefixes };
     let (token, entry) = auth::make_token(&args.name, args.role, prefixes);
     match &args.token_file {
-        None => writeln!(io::stderr(), "{token}")
-            .map_err(|error| format!("cannot write the token: {error}"))?,
+        None => writeln!(io::stderr(), "{token}").context("cannot write the token")?,
         Some(path) => write_file(path, 0o600, &format!("{token}\n"))?,
     }
     Ok(format!("{entry}\n"))
@@ -317,8 +317,7 @@ fn end_node(result: Result<(), ServeError>, data_dir: &Path) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ ServeError::Settings(_)) => fail(USAGE, &error),
-        // RocksDB reports a denied permission only in the text of its error.
-        Err(ServeError::Start(error)) if error.to_string().contains("ermission denied") => {
+        Err(ServeError::Start(error)) if file_owner::is_denied(&error) => {
             let advice = file_owner::advice(data_dir);
             fail(FAILED, &format_args!("{}; {advice}", explain_error(&error)))
         }
@@ -337,8 +336,9 @@ async fn init(args: ServeArgs) -> ExitCode {
     }
 }
 
+/// Logs the error. An `anyhow::Error` is logged with all its causes.
 fn fail(status: u8, error: &dyn std::fmt::Display) -> ExitCode {
-    tracing::error!(target: ALWAYS, "{error}");
+    tracing::error!(target: ALWAYS, "{error:#}");
     ExitCode::from(status)
 }
 

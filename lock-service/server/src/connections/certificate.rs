@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, bail};
 use metrics::gauge;
 use parking_lot::RwLock;
 use raft_core::{certificate_validity, certificates_with_key, read_certificate_file, server_name};
@@ -29,14 +30,14 @@ pub struct Certificate {
 
 impl Certificate {
     /// Reads the certificate and its key. Logs a warning if the certificate is not for the host in `address`. Blocking.
-    pub fn open(chain: &Path, key: &Path, address: &str) -> Result<Self, String> {
+    pub fn open(chain: &Path, key: &Path, address: &str) -> anyhow::Result<Self> {
         let loaded = load_certificate(chain, key, address)?;
         if let Some(why) = &loaded.wrong_host {
             tracing::warn!("{why}");
         }
         if let Err(why) = check_validity(chain, &loaded.validity) {
             // The node starts nevertheless, because its peers need it.
-            tracing::error!("{why}, so clients reject it; replace it and send SIGHUP");
+            tracing::error!("{why:#}, so clients reject it; replace it and send SIGHUP");
         }
         gauge!(CERTIFICATE_EXPIRY).set(loaded.validity.end);
         Ok(Self {
@@ -49,17 +50,17 @@ impl Certificate {
 
     /// Fails if a node cannot start with these files. Returns a reason if clients would reject the certificate.
     /// Blocking.
-    pub fn verify(chain: &Path, key: &Path, address: &str) -> Result<Option<String>, String> {
+    pub fn verify(chain: &Path, key: &Path, address: &str) -> anyhow::Result<Option<String>> {
         let loaded = load_certificate(chain, key, address)?;
         let not_valid_now = check_validity(chain, &loaded.validity).err();
         Ok(not_valid_now
-            .map(|why| format!("{why}: clients reject it"))
+            .map(|why| format!("{why:#}: clients reject it"))
             .or(loaded.wrong_host))
     }
 
     /// Reloads the certificate and its key for new connections. If the reload fails, or the new certificate is not
     /// valid now, the old certificate stays in use. Blocking.
-    pub fn reload(&self) -> Result<(), String> {
+    pub fn reload(&self) -> anyhow::Result<()> {
         let new = load_certificate(&self.chain, &self.key, &self.address)?;
         if let Some(why) = &new.wrong_host {
             tracing::warn!("{why}");
@@ -81,22 +82,23 @@ impl Certificate {
 }
 
 /// Fails if a certificate is not valid now.
-fn check_validity(chain: &Path, validity: &Range<Duration>) -> Result<(), String> {
+fn check_validity(chain: &Path, validity: &Range<Duration>) -> anyhow::Result<()> {
     let now = Duration::from_millis(unix_ms());
     let why = match (now < validity.start, now < validity.end) {
         (true, _) => "is not valid yet",
         (_, false) => "has expired",
         _ => return Ok(()),
     };
-    Err(format!("--http-cert {} {why}", chain.display()))
+    bail!("--http-cert {} {why}", chain.display())
 }
 
 /// Fails if clients and peers that connect to `address` reject the certificate.
-pub fn check_host(own: &CertificateDer<'_>, address: &str) -> Result<(), String> {
-    let name = server_name(address).map_err(|error| error.to_string())?;
-    ParsedCertificate::try_from(own)
-        .and_then(|own| verify_server_name(&own, &name))
-        .map_err(|error| error.to_string())
+pub fn check_host(own: &CertificateDer<'_>, address: &str) -> anyhow::Result<()> {
+    let name = server_name(address)?;
+    Ok(verify_server_name(
+        &ParsedCertificate::try_from(own)?,
+        &name,
+    )?)
 }
 
 struct Loaded {
@@ -107,29 +109,30 @@ struct Loaded {
     wrong_host: Option<String>,
 }
 
-fn load_certificate(chain: &Path, key: &Path, address: &str) -> Result<Loaded, String> {
+fn load_certificate(chain: &Path, key: &Path, address: &str) -> anyhow::Result<Loaded> {
     let certificate = format!("--http-cert {}", chain.display());
     let private = format!("--http-key {}", key.display());
+    let read = |what, path| read_certificate_file(what, path).map_err(anyhow::Error::msg);
     let (certificates, private) = certificates_with_key(
-        (&certificate, &read_certificate_file(&certificate, chain)?),
-        (&private, &read_certificate_file(&private, key)?),
-    )?;
+        (&certificate, &read(&certificate, chain)?),
+        (&private, &read(&private, key)?),
+    )
+    .map_err(anyhow::Error::msg)?;
     // The chain has at least the certificate that belongs to the key.
     let own = &certificates[0];
     let validity = certificate_validity(own).unwrap_or(Duration::ZERO..Duration::MAX);
     let wrong_host = check_host(own, address).err().map(|why| {
         format!(
-            "clients that connect to {address} (--advertise-http) reject --http-cert {}: {why}",
+            "clients that connect to {address} (--advertise-http) reject --http-cert {}: {why:#}",
             chain.display()
         )
     });
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(certificates, private)
-        .map_err(|error| format!("{certificate} cannot be used: {error}"))?;
+        .with_context(|| format!("{certificate} cannot be used"))?;
     config.alpn_protocols = vec![HTTP_1_1.to_vec()];
     Ok(Loaded {
         acceptor: TlsAcceptor::from(Arc::new(config)),
@@ -162,7 +165,7 @@ mod tests {
             (3000, 4000, "is not valid yet"),
         ] {
             issue(first_year, last_year);
-            let error = certificate.reload().unwrap_err();
+            let error = certificate.reload().unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
             // A node must start with it, because its peers need its vote.
             Certificate::open(&chain, &key, "localhost:7101").unwrap();

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
+use raft_core::StartError;
 use rustix::fs::OFlags;
 use rustix::process::{getegid, geteuid};
 
@@ -79,6 +80,11 @@ pub fn open_unless_link(path: &Path) -> io::Result<fs::File> {
 /// The directory, or its nearest parent that exists.
 pub fn existing_part(directory: &Path) -> Option<&Path> {
     directory.ancestors().find(|folder| folder.exists())
+}
+
+/// Whether a node cannot start because the user of this process may not use a file in the data directory.
+pub fn is_denied(error: &StartError) -> bool {
+    matches!(error, StartError::Storage(error) if error.kind() == io::ErrorKind::PermissionDenied)
 }
 
 /// Returns advice for the case that the user of this process may not read the files in the data directory.

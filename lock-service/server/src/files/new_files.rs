@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
+use anyhow::{Context, ensure};
 use tempfile::{NamedTempFile, TempDir};
 
 use crate::files::toml_file;
@@ -14,23 +15,26 @@ pub struct NewFolder(TempDir);
 
 impl NewFolder {
     /// Creates a temporary folder beside `path`. [`NewFolder::finish`] renames it.
-    pub fn create(path: &Path) -> Result<Self, String> {
-        if path.file_name().is_none() {
-            let path = path.display();
-            return Err(format!("{path} is not the name of a new folder"));
-        }
-        let mut partial = tempfile::Builder::new();
-        let partial = partial.permissions(Permissions::from_mode(0o700));
-        let partial = partial.tempdir_in(parent(path)).map(Self);
-        partial.map_err(|error| cannot("create", path, &error))
+    pub fn create(path: &Path) -> anyhow::Result<Self> {
+        ensure!(
+            path.file_name().is_some(),
+            "{} is not the name of a new folder",
+            path.display()
+        );
+        tempfile::Builder::new()
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(parent(path))
+            .map(Self)
+            .with_context(|| cannot("create", path))
     }
 
     /// Like [`NewFolder::create`], but fails if `path` exists.
-    pub fn create_new(path: &Path) -> Result<Self, String> {
-        if path.exists() {
-            let path = path.display();
-            return Err(format!("{path} exists already; remove it first"));
-        }
+    pub fn create_new(path: &Path) -> anyhow::Result<Self> {
+        ensure!(
+            !path.exists(),
+            "{} exists already; remove it first",
+            path.display()
+        );
         Self::create(path)
     }
 
@@ -39,25 +43,27 @@ impl NewFolder {
     }
 
     /// Renames the folder to `path`. Fails if `path` exists, unless it is an empty folder.
-    pub fn finish(self, path: &Path, mode: u32) -> Result<(), String> {
+    pub fn finish(self, path: &Path, mode: u32) -> anyhow::Result<()> {
         let finish = || {
             fs::set_permissions(self.path(), Permissions::from_mode(mode))?;
             fs::rename(self.path(), path)?;
             sync_parent(path)
         };
-        finish().map_err(|error| cannot("write", path, &error))
+        finish().with_context(|| cannot("write", path))
     }
 }
 
 /// Makes a folder with these permissions, whatever the umask is.
-pub fn create_folder(path: &Path, mode: u32) -> Result<(), String> {
-    let made = DirBuilder::new().mode(mode).create(path);
-    made.and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)))
-        .map_err(|error| cannot("create", path, &error))
+pub fn create_folder(path: &Path, mode: u32) -> anyhow::Result<()> {
+    DirBuilder::new()
+        .mode(mode)
+        .create(path)
+        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)))
+        .with_context(|| cannot("create", path))
 }
 
 /// Writes a new file with these permissions, whatever the umask is.
-pub fn write_file(path: &Path, mode: u32, text: &str) -> Result<(), String> {
+pub fn write_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
     write_partial(path, mode, text)
         .and_then(|partial| {
             // Fail if the name is taken. Not every file system has a rename that refuses to replace a file.
@@ -65,15 +71,15 @@ pub fn write_file(path: &Path, mode: u32, text: &str) -> Result<(), String> {
             Ok(partial.persist(path)?)
         })
         .map(drop)
-        .map_err(|error| cannot("write", path, &error))
+        .with_context(|| cannot("write", path))
 }
 
 /// Replaces a file atomically.
-pub fn replace_file(path: &Path, mode: u32, text: &str) -> Result<(), String> {
+pub fn replace_file(path: &Path, mode: u32, text: &str) -> anyhow::Result<()> {
     write_partial(path, mode, text)
         .and_then(|partial| Ok(partial.persist(path)?))
         .and_then(|_| sync_parent(path))
-        .map_err(|error| cannot("write", path, &error))
+        .with_context(|| cannot("write", path))
 }
 
 /// Writes a file beside `path`, under a temporary name.
@@ -86,8 +92,8 @@ fn write_partial(path: &Path, mode: u32, text: &str) -> io::Result<NamedTempFile
     Ok(partial)
 }
 
-pub fn read_file(path: &Path) -> Result<String, String> {
-    toml_file::read_text(path).map_err(|why| format!("cannot read {}: {why}", path.display()))
+pub fn read_file(path: &Path) -> anyhow::Result<String> {
+    toml_file::read_text(path).with_context(|| cannot("read", path))
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
@@ -101,6 +107,6 @@ fn parent(path: &Path) -> &Path {
     }
 }
 
-fn cannot(what: &str, path: &Path, error: &io::Error) -> String {
-    format!("cannot {what} {}: {error}", path.display())
+fn cannot(what: &str, path: &Path) -> String {
+    format!("cannot {what} {}", path.display())
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::anyhow;
 use serde::de::DeserializeOwned;
 use user_input::decode_text;
 
@@ -9,23 +10,23 @@ use user_input::decode_text;
 const MAX_SHOWN_FIELD: usize = 32;
 
 /// Reads a file with [`read_text`], and parses the text with [`parse`]. Blocking.
-pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
+pub fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
     parse(&read_text(path)?)
 }
 
 /// Reads a file, and decodes its text with [`decode_text`]. Blocking.
-pub fn read_text(path: &Path) -> Result<String, String> {
-    let content = user_input::read_file(path).map_err(|error| error.to_string())?;
-    let text = decode_text(&content).map_err(|error| error.to_string())?;
-    Ok(text.into_owned())
+pub fn read_text(path: &Path) -> anyhow::Result<String> {
+    let content = user_input::read_file(path)?;
+    Ok(decode_text(&content)?.into_owned())
 }
 
 /// Parses TOML. Errors name the line and what was expected there. They quote no value, because it could be a secret.
-pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+pub fn parse<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
     toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start));
         let line = before.unwrap_or_default().matches('\n').count() + 1;
-        format!("line {line}: {}", remove_values(error.message()))
+        // The parser's error does not become the cause, because it quotes the line.
+        anyhow!("line {line}: {}", remove_values(error.message()))
     })
 }
 
@@ -83,7 +84,7 @@ mod tests {
         for case in cases.trim().lines() {
             let (text, expected) = case.trim().split_once(" | ").unwrap();
             let text = text.replace("; ", "\n").replace("SECRET", &secret);
-            let error = parse::<File>(&text).unwrap_err();
+            let error = format!("{:#}", parse::<File>(&text).unwrap_err());
             assert!(error.contains(expected), "{case}: {error}");
             assert!(!error.contains(&secret), "{error}");
         }

@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::bail;
 use clap::Args;
 use humantime::format_rfc3339_millis;
 use lock_api::END_EARLIER;
@@ -86,13 +87,17 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
     let (mut needed_hold, mut has_new_lead) = (Duration::ZERO, false);
     let machine = LockMachine::new(NodeContext::default());
     // Changes the lock table of the backup, before it becomes the first snapshot of the new cluster.
-    let prepare = |state: &mut LockMachine,
-                   entry: EntryContext,
-                   cluster: raft_core::ClusterId,
-                   backup: &BackupInfo| {
+    let mut change_table = |state: &mut LockMachine,
+                            entry: EntryContext,
+                            cluster: raft_core::ClusterId,
+                            backup: &BackupInfo|
+     -> anyhow::Result<()> {
         check_clock(backup)?;
-        let leases = state.table.leases(None);
-        without_expiry = leases.filter(|lease| lease.ttl_ms == NEVER_MS).count();
+        without_expiry = state
+            .table
+            .leases(None)
+            .filter(|lease| lease.ttl_ms == NEVER_MS)
+            .count();
         let needed_hold_ms = state.table.needed_restore_hold_ms();
         needed_hold = Duration::from_millis(needed_hold_ms);
         let lead = token_lead(&state.table, backup).max(floor.0 - lowest.0);
@@ -103,15 +108,14 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
             token_floor: Token(lowest.0.saturating_add(lead)),
             hold_ms: args.hold_ms.unwrap_or(needed_hold_ms),
         };
-        let outcome = state.apply(entry, command);
-        match outcome.map_err(|error| error.to_string())?.response {
+        match state.apply(entry, command)?.response {
             Response::Refused(refusal) => {
-                return Err(format!("the backup cannot be restored: {refusal}"));
+                bail!("the backup cannot be restored: {refusal}");
             }
             Response::Restored { hold_ms, .. } => {
                 hold = Duration::from_millis(hold_ms);
             }
-            other => return Err(format!("unexpected response of the lock table: {other:?}")),
+            other => bail!("unexpected response of the lock table: {other:?}"),
         }
         // Replace the access tokens, because the backup may contain some that were removed later.
         tokens = RestoredTokens::choose(&state.table, &args.keep_tokens)?;
@@ -123,9 +127,8 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
             .chain(can_store_lead.then_some(Command::SetTokenLead { lead }));
         for (ordinal, command) in (1..).zip(commands) {
             let entry = EntryContext { ordinal, ..entry };
-            let outcome = state.apply(entry, command);
-            if let Response::Refused(why) = outcome.map_err(|error| error.to_string())?.response {
-                return Err(format!("the access tokens cannot be changed: {why}"));
+            if let Response::Refused(why) = state.apply(entry, command)?.response {
+                bail!("the access tokens cannot be changed: {why}");
             }
         }
         match &tokens {
@@ -133,9 +136,12 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
             None => Ok(()),
         }
     };
+    let prepare = |state: &mut LockMachine, entry, cluster, backup: &BackupInfo| {
+        change_table(state, entry, cluster, backup).map_err(|error| format!("{error:#}"))
+    };
     // Write the data directory. If that fails, remove the file with the new access token, which is of no use then.
     let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref())
-        .map_err(StartError::Configuration)?;
+        .map_err(|error| StartError::Configuration(format!("{error:#}")))?;
     let _owner = FileOwner::of(&data_dir);
     let restored =
         raft_core::restore(&args.backup, &data_dir, &machine, prepare).inspect_err(|_| {
@@ -204,18 +210,18 @@ fn token_lead(table: &LockTable, backup: &BackupInfo) -> u64 {
 }
 
 /// Fails if this machine's clock is behind the backup. The floor could then be lower than old fencing tokens.
-fn check_clock(backup: &BackupInfo) -> Result<(), String> {
+fn check_clock(backup: &BackupInfo) -> anyhow::Result<()> {
     let now = unix_ms();
     if now >= backup.taken_unix_ms {
         return Ok(());
     }
     let date = |unix_ms| format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms));
-    Err(format!(
+    bail!(
         "the clock of this machine says {}, but the backup was written at {}: the new cluster could issue \
          fencing tokens that guarded resources have already seen. Set the clock and restore again",
         date(now),
         date(backup.taken_unix_ms)
-    ))
+    )
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use itertools::Itertools;
 use lock_api::{Principal, TokenHash};
 use lock_model::{LockTable, Role, TokenChange};
@@ -24,7 +25,7 @@ pub struct RestoredTokens {
 
 impl RestoredTokens {
     /// Keeps the access tokens with these names. `None` if the backup has no access tokens.
-    pub fn choose(table: &LockTable, keep: &[String]) -> Result<Option<Self>, String> {
+    pub fn choose(table: &LockTable, keep: &[String]) -> anyhow::Result<Option<Self>> {
         let all = table.access_tokens();
         let is_kept = |name: &Principal| keep.iter().any(|kept| kept.trim() == name.as_str());
         let (kept, mut ended): (Vec<_>, Vec<_>) =
@@ -34,10 +35,10 @@ impl RestoredTokens {
             .map(|name| name.trim())
             .filter(|name| !kept.iter().any(|kept| kept.as_str() == *name));
         if let Some(missing) = missing.find(|name| !name.is_empty()) {
-            return Err(format!(
+            bail!(
                 "--keep-tokens: the backup has no access token `{missing}`, only {}",
                 ended.iter().join(", ")
-            ));
+            );
         }
         if all.is_empty() {
             return Ok(None);
@@ -71,12 +72,12 @@ impl RestoredTokens {
     }
 
     /// Writes the administrator's new access token, if there is one, into a file that only its owner can read.
-    pub fn write(&self, path: &Path) -> Result<(), String> {
+    pub fn write(&self, path: &Path) -> anyhow::Result<()> {
         let Some((_, token)) = &self.new else {
             return Ok(());
         };
-        let written = write_file(path, 0o600, &format!("{token}\n"));
-        written.map_err(|why| format!("{why}. Name another file with --admin-token"))
+        write_file(path, 0o600, &format!("{token}\n"))
+            .map_err(|why| anyhow!("{why:#}. Name another file with --admin-token"))
     }
 
     /// Removes what [`RestoredTokens::write`] has written.

@@ -34,16 +34,19 @@ pub struct BackUpArgs {
 /// Writes the backup, and prints what it contains and what to do next. A failed backup leaves no file. Blocking.
 pub fn back_up(args: &BackUpArgs, out: &mut dyn Write) -> Result<(), StartError> {
     let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref())
-        .map_err(StartError::Configuration)?;
+        .map_err(|error| StartError::Configuration(format!("{error:#}")))?;
     let _owner = FileOwner::of(&data_dir);
     let path = &args.backup;
     let named = |error: io::Error| {
         let why = format!("cannot write {}: {error}", path.display());
         io::Error::new(error.kind(), why)
     };
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create_new(true).mode(0o600).open(path);
-    let file = file.map_err(named)?;
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(named)?;
     let machine = LockMachine::new(NodeContext::default());
     let written = back_up_directory(&data_dir, machine, &file, unix_ms());
     let synced = written.and_then(|written| {

@@ -56,9 +56,10 @@ pub fn verify(args: &VerifyArgs, out: &mut dyn Write) -> io::Result<Verdict> {
     let machine = LockMachine::new(NodeContext::default());
     let (kind, path, seen) = match &args.backup {
         None => {
-            let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref());
-            let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
-            let data_dir = data_dir.map_err(invalid)?;
+            let data_dir = data_directory(args.data_dir.as_deref(), args.config.as_deref())
+                .map_err(|error| {
+                    io::Error::new(io::ErrorKind::InvalidInput, format!("{error:#}"))
+                })?;
             let _owner = FileOwner::of(&data_dir);
             let mut seen = raft_core::verify(&data_dir, &machine);
             if let Ok(seen) = &mut seen

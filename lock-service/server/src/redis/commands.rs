@@ -7,6 +7,7 @@ use itertools::Itertools;
 use lock_api::{LockValue, NEVER_MS};
 use lock_model::{LeaseId, LockChange, LockName};
 
+use super::command_error::CommandError;
 use super::protocol::Reply;
 use crate::cluster_clock::unix_ms;
 use crate::redis_lease::new_redis_lease;
@@ -14,9 +15,6 @@ use crate::service::SeenLock;
 
 /// A value that is not UTF-8 is stored as this prefix, followed by the value in base64.
 const BASE64_PREFIX: &str = "base64:";
-const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
-const SYNTAX_ERROR: &str =
-    "syntax error; this port supports NX, XX, IFEQ, GET, EX, PX, EXAT, PXAT and KEEPTTL";
 const ANY: usize = usize::MAX;
 
 /// The commands on keys: name, whether the command only reads, minimum and maximum number of arguments.
@@ -47,27 +45,24 @@ const COMMANDS: [(&str, bool, usize, usize); 22] = [
 
 /// Whether a command only reads. Returns `None` if the command is not in [`COMMANDS`].
 pub fn only_reads(command: &str) -> Option<bool> {
-    let known = COMMANDS.iter().find(|(name, ..)| *name == command);
-    known.map(|(_, only_reads, ..)| *only_reads)
+    COMMANDS
+        .iter()
+        .find(|(name, ..)| *name == command)
+        .map(|(_, only_reads, ..)| *only_reads)
 }
 
 pub fn names() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|(name, ..)| *name)
 }
 
-pub fn check_argument_count(command: &str, arguments: &[Vec<u8>]) -> Result<(), String> {
+pub fn check_argument_count(command: &str, arguments: &[Vec<u8>]) -> Result<(), CommandError> {
     let takes = |(name, _, min, max): &(&str, bool, usize, usize)| {
         *name == command && (*min..=*max).contains(&arguments.len())
     };
     if !COMMANDS.iter().any(takes) {
-        return Err(wrong_count(command));
+        return Err(CommandError::argument_count(command));
     }
     Ok(())
-}
-
-pub fn wrong_count(command: &str) -> String {
-    let command = command.to_lowercase();
-    format!("wrong number of arguments for '{command}' command")
 }
 
 pub fn keys_of<'a>(command: &str, arguments: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
@@ -78,11 +73,9 @@ pub fn keys_of<'a>(command: &str, arguments: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
     }
 }
 
-pub fn lock_name(key: &[u8]) -> Result<LockName, String> {
-    let name = std::str::from_utf8(key)
-        .map_err(|error| error.to_string())
-        .and_then(|text| LockName::new(text).map_err(|error| error.to_string()));
-    name.map_err(|error| format!("the key cannot be a lock's name: {error}"))
+pub fn lock_name(key: &[u8]) -> Result<LockName, CommandError> {
+    let text = std::str::from_utf8(key).map_err(CommandError::KeyNotText)?;
+    LockName::new(text).map_err(CommandError::InvalidKey)
 }
 
 /// The keys that a command or script works on: the locks as they were read, and the changes so far.
@@ -114,7 +107,7 @@ struct Entry {
     remaining_ms: u64,
 }
 
-type CommandResult = Result<Reply, String>;
+type CommandResult = Result<Reply, CommandError>;
 
 impl<'a> Keys<'a> {
     pub fn new(seen: &'a [SeenLock], repeated: &'a [LeaseId], limits: TtlLimits) -> Self {
@@ -148,7 +141,7 @@ impl<'a> Keys<'a> {
 
     /// Runs a command. `name` is in capital letters.
     pub fn run(&mut self, name: &str, arguments: &[Vec<u8>]) -> Reply {
-        self.command(name, arguments).unwrap_or_else(Reply::error)
+        self.command(name, arguments).unwrap_or_else(Reply::from)
     }
 
     fn command(&mut self, name: &str, arguments: &[Vec<u8>]) -> CommandResult {
@@ -218,7 +211,7 @@ impl<'a> Keys<'a> {
                 match condition.to_ascii_uppercase().as_slice() {
                     b"IFEQ" => self.delete_if(key, |value| value == expected),
                     b"IFNE" => self.delete_if(key, |value| value != expected),
-                    _ => Err("syntax error; this port supports IFEQ and IFNE".to_owned()),
+                    _ => Err(CommandError::DelexSyntax),
                 }
             }
             ("EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT", [key, time, conditions @ ..]) => {
@@ -233,11 +226,10 @@ impl<'a> Keys<'a> {
                 }
                 Ok(Reply::Integer(i64::from(expires)))
             }
-            _ if only_reads(name).is_some() => Err(wrong_count(name)),
-            _ => Err(format!(
-                "'{}' is not supported in scripts here: this port is for locks",
-                name.to_lowercase()
-            )),
+            _ if only_reads(name).is_some() => Err(CommandError::argument_count(name)),
+            _ => Err(CommandError::NotInScripts {
+                command: name.to_owned(),
+            }),
         }
     }
 
@@ -282,7 +274,7 @@ impl<'a> Keys<'a> {
     fn count(
         &mut self,
         keys: &[Vec<u8>],
-        does_count: impl Fn(&mut Self, usize) -> Result<bool, String>,
+        does_count: impl Fn(&mut Self, usize) -> Result<bool, CommandError>,
     ) -> CommandResult {
         let mut count = 0;
         for key in keys {
@@ -297,14 +289,10 @@ impl<'a> Keys<'a> {
         self.seen.binary_search_by(by_key).ok()
     }
 
-    fn find(&self, key: &[u8]) -> Result<usize, String> {
-        let place = self
-            .index_of(key)
-            .filter(|at| self.usable.binary_search(at).is_ok());
-        place.ok_or_else(|| {
-            let key = String::from_utf8_lossy(key);
-            format!("the script uses the key '{key}', which is not in its KEYS")
-        })
+    fn find(&self, key: &[u8]) -> Result<usize, CommandError> {
+        self.index_of(key)
+            .filter(|at| self.usable.binary_search(at).is_ok())
+            .ok_or_else(|| CommandError::UndeclaredKey(String::from_utf8_lossy(key).into_owned()))
     }
 
     /// Returns the value of the lock if its holder is one of the `repeated` leases.
@@ -354,14 +342,10 @@ impl<'a> Keys<'a> {
         self.seen[at].is_unavailable
     }
 
-    fn check_changeable(&self, at: usize) -> Result<(), String> {
+    fn check_changeable(&self, at: usize) -> Result<(), CommandError> {
         let seen = &self.seen[at];
         if seen.holder.as_ref().is_some_and(|holder| holder.has_secret) {
-            return Err(format!(
-                "the lock '{0}' was not acquired through this port, so only its holder can release or extend it; an \
-                 administrator can with `palisade force-release '{0}'`",
-                seen.lock
-            ));
+            return Err(CommandError::AcquiredElsewhere(seen.lock.clone()));
         }
         Ok(())
     }
@@ -384,16 +368,13 @@ impl<'a> Keys<'a> {
         match before {
             Some(_) if options.only_new => Ok(refused),
             _ if !is_met => Ok(refused),
-            None if options.only_existing || (options.only_new && self.is_unavailable(at)) => Ok(refused),
-            None if self.is_unavailable(at) => Err(format!(
-                "the lock '{}' is not held, but cannot be taken yet: others wait for it, or it is delayed",
-                self.seen[at].lock
-            )),
-            None if self.changes[at].is_some() => Err(
-                "a lock cannot be released and taken in one script or transaction; its value would change \
-                 without others getting a chance"
-                    .to_owned(),
-            ),
+            None if options.only_existing || (options.only_new && self.is_unavailable(at)) => {
+                Ok(refused)
+            }
+            None if self.is_unavailable(at) => {
+                Err(CommandError::Unavailable(self.seen[at].lock.clone()))
+            }
+            None if self.changes[at].is_some() => Err(CommandError::ReleasedAndTaken),
             None if repeated.as_deref() == Some(value) => {
                 self.set_ttl(at, options.ttl_ms)?;
                 Ok(answer)
@@ -414,33 +395,24 @@ impl<'a> Keys<'a> {
                 }
                 Ok(answer)
             }
-            _ => Err(format!(
-                "the lock '{}' is held with another value, and SET would take it from its holder: set it with \
-                 NX, or delete it first",
-                self.seen[at].lock
-            )),
+            _ => Err(CommandError::HeldWithOtherValue(self.seen[at].lock.clone())),
         }
     }
 
-    fn check_expiry(&self, ttl_ms: Option<u64>) -> Result<(), String> {
+    fn check_expiry(&self, ttl_ms: Option<u64>) -> Result<(), CommandError> {
         if self.limits.must_expire && ttl_ms.is_none() {
-            let why = "this node only accepts locks that expire: set a timeout, or start the node without \
-                       --redis-must-expire";
-            return Err(why.to_owned());
+            return Err(CommandError::MustExpire);
         }
         if let Some(max_ms) = self.limits.max_ms
             && ttl_ms.is_none_or(|ttl_ms| ttl_ms > max_ms)
         {
-            return Err(format!(
-                "this node only accepts locks that expire within {max_ms} ms: set a shorter timeout, raise the \
-                 cluster's setting ttl_max_ms, or start the node without --redis-limit-ttl"
-            ));
+            return Err(CommandError::TtlTooLong { max_ms });
         }
         Ok(())
     }
 
     /// Sets the TTL of a key. A TTL of 0 deletes the key, and with `None` the key never expires.
-    fn set_ttl(&mut self, at: usize, new_ms: Option<u64>) -> Result<(), String> {
+    fn set_ttl(&mut self, at: usize, new_ms: Option<u64>) -> Result<(), CommandError> {
         self.check_changeable(at)?;
         match &mut self.changes[at] {
             change @ Some(LockChange::Grant { .. }) if new_ms == Some(0) => *change = None,
@@ -452,7 +424,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns whether the key existed.
-    fn delete(&mut self, at: usize) -> Result<bool, String> {
+    fn delete(&mut self, at: usize) -> Result<bool, CommandError> {
         if self.entry(at).is_none() {
             return Ok(false);
         }
@@ -473,7 +445,7 @@ struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    fn of(words: &'a [Vec<u8>]) -> Result<Self, String> {
+    fn of(words: &'a [Vec<u8>]) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut words = words.iter();
         while let Some(word) = words.next() {
@@ -481,15 +453,15 @@ impl<'a> SetOptions<'a> {
                 b"NX" => options.only_new = true,
                 b"XX" => options.only_existing = true,
                 b"IFEQ" if options.only_if.is_none() => {
-                    options.only_if = Some(words.next().ok_or(SYNTAX_ERROR)?);
+                    options.only_if = Some(words.next().ok_or(CommandError::SetSyntax)?);
                 }
                 b"GET" => options.get = true,
                 b"KEEPTTL" => options.keep_ttl = true,
                 unit @ (b"EX" | b"PX" | b"EXAT" | b"PXAT") if options.ttl_ms.is_none() => {
-                    let time = words.next().ok_or(SYNTAX_ERROR)?;
+                    let time = words.next().ok_or(CommandError::SetSyntax)?;
                     options.ttl_ms = Some(new_ttl(unit, time)?);
                 }
-                _ => return Err(SYNTAX_ERROR.to_owned()),
+                _ => return Err(CommandError::SetSyntax),
             }
         }
         let has_value = options.only_if.is_some();
@@ -497,7 +469,7 @@ impl<'a> SetOptions<'a> {
         let contradicts = conditions.into_iter().filter(|is_given| *is_given).count() > 1
             || (options.keep_ttl && options.ttl_ms.is_some());
         if contradicts {
-            return Err(SYNTAX_ERROR.to_owned());
+            return Err(CommandError::SetSyntax);
         }
         Ok(options)
     }
@@ -519,7 +491,7 @@ fn may_expire(conditions: &[Vec<u8>], remaining_ms: u64, new_ms: i64) -> bool {
 }
 
 /// Checks that the conditions are known and compatible. Returns them in capital letters, for [`may_expire`].
-fn expire_conditions(words: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
+fn expire_conditions(words: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, CommandError> {
     let conditions: Vec<_> = words.iter().map(|word| word.to_ascii_uppercase()).collect();
     let has = |condition: &[u8]| conditions.iter().any(|word| word == condition);
     let known: [&[u8]; 4] = [b"NX", b"XX", b"GT", b"LT"];
@@ -529,29 +501,28 @@ fn expire_conditions(words: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, String> {
         .position(|word| !known.contains(&word.as_slice()))
     {
         let word = String::from_utf8_lossy(&words[at]);
-        return Err(format!("Unsupported option {word}"));
+        return Err(CommandError::UnknownExpireCondition(word.into_owned()));
     }
     match (has(b"NX") && count > 1, has(b"GT") && has(b"LT")) {
-        (true, _) => {
-            Err("NX and XX, GT or LT options at the same time are not compatible".to_owned())
-        }
-        (_, true) => Err("GT and LT options at the same time are not compatible".to_owned()),
+        (true, _) => Err(CommandError::NxWithOtherCondition),
+        (_, true) => Err(CommandError::GtWithLt),
         _ => Ok(conditions),
     }
 }
 
 /// Converts `number` to milliseconds. The units `EX` and `EXAT` count seconds, and `PX` and `PXAT` milliseconds.
-fn parse_ms(unit: &[u8], number: &[u8]) -> Result<i64, String> {
+fn parse_ms(unit: &[u8], number: &[u8]) -> Result<i64, CommandError> {
     let unit_ms = if unit.starts_with(b"E") { 1_000 } else { 1 };
-    let text = std::str::from_utf8(number).ok();
-    let number: Option<i64> = text.and_then(|text| text.parse().ok());
-    let ms = number.and_then(|number| number.checked_mul(unit_ms));
-    ms.filter(|ms| ms.unsigned_abs() < NEVER_MS)
-        .ok_or_else(|| NOT_AN_INTEGER.to_owned())
+    std::str::from_utf8(number)
+        .ok()
+        .and_then(|text| text.parse::<i64>().ok())
+        .and_then(|number| number.checked_mul(unit_ms))
+        .filter(|ms| ms.unsigned_abs() < NEVER_MS)
+        .ok_or(CommandError::NotAnInteger)
 }
 
 /// Returns the milliseconds from now until the given time. With `EXAT` and `PXAT`, `number` is a Unix time.
-fn ms_from_now(unit: &[u8], number: &[u8]) -> Result<i64, String> {
+fn ms_from_now(unit: &[u8], number: &[u8]) -> Result<i64, CommandError> {
     let ms = parse_ms(unit, number)?;
     if unit.ends_with(b"AT") {
         Ok(ms - to_signed(unix_ms()))
@@ -561,10 +532,10 @@ fn ms_from_now(unit: &[u8], number: &[u8]) -> Result<i64, String> {
 }
 
 /// Returns the TTL for a key that is being set; 0 if the given time is in the past.
-fn new_ttl(unit: &[u8], number: &[u8]) -> Result<u64, String> {
+fn new_ttl(unit: &[u8], number: &[u8]) -> Result<u64, CommandError> {
     match parse_ms(unit, number)? {
         1.. => Ok(u64::try_from(ms_from_now(unit, number)?).unwrap_or(0)),
-        _ => Err("invalid expire time".to_owned()),
+        _ => Err(CommandError::InvalidExpireTime),
     }
 }
 
@@ -574,13 +545,13 @@ fn to_signed(number: u64) -> i64 {
 }
 
 /// Converts bytes to a lock's value, which must be text. Bytes that are not UTF-8 are stored in base64.
-fn encode(value: &[u8]) -> Result<LockValue, String> {
+fn encode(value: &[u8]) -> Result<LockValue, CommandError> {
     let text = std::str::from_utf8(value).ok();
     let value = match text.filter(|text| !text.starts_with(BASE64_PREFIX)) {
         Some(text) => LockValue::new(text),
         None => LockValue::new(format!("{BASE64_PREFIX}{}", BASE64.encode(value))),
     };
-    value.map_err(|error| error.to_string())
+    value.map_err(CommandError::InvalidValue)
 }
 
 fn decode(value: &LockValue) -> Vec<u8> {

@@ -8,6 +8,7 @@
 //! A Redis client has no lease secret. It proves that it holds a lock by knowing the key's value. So a command or
 //! script runs on the locks that this node has read. Its changes are committed only if these locks are still unchanged.
 
+mod command_error;
 mod commands;
 mod late_commands;
 mod operation;

@@ -3,6 +3,7 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use super::command_error::CommandError;
 use super::commands::{self, Keys, only_reads};
 use super::protocol::Reply;
 use super::script::Script;
@@ -25,7 +26,7 @@ impl Hash for Operation {
 
 impl Operation {
     /// Creates the operation for a supported command on keys. Checks the number of arguments.
-    pub fn command(name: &str, arguments: &[Vec<u8>]) -> Result<Self, String> {
+    pub fn command(name: &str, arguments: &[Vec<u8>]) -> Result<Self, CommandError> {
         commands::check_argument_count(name, arguments)?;
         Ok(Self {
             name: name.to_owned(),
@@ -39,7 +40,7 @@ impl Operation {
         script: Arc<Script>,
         hash: String,
         arguments: &[Vec<u8>],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, CommandError> {
         let keys = arguments
             .first()
             .map(Vec::as_slice)
@@ -50,9 +51,7 @@ impl Operation {
                 script: Some((script, keys)),
                 arguments: arguments.to_vec(),
             }),
-            None => {
-                Err("numkeys must be an integer no larger than the number of arguments".to_owned())
-            }
+            None => Err(CommandError::KeyCount),
         }
     }
 
@@ -87,8 +86,9 @@ impl Operation {
                 keys.run(&name, &words)
             };
             let values = &self.arguments[1 + self.keys().len()..];
-            let reply = script.run(self.keys(), values, steps, &mut call);
-            reply.unwrap_or_else(Reply::error)
+            script
+                .run(self.keys(), values, steps, &mut call)
+                .unwrap_or_else(Reply::error)
         })
     }
 }

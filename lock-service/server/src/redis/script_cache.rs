@@ -8,7 +8,8 @@ use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 
-use super::script::{Script, ScriptError};
+use super::command_error::CommandError;
+use super::script::Script;
 
 const MAX_SCRIPT_BYTES: usize = 16 * 1_024;
 /// If a user's scripts exceed this size together, all of them are forgotten. Clients then send them again.
@@ -26,19 +27,18 @@ struct UserScripts {
 
 impl ScriptCache {
     /// Parses and remembers a script. Returns the parsed script and its SHA-1.
-    pub fn load(&self, user: &str, text: &[u8]) -> Result<(Arc<Script>, String), String> {
+    pub fn load(&self, user: &str, text: &[u8]) -> Result<(Arc<Script>, String), CommandError> {
         if text.len() > MAX_SCRIPT_BYTES {
-            return Err(format!(
-                "the script is longer than {MAX_SCRIPT_BYTES} bytes"
-            ));
+            return Err(CommandError::ScriptTooLong {
+                max_bytes: MAX_SCRIPT_BYTES,
+            });
         }
         let hash = HEXLOWER.encode(&Sha1::digest(text));
         if let Some(known) = self.get(user, &hash) {
             return Ok((known, hash));
         }
-        let text = std::str::from_utf8(text).map_err(|error| format!("the script: {error}"))?;
-        let script = Script::parse(text).map_err(|error: ScriptError| error.to_string())?;
-        let script = Arc::new(script);
+        let text = std::str::from_utf8(text).map_err(CommandError::ScriptNotText)?;
+        let script = Arc::new(Script::parse(text)?);
         let mut users = self.0.lock();
         let known = users.entry(user.to_owned()).or_default();
         if known.bytes + text.len() > MAX_BYTES_PER_USER {

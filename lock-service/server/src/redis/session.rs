@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use lock_api::Outcome;
 use lock_model::{LockChange, LockName, Owner};
 
-use super::commands::{self, Keys, TtlLimits, lock_name, only_reads, wrong_count};
+use super::command_error::CommandError;
+use super::commands::{self, Keys, TtlLimits, lock_name, only_reads};
 use super::late_commands::{self, LateCommands};
 use super::operation::Operation;
 use super::protocol::{CommandLimits, Reply, Version};
@@ -323,7 +324,9 @@ impl Session {
             _ if only_reads(name).is_some() => {
                 return authorize(caller, Operation::command(name, arguments));
             }
-            _ if all_commands().any(|known| known == name) => Reply::error(wrong_count(name)),
+            _ if all_commands().any(|known| known == name) => {
+                CommandError::argument_count(name).into()
+            }
             _ => Reply::error(format!(
                 "unknown command '{}': this is Palisade, a lock service. This port serves locks that are \
                  taken with SET NX, and their scripts; keep using Redis for everything else",
@@ -346,7 +349,7 @@ impl Session {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let (service, taker) = (&self.shared.service, self.taker(caller));
         let watched = service.change_locks(&names, &taker, deadline, see).await?;
-        self.transaction.watch(watched).map_err(Reply::error)
+        Ok(self.transaction.watch(watched)?)
     }
 
     async fn execute_queued(
@@ -391,7 +394,7 @@ impl Session {
         match (subcommand.to_ascii_uppercase().as_slice(), arguments) {
             (b"LOAD", [text]) => match scripts.load(user, text) {
                 Ok((_, hash)) => Reply::text(hash),
-                Err(error) => Reply::error(error),
+                Err(error) => error.into(),
             },
             (b"EXISTS", hashes) => {
                 let exists =
@@ -479,8 +482,8 @@ impl Session {
     }
 }
 
-fn authorize(caller: &Caller, operation: Result<Operation, String>) -> Result<Queued, Reply> {
-    let operation = operation.map_err(Reply::error)?;
+fn authorize(caller: &Caller, operation: Result<Operation, CommandError>) -> Result<Queued, Reply> {
+    let operation = operation?;
     allowed_locks(caller, operation.role(), operation.keys())?;
     Ok(Queued::Operation(operation))
 }
@@ -489,7 +492,7 @@ fn authorize(caller: &Caller, operation: Result<Operation, String>) -> Result<Qu
 fn allowed_locks(caller: &Caller, role: Role, keys: &[Vec<u8>]) -> Result<Vec<LockName>, Reply> {
     let mut names: Vec<LockName> = keys
         .iter()
-        .map(|key| lock_name(key).map_err(Reply::error))
+        .map(|key| lock_name(key))
         .collect::<Result<_, _>>()?;
     names.sort_unstable();
     names.dedup();

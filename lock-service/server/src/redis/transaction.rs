@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use lock_model::{LockName, SeenHolder};
 
+use super::command_error::CommandError;
 use super::operation::Operation;
 use super::protocol::Reply;
 use crate::service::SeenLock;
@@ -50,7 +51,7 @@ impl Transaction {
     }
 
     /// Adds watched locks. For a lock that is already watched, the holder from the first WATCH is kept.
-    pub fn watch(&mut self, locks: Watched) -> Result<(), String> {
+    pub fn watch(&mut self, locks: Watched) -> Result<(), CommandError> {
         for (lock, holder) in locks {
             self.watched.entry(lock).or_insert(holder);
         }
@@ -58,9 +59,9 @@ impl Transaction {
             Ok(())
         } else {
             self.watched.clear();
-            Err(format!(
-                "more than {MAX_WATCHED_KEYS} watched keys; none is watched now"
-            ))
+            Err(CommandError::TooManyWatchedKeys {
+                max: MAX_WATCHED_KEYS,
+            })
         }
     }
 

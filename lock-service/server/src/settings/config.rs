@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use anyhow::{Context, anyhow, bail};
 use clap::{Args, FromArgMatches};
 use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, TokenHash};
@@ -268,18 +269,22 @@ impl ServeConfig {
             ("max_in_flight_bytes", &node.max_in_flight_bytes),
             ("free_space_floor", &node.free_space_floor_bytes),
         ];
-        let settings = settings.map(|(name, value)| (name.to_owned(), value.to_string()));
-        settings.into()
+        settings
+            .map(|(name, value)| (name.to_owned(), value.to_string()))
+            .into()
     }
 }
 
 impl ServeArgs {
+    fn from_file(path: &Path) -> anyhow::Result<Self> {
+        toml_file::read_text(path)
+            .and_then(|text| Self::from_toml(&text))
+            .with_context(|| format!("--config {}", path.display()))
+    }
+
     /// Reads the settings in a TOML file as if they were flags, so that the file accepts the same values as the flags.
-    fn from_file(path: &Path) -> Result<Self, String> {
-        let failed = |why: &dyn Display| format!("--config {}: {why}", path.display());
-        let text = toml_file::read_text(path).map_err(|error| failed(&error))?;
-        let table: BTreeMap<String, toml::Spanned<toml::Value>> =
-            toml_file::parse(&text).map_err(|error| failed(&error))?;
+    fn from_toml(text: &str) -> anyhow::Result<Self> {
+        let table: BTreeMap<String, toml::Spanned<toml::Value>> = toml_file::parse(text)?;
         let command = Self::augment_args(clap::Command::new("palisaded").no_binary_name(true));
         let mut flags = Vec::new();
         for (key, value) in table {
@@ -289,9 +294,7 @@ impl ServeArgs {
                 arg.get_long() == Some(name.as_str()) && arg.get_env().is_some() && name != "config"
             };
             let Some(arg) = command.get_arguments().find(is_setting) else {
-                return Err(failed(&format_args!(
-                    "unknown setting `{key}`; `palisaded serve --help` lists all"
-                )));
+                bail!("unknown setting `{key}`; `palisaded serve --help` lists all");
             };
             let written = text.get(value.span());
             let value = match value.into_inner() {
@@ -303,18 +306,19 @@ impl ServeArgs {
                 }
                 value => as_text(value),
             };
-            let value = value.ok_or_else(|| failed(&format_args!("`{key}` has the wrong type")))?;
+            let value = value.with_context(|| format!("`{key}` has the wrong type"))?;
             flags.push(format!("--{name}={value}"));
         }
-        let without_variables = command.mut_args(|arg| arg.env(None::<&str>));
-        let settings = without_variables
+        command
+            .mut_args(|arg| arg.env(None::<&str>))
             .try_get_matches_from(flags)
-            .and_then(|settings| Self::from_arg_matches(&settings));
-        settings.map_err(|error| {
-            let error = error.to_string();
-            let first_line = error.lines().next().unwrap_or_default();
-            failed(&first_line.trim_start_matches("error: "))
-        })
+            .and_then(|settings| Self::from_arg_matches(&settings))
+            .map_err(|error| {
+                // The other lines of clap's message are advice for the command line.
+                let message = error.to_string();
+                let first_line = message.lines().next().unwrap_or_default();
+                anyhow!("{}", first_line.trim_start_matches("error: "))
+            })
     }
 
     pub fn with_config_file(path: &Path) -> Self {
@@ -325,7 +329,7 @@ impl ServeArgs {
     }
 
     /// Merges the flags with the file and the defaults, and validates the result.
-    pub fn resolve(self) -> Result<ServeConfig, String> {
+    pub fn resolve(self) -> anyhow::Result<ServeConfig> {
         // Add the settings of the file, and then the defaults.
         let file = match &self.config {
             None => Self::default(),
@@ -344,7 +348,7 @@ impl ServeArgs {
         let http_certificate = match (&settings.http_cert, &settings.http_key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
-            _ => return error("HTTPS requires both --http-cert and --http-key"),
+            _ => bail!("HTTPS requires both --http-cert and --http-key"),
         };
         settings.check_exposure(listen_http, listen_peer, &security)?;
         let initial_peers = parse_peers("--initial-peers", &settings.initial_peers)?;
@@ -372,9 +376,7 @@ impl ServeArgs {
         }
         if let Some(ms) = settings.election_timeout_ms {
             if !(50..=60_000).contains(&ms) {
-                return error(format!(
-                    "--election-timeout-ms {ms} is not between 50 and 60000"
-                ));
+                bail!("--election-timeout-ms {ms} is not between 50 and 60000");
             }
             node.heartbeat_interval = Duration::from_millis(ms / 4);
             node.election_timeout = (Duration::from_millis(ms), Duration::from_millis(2 * ms));
@@ -422,7 +424,7 @@ impl ServeArgs {
         listen_http: SocketAddr,
         listen_peer: SocketAddr,
         security: &PeerSecurity,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         if self.insecure == Some(true) {
             return Ok(());
         }
@@ -438,18 +440,18 @@ impl ServeArgs {
         if !(self.http_cert.is_some() && requires_token)
             && let Some((flag, address)) = exposed.next()
         {
-            return error(format!(
+            bail!(
                 "{flag} {address} is not a loopback address, so anyone who can reach it can acquire \
                  and release locks. Set --http-cert, --http-key, and --initial-admin or --auth-file, \
                  listen on 127.0.0.1, or set --insecure if the network is trusted"
-            ));
+            );
         }
         if !listen_peer.ip().is_loopback() && *security == PeerSecurity::Plaintext {
-            return error(format!(
+            bail!(
                 "--listen-peer {listen_peer} is not a loopback address, so without TLS anyone who can \
                  reach it can read and change everything. Set --peer-cert, --peer-key and --peer-ca, or \
                  --insecure if the network is trusted"
-            ));
+            );
         }
         Ok(())
     }
@@ -459,7 +461,7 @@ impl ServeArgs {
         listen_http: SocketAddr,
         listen_peer: SocketAddr,
         initial_peers: Option<&[String]>,
-    ) -> Result<Member, String> {
+    ) -> anyhow::Result<Member> {
         // If `initial_peers` lists this node as `localhost`, the node must advertise the same name.
         let as_localhost = format!("localhost:{}", listen_peer.port());
         let listed_as_localhost = listen_peer.ip().is_loopback()
@@ -473,7 +475,7 @@ impl ServeArgs {
             advertised_address("--advertise-http", self.advertise_http.clone(), listen_http)?;
         match self.name.clone().unwrap_or_else(|| peer_address.clone()) {
             name if name.is_empty() => {
-                error("--name is empty: set a name, or omit it to use the advertised peer address")
+                bail!("--name is empty: set a name, or omit it to use the advertised peer address")
             }
             name => Ok(Member {
                 name,
@@ -483,42 +485,38 @@ impl ServeArgs {
         }
     }
 
-    fn start(&self, initial_peers: Option<Vec<String>>) -> Result<Start, String> {
+    fn start(&self, initial_peers: Option<Vec<String>>) -> anyhow::Result<Start> {
         match (initial_peers, parse_peers("--join", &self.join)?) {
             (None, None) if self.alone => Ok(Start::Alone),
             (None, None) => Ok(Start::Existing),
             (None, Some(members)) => Ok(Start::Join(members)),
-            (Some(_), None) if self.learner == Some(true) => error(
-                "--learner requires --join: the initial peers of a new cluster are all voters",
+            (Some(_), None) if self.learner == Some(true) => bail!(
+                "--learner requires --join: the initial peers of a new cluster are all voters"
             ),
             (Some(peers), None) => Ok(Start::InitialPeers(peers)),
-            (Some(_), Some(_)) => error(
+            (Some(_), Some(_)) => bail!(
                 "--initial-peers and --join are both set. Set --initial-peers to bootstrap a new \
-                 cluster, or --join to join a running one",
+                 cluster, or --join to join a running one"
             ),
         }
     }
-}
-
-fn error<T>(problem: impl Into<String>) -> Result<T, String> {
-    Err(problem.into())
 }
 
 fn trace_config(
     endpoint: Option<String>,
     service_name: Option<String>,
     ratio: Option<f64>,
-) -> Result<Option<TraceConfig>, String> {
+) -> anyhow::Result<Option<TraceConfig>> {
     // An empty environment variable counts as not set.
     let Some(endpoint) = endpoint.filter(|endpoint| !endpoint.is_empty()) else {
         return Ok(None);
     };
     let ratio = ratio.unwrap_or(1.0);
     if !(0.0..=1.0).contains(&ratio) {
-        return error(format!("--trace-ratio {ratio} is not between 0 and 1"));
+        bail!("--trace-ratio {ratio} is not between 0 and 1");
     }
     let collector =
-        parse_collector(&endpoint).map_err(|why| format!("--otlp-endpoint {endpoint}: {why}"))?;
+        parse_collector(&endpoint).map_err(|why| anyhow!("--otlp-endpoint {endpoint}: {why}"))?;
     Ok(Some(TraceConfig {
         collector,
         service_name: service_name.unwrap_or_else(|| "palisade".to_owned()),
@@ -526,7 +524,7 @@ fn trace_config(
     }))
 }
 
-fn peer_security(settings: &ServeArgs) -> Result<PeerSecurity, String> {
+fn peer_security(settings: &ServeArgs) -> anyhow::Result<PeerSecurity> {
     let files = [
         ("--peer-cert", &settings.peer_cert),
         ("--peer-key", &settings.peer_key),
@@ -545,9 +543,9 @@ fn peer_security(settings: &ServeArgs) -> Result<PeerSecurity, String> {
                 .filter(|(_, file)| file.is_none())
                 .map(|(flag, _)| flag)
                 .join(" and ");
-            error(format!(
+            bail!(
                 "{missing} missing: TLS between peers requires --peer-cert, --peer-key and --peer-ca"
-            ))
+            )
         }
     }
 }
@@ -564,31 +562,33 @@ fn as_text(value: toml::Value) -> Option<String> {
 pub(crate) fn data_directory(
     given: Option<&Path>,
     config: Option<&Path>,
-) -> Result<PathBuf, String> {
+) -> anyhow::Result<PathBuf> {
     let in_file = match (given, config) {
         (None, Some(config)) => ServeArgs::from_file(config)?.data_dir,
         _ => None,
     };
-    let found = given.map(Path::to_owned).or(in_file);
-    Ok(found.unwrap_or_else(|| DEFAULT_DATA_DIR.into()))
+    Ok(given
+        .map(Path::to_owned)
+        .or(in_file)
+        .unwrap_or_else(|| DEFAULT_DATA_DIR.into()))
 }
 
-fn parse_peers(flag: &str, given: &Option<Vec<String>>) -> Result<Option<Vec<String>>, String> {
+fn parse_peers(flag: &str, given: &Option<Vec<String>>) -> anyhow::Result<Option<Vec<String>>> {
     let given = given.as_deref().unwrap_or_default();
-    host_ports(given).map_err(|why| format!("{flag}: {why}"))
+    host_ports(given).with_context(|| flag.to_owned())
 }
 
 fn advertised_address(
     flag: &str,
     given: Option<String>,
     listen: SocketAddr,
-) -> Result<String, String> {
+) -> anyhow::Result<String> {
     match given {
-        Some(address) => host_port(&address).map_err(|why| format!("{flag}: {why}")),
-        None if listen.ip().is_unspecified() => error(format!(
+        Some(address) => host_port(&address).with_context(|| flag.to_owned()),
+        None if listen.ip().is_unspecified() => bail!(
             "{flag} is required, because others cannot connect to {listen}. Set it to an address at which \
              they can reach this host"
-        )),
+        ),
         None => Ok(listen.to_string()),
     }
 }
@@ -598,11 +598,11 @@ mod tests {
     use super::*;
     use crate::shared_inputs::rows;
 
-    fn from_file(lines: &str) -> Result<ServeConfig, String> {
+    fn from_file(lines: &str) -> anyhow::Result<ServeConfig> {
         from_file_and(lines, ServeArgs::default())
     }
 
-    fn from_file_and(lines: &str, flags: ServeArgs) -> Result<ServeConfig, String> {
+    fn from_file_and(lines: &str, flags: ServeArgs) -> anyhow::Result<ServeConfig> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, lines).unwrap();
         let config = Some(file.path().to_owned());
@@ -727,7 +727,8 @@ mod tests {
         let table = include_str!("../../../../tests/inputs/whole-numbers.json");
         for row in rows(table, "setting") {
             let lines = format!("snapshot_after_bytes = {}", row.text());
-            row.check(from_file(&lines).map(|config| config.node.snapshot_after_bytes));
+            let read = from_file(&lines).map(|config| config.node.snapshot_after_bytes);
+            row.check(read.map_err(|error| format!("{error:#}")));
         }
     }
 
@@ -794,7 +795,7 @@ mod tests {
             otlp_endpoint = 'http://a' & trace_ratio = 1.5  | --trace-ratio";
         for case in cases.trim().lines() {
             let (lines, expected) = case.trim().split_once(" | ").unwrap();
-            let error = from_file(&lines.replace(" & ", "\n")).unwrap_err();
+            let error = format!("{:#}", from_file(&lines.replace(" & ", "\n")).unwrap_err());
             assert!(error.contains(expected.trim()), "{case}: {error}");
         }
     }

@@ -1,11 +1,15 @@
 //! Parses the values of settings, and tolerates common variations: quotes around a value (`docker --env-file` does not
 //! remove them), a space after a comma in a list, and `http://` before an address.
+//!
+//! clap shows an error without its causes, so the parsers add no context to their errors.
 
+use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
+use anyhow::{Context, anyhow};
 use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use lock_api::{FencingToken, InvalidHex, TokenHash};
 use toml::value::{Datetime, Offset};
@@ -16,7 +20,7 @@ use crate::auth::FileRole;
 /// An `f64` represents all integers up to this one exactly.
 pub(crate) const MAX_EXACT: f64 = FencingToken::MAX.0 as f64;
 
-pub(crate) fn text(text: &str) -> Result<String, String> {
+pub(crate) fn text(text: &str) -> Result<String, Infallible> {
     Ok(unquote(text).to_owned())
 }
 
@@ -24,9 +28,8 @@ pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| user_input::path(&path))
 }
 
-pub(crate) fn token_hash(text: &str) -> Result<TokenHash, String> {
-    let hash = unquote(text).to_ascii_lowercase().parse();
-    hash.map_err(|error: InvalidHex| error.to_string())
+pub(crate) fn token_hash(text: &str) -> Result<TokenHash, InvalidHex> {
+    unquote(text).to_ascii_lowercase().parse()
 }
 
 pub(crate) fn role() -> impl TypedValueParser<Value = FileRole> {
@@ -34,19 +37,19 @@ pub(crate) fn role() -> impl TypedValueParser<Value = FileRole> {
 }
 
 /// Parses a whole number. Accepts an exponent, because Helm writes large numbers like `2.68435456e+08`.
-pub(crate) fn whole_number<T: FromStr + TryFrom<u64>>(text: &str) -> Result<T, String> {
+pub(crate) fn whole_number<T: FromStr + TryFrom<u64>>(text: &str) -> anyhow::Result<T> {
     let text = unquote(text);
-    check_unambiguous(text).map_err(|error| error.to_string())?;
+    check_unambiguous(text)?;
     let with_exponent = || {
         let number: f64 = text.parse().ok()?;
         let is_exact = number.fract() == 0.0 && (0.0..=MAX_EXACT).contains(&number);
         T::try_from(number as u64).ok().filter(|_| is_exact)
     };
-    let expected = "expected a whole number without unit or separators, for example 10000";
+
     text.parse()
         .ok()
         .or_else(with_exponent)
-        .ok_or_else(|| expected.to_owned())
+        .context("expected a whole number without unit or separators, for example 10000")
 }
 
 /// Parses a date and time. Without an offset, the time is in UTC. A date without a time means the end of that day.
@@ -91,7 +94,7 @@ pub(crate) fn boolean(text: &str) -> Result<bool, &'static str> {
 
 /// Parses an address to listen on. The host must be an IP address or `localhost`, because other host names can mean
 /// different addresses on different machines.
-pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn listen_address(text: &str) -> anyhow::Result<SocketAddr> {
     let address = remove_scheme(unquote(text));
     if let Ok(address) = address.parse() {
         return Ok(address);
@@ -107,14 +110,14 @@ pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
             Ok(ip) => format!("the port is missing, for example {ip}:7101"),
             Err(_) => "for example 127.0.0.1:7101, or 0.0.0.0:7101 for all interfaces".to_owned(),
         };
-        format!("expected the IP address of an interface and a port; {example}")
+        anyhow!("expected the IP address of an interface and a port; {example}")
     })
 }
 
 /// Parses the address at which clients or peers reach a node, in the form HOST:PORT.
-pub(crate) fn host_port(text: &str) -> Result<String, String> {
+pub(crate) fn host_port(text: &str) -> anyhow::Result<String> {
     let address = remove_scheme(unquote(text));
-    let invalid = |example: &str| Err(format!("`{text}` is not HOST:PORT, for example {example}"));
+    let invalid = |example: &str| Err(anyhow!("`{text}` is not HOST:PORT, for example {example}"));
     let is_forbidden = |c: char| c.is_whitespace() || "/,;@\"'".contains(c);
     match address.rsplit_once(':') {
         // An IPv6 address without brackets is ambiguous: its last part may or may not be the port.
@@ -134,20 +137,21 @@ pub(crate) fn host_port(text: &str) -> Result<String, String> {
 }
 
 /// Parses a list of HOST:PORT addresses. Returns `None` if the list is empty.
-pub(crate) fn host_ports(entries: &[String]) -> Result<Option<Vec<String>>, String> {
-    let addresses: Result<Vec<_>, _> = entries
+pub(crate) fn host_ports(entries: &[String]) -> anyhow::Result<Option<Vec<String>>> {
+    let addresses: Vec<String> = entries
         .iter()
         .flat_map(|entry| split_list(entry))
         .map(host_port)
-        .collect();
-    addresses.map(|addresses| (!addresses.is_empty()).then_some(addresses))
+        .collect::<Result<_, _>>()?;
+    Ok((!addresses.is_empty()).then_some(addresses))
 }
 
 /// Removes `http://` or `https://`, and a final slash. The certificate, not the scheme, decides if a node uses HTTPS.
 fn remove_scheme(address: &str) -> &str {
     let has_scheme = |scheme: &&str| {
-        let start = address.get(..scheme.len());
-        start.is_some_and(|start| start.eq_ignore_ascii_case(scheme))
+        address
+            .get(..scheme.len())
+            .is_some_and(|start| start.eq_ignore_ascii_case(scheme))
     };
     let scheme = ["http://", "https://"].into_iter().find(has_scheme);
     match scheme.and_then(|scheme| address.get(scheme.len()..)) {
@@ -159,8 +163,9 @@ fn remove_scheme(address: &str) -> &str {
 /// Makes `command` ignore empty environment variables, because people write `VARIABLE=` to unset a variable.
 pub(crate) fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |arg: &clap::Arg| {
-        let value = arg.get_env().and_then(std::env::var_os);
-        value.is_some_and(|value| value.to_str().is_some_and(|text| unquote(text).is_empty()))
+        arg.get_env()
+            .and_then(std::env::var_os)
+            .is_some_and(|value| value.to_str().is_some_and(|text| unquote(text).is_empty()))
     };
     command.mut_subcommands(|subcommand| {
         subcommand.mut_args(|arg| {

@@ -1,11 +1,11 @@
 //! Creates the CAs of a cluster, and issues certificates with them.
 
-use std::error::Error;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, anyhow, bail};
 use humantime::format_rfc3339_seconds;
 use raft_core::{certificate_validity, read_certificate_file, server_name};
 use rcgen::{
@@ -27,6 +27,8 @@ const CA_LIFETIME: Duration = DAY.saturating_mul(3650);
 const NODE_LIFETIME: Duration = DAY.saturating_mul(365);
 /// Certificates become valid this long before they are made, because a node's clock may be behind the operator's clock.
 const BACKDATED: Duration = DAY;
+/// The context for errors of rcgen.
+pub const CANNOT_MAKE: &str = "cannot make a certificate";
 
 /// What a CA's certificates are for. The purpose is part of the file names, such as `peer.crt` and `peer-ca.crt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, clap::ValueEnum)]
@@ -65,10 +67,10 @@ pub struct Ca {
 }
 
 impl Ca {
-    pub fn generate(purpose: Purpose) -> Result<Self, String> {
+    pub fn generate(purpose: Purpose) -> anyhow::Result<Self> {
         let params = purpose.ca_params();
-        let key = KeyPair::generate().map_err(cannot_make)?;
-        let certificate = params.self_signed(&key).map_err(cannot_make)?;
+        let key = KeyPair::generate().context(CANNOT_MAKE)?;
+        let certificate = params.self_signed(&key).context(CANNOT_MAKE)?;
         Ok(Self {
             purpose,
             certificate: certificate.pem(),
@@ -80,7 +82,7 @@ impl Ca {
     }
 
     /// Reads a CA that [`Ca::save`] wrote.
-    pub fn open(operator: &Path, purpose: Purpose) -> Result<Self, String> {
+    pub fn open(operator: &Path, purpose: Purpose) -> anyhow::Result<Self> {
         let path = |end| operator.join(format!("{purpose}-ca.{end}"));
         let certificates = read_certificates(&path("crt"))?;
         let key = read_file(&path("key"))?;
@@ -88,7 +90,7 @@ impl Ca {
         let key_pair = PrivateKeyDer::from_pem_slice(tidy_pem(key.as_bytes()).as_bytes())
             .ok()
             .and_then(|der| KeyPair::try_from(&der).ok())
-            .ok_or_else(|| {
+            .with_context(|| {
                 format!(
                     "{} holds no PEM private key in the format PKCS#8; `openssl pkey` converts to it",
                     path("key").display()
@@ -98,14 +100,14 @@ impl Ca {
         let validity = certificates
             .first()
             .and_then(|certificate| certificate_validity(certificate))
-            .ok_or_else(|| format!("{} holds no PEM certificate", path.display()))?;
+            .with_context(|| format!("{} holds no PEM certificate", path.display()))?;
         if validity.end <= now() {
-            return Err(format!(
+            bail!(
                 "the CA in {} expired at {}, so nobody accepts what it issues. Replace it with \
                  `palisaded rotate-ca {purpose}`",
                 path.display(),
                 format_rfc3339_seconds(std::time::UNIX_EPOCH + validity.end)
-            ));
+            );
         }
         Ok(Self {
             purpose,
@@ -123,14 +125,14 @@ impl Ca {
     }
 
     /// Writes the certificate and the key for [`Ca::open`].
-    pub fn save(&self, operator: &Path) -> Result<(), String> {
+    pub fn save(&self, operator: &Path) -> anyhow::Result<()> {
         let file = |end| operator.join(format!("{}-ca.{end}", self.purpose));
         write_file(&file("crt"), 0o644, &self.certificate)?;
         write_file(&file("key"), 0o600, &self.key)
     }
 
     /// Issues a certificate for a node with these host names and IP addresses, and writes it with its key.
-    pub fn issue(&self, node: &str, hosts: &[String], folder: &Path) -> Result<(), String> {
+    pub fn issue(&self, node: &str, hosts: &[String], folder: &Path) -> anyhow::Result<()> {
         let mut hosts = hosts.to_vec();
         let mut usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         match self.purpose {
@@ -142,18 +144,18 @@ impl Ca {
                 hosts.dedup();
             }
         }
-        let mut params = CertificateParams::new(hosts.clone()).map_err(cannot_make)?;
+        let mut params = CertificateParams::new(hosts.clone()).context(CANNOT_MAKE)?;
         params.distinguished_name.push(DnType::CommonName, node);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, self.expires.min(now() + NODE_LIFETIME));
-        let key = KeyPair::generate().map_err(cannot_make)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(cannot_make)?;
+        let key = KeyPair::generate().context(CANNOT_MAKE)?;
+        let certificate = params.signed_by(&key, &self.issuer).context(CANNOT_MAKE)?;
         self.verify(certificate.der(), &hosts).map_err(|why| {
             let name = self.purpose;
-            format!(
-                "certificates that {name}-ca.key signs are not valid under {name}-ca.crt: {why}. Was one of the \
+            anyhow!(
+                "certificates that {name}-ca.key signs are not valid under {name}-ca.crt: {why:#}. Was one of the \
                  files replaced?"
             )
         })?;
@@ -164,7 +166,7 @@ impl Ca {
 
     /// Verifies the issued certificate with the CA's certificate. This fails if the operator has replaced the CA's
     /// files, and its key and its certificate do not belong together.
-    fn verify(&self, issued: &CertificateDer<'_>, hosts: &[String]) -> Result<(), Box<dyn Error>> {
+    fn verify(&self, issued: &CertificateDer<'_>, hosts: &[String]) -> anyhow::Result<()> {
         let roots = Arc::new(self.roots.clone());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
@@ -177,24 +179,20 @@ impl Ca {
 }
 
 /// Reads the certificates in a file. There is at least one.
-pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn read_certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let name = path.display().to_string();
-    let content = read_certificate_file(&name, path)?;
-    user_input::certificates(&content).map_err(|error| format!("{name} {error}"))
+    let content = read_certificate_file(&name, path).map_err(anyhow::Error::msg)?;
+    user_input::certificates(&content).map_err(|error| anyhow!("{name} {error}"))
 }
 
-pub fn roots(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, String> {
+pub fn roots(authorities: &[CertificateDer<'static>]) -> anyhow::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots
             .add(authority.clone())
-            .map_err(|error| format!("a CA cannot be used: {error}"))?;
+            .context("a CA cannot be used")?;
     }
     Ok(roots)
-}
-
-pub fn cannot_make(error: rcgen::Error) -> String {
-    format!("cannot make a certificate: {error}")
 }
 
 /// `HOST:PORT`, with brackets around an IPv6 address.

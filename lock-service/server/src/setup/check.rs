@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::{anyhow, ensure};
 use humantime::format_rfc3339_seconds;
 use raft_core::{
     MutualTls, PeerSecurity, Pem, Start, StartError, certificates_with_key,
@@ -35,7 +36,7 @@ const MAX_SLEW_RATE: f64 = 5000.0;
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// The result of a check: `Ok(None)` is success, `Ok(Some(_))` is a warning, and `Err` prevents the node's start.
-type Finding = Result<Option<String>, String>;
+type Finding = anyhow::Result<Option<String>>;
 
 /// Prints one line for each check.
 struct Report<'a> {
@@ -49,7 +50,7 @@ impl Report<'_> {
         match finding {
             Ok(None) => writeln!(self.out, "ok       {what}"),
             Ok(Some(why)) => writeln!(self.out, "WARNING  {what}: {why}"),
-            Err(why) => writeln!(self.out, "FAILED   {what}: {why}"),
+            Err(why) => writeln!(self.out, "FAILED   {what}: {why:#}"),
         }
     }
 }
@@ -99,7 +100,7 @@ fn check_first_start(config: &ServeConfig, report: &mut Report<'_>) -> io::Resul
     } else {
         started
             .map(|refusal| refusal.map(|why| format!("{why}. {AGAINST_NEW_CLUSTER}")))
-            .map_err(|error| explain_error(&error))
+            .map_err(|error| anyhow!(explain_error(&error)))
     };
     report.add("start", found)?;
     let can_always_begin = matches!(config.node.start, Start::InitialPeers(_))
@@ -138,7 +139,7 @@ fn check_files(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> 
     let existing = existing_part(&absolute).unwrap_or(Path::new("/"));
     let writable = access(existing, Access::WRITE_OK | Access::EXEC_OK)
         .map(|()| None)
-        .map_err(|error| error.to_string());
+        .map_err(anyhow::Error::from);
     report.add(&format!("data directory {}", directory.display()), writable)?;
     report.add("disk space", check_disk_space(existing, config))?;
     let member = &config.node.member;
@@ -158,7 +159,7 @@ fn check_files(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> 
 }
 
 fn check_disk_space(directory: &Path, config: &ServeConfig) -> Finding {
-    let disk = statvfs(directory).map_err(|error| error.to_string())?;
+    let disk = statvfs(directory)?;
     let free = disk.f_bavail * disk.f_frsize;
     let floor = config.node.free_space_floor_bytes;
     Ok((free < floor).then(|| {
@@ -176,15 +177,17 @@ fn check_certificate_for_peers(tls: &MutualTls, address: &str) -> Finding {
     // Turn logging off, because this call would log the warning that is returned below.
     with_default(NoSubscriber::default(), || {
         check_peer_certificates(tls, address)
-    })?;
+    })
+    .map_err(anyhow::Error::msg)?;
     let (Pem::File(chain), Pem::File(key)) = (&tls.certificate, &tls.key) else {
         return Ok(None);
     };
-    let read = |path| read_certificate_file("it", path);
-    let (certificates, _) = certificates_with_key(("it", &read(chain)?), ("its key", &read(key)?))?;
+    let read = |path| read_certificate_file("it", path).map_err(anyhow::Error::msg);
+    let (certificates, _) = certificates_with_key(("it", &read(chain)?), ("its key", &read(key)?))
+        .map_err(anyhow::Error::msg)?;
     let rejected = check_host(&certificates[0], address).err();
     Ok(rejected.map(|why| {
-        format!("other nodes cannot connect to {address} (--advertise-peer), because they refuse --peer-cert: {why}")
+        format!("other nodes cannot connect to {address} (--advertise-peer), because they refuse --peer-cert: {why:#}")
     }))
 }
 
@@ -195,10 +198,10 @@ fn check_ports(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> 
             .map(|_| None)
             .map_err(|error| match error.kind() {
                 ErrorKind::AddrInUse => {
-                    "another process uses this port. Does the node run already?".to_owned()
+                    anyhow!("another process uses this port. Does the node run already?")
                 }
-                ErrorKind::AddrNotAvailable => "this machine does not have this address".to_owned(),
-                _ => error.to_string(),
+                ErrorKind::AddrNotAvailable => anyhow!("this machine does not have this address"),
+                _ => error.into(),
             });
         report.add(&format!("listen on {address}"), free)?;
     }
@@ -209,12 +212,12 @@ fn check_addresses(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<
     let member = &config.node.member;
     for address in [&member.service_address, &member.peer_address] {
         let own = resolve(address).and_then(|found| {
-            if found.iter().any(|address| is_local(address.ip())) {
-                return Ok(None);
-            }
-            let why = "this machine does not have this address. Is the folder that of another node? Ignore this if a \
-                       router forwards the address here";
-            Err(why.to_owned())
+            ensure!(
+                found.iter().any(|address| is_local(address.ip())),
+                "this machine does not have this address. Is the folder that of another node? Ignore this if a \
+                 router forwards the address here"
+            );
+            Ok(None)
         });
         report.add(&format!("advertise {address}"), own)?;
     }
@@ -229,9 +232,8 @@ fn check_addresses(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<
     Ok(())
 }
 
-fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
-    let found = address.to_socket_addrs().map(Iterator::collect);
-    found.map_err(|error| error.to_string())
+fn resolve(address: &str) -> anyhow::Result<Vec<SocketAddr>> {
+    Ok(address.to_socket_addrs()?.collect())
 }
 
 /// Tries each address of a peer. Returns `None` if an address accepts the connection, and otherwise the problem.

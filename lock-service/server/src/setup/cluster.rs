@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, anyhow, bail, ensure};
 use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, TokenHash};
 use raft_core::server_name;
@@ -28,21 +29,19 @@ pub struct NodeHosts {
 }
 
 /// Parses `NAME=HOST,HOST`.
-pub fn parse_node(text: &str) -> Result<NodeHosts, String> {
+pub fn parse_node(text: &str) -> anyhow::Result<NodeHosts> {
     let (name, hosts) = text
         .split_once('=')
-        .ok_or("expected NAME=HOST, for example a=db1.example")?;
+        .context("expected NAME=HOST, for example a=db1.example")?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let name = name.trim();
     if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.chars().all(is_plain) {
-        return Err(format!(
+        bail!(
             "the name `{name}` must consist of letters, digits, `-`, `_` and `.`, and begin with a letter or digit"
-        ));
+        );
     }
     if name == OPERATOR {
-        return Err(format!(
-            "the folder `{OPERATOR}` is not for a node; use another name"
-        ));
+        bail!("the folder `{OPERATOR}` is not for a node; use another name");
     }
     let hosts: Vec<String> = hosts
         .split(',')
@@ -51,9 +50,7 @@ pub fn parse_node(text: &str) -> Result<NodeHosts, String> {
         .map(parse_host)
         .collect::<Result<_, _>>()?;
     if hosts.is_empty() {
-        return Err(format!(
-            "`{name}` has no host, for example {name}=db1.example"
-        ));
+        bail!("`{name}` has no host, for example {name}=db1.example");
     }
     Ok(NodeHosts {
         name: name.to_owned(),
@@ -61,30 +58,28 @@ pub fn parse_node(text: &str) -> Result<NodeHosts, String> {
     })
 }
 
-pub fn parse_host(text: &str) -> Result<String, String> {
+pub fn parse_host(text: &str) -> anyhow::Result<String> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     if let Ok(ip) = bare.parse::<IpAddr>() {
-        return if ip.is_unspecified() {
-            Err(format!(
-                "others cannot connect to {ip}; give an address of the machine"
-            ))
-        } else {
-            Ok(ip.to_string())
-        };
+        ensure!(
+            !ip.is_unspecified(),
+            "others cannot connect to {ip}; give an address of the machine"
+        );
+        return Ok(ip.to_string());
     }
     let has_port = text
         .rsplit_once(':')
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let looks_like_ip = text.chars().all(|c| c.is_ascii_digit() || c == '.');
     if has_port || text.contains("://") {
-        return Err(format!(
+        bail!(
             "`{text}`: give only the host. Nodes use the ports {DEFAULT_HTTP_PORT} and {DEFAULT_PEER_PORT}, which you \
              can change in each palisaded.toml"
-        ));
+        );
     }
     match server_name(text) {
         Ok(_) if !looks_like_ip => Ok(text.to_ascii_lowercase()),
-        _ => Err(format!("`{text}` is neither a host name nor an IP address")),
+        _ => bail!("`{text}` is neither a host name nor an IP address"),
     }
 }
 
@@ -103,49 +98,49 @@ pub struct Cluster {
 
 impl Cluster {
     /// Reads `cluster.toml` from the operator's folder.
-    pub fn open(operator: &Path) -> Result<Self, String> {
+    pub fn open(operator: &Path) -> anyhow::Result<Self> {
         if !operator.is_dir() {
-            return Err(format!(
+            bail!(
                 "there is no folder {}. Run this command where you ran `palisaded setup`, or name the folder that it wrote \
                  with --out",
                 operator.display()
-            ));
+            );
         }
         let path = operator.join(FILE);
         let text = read_file(&path)?;
-        toml::from_str(&text).map_err(|error| format!("{}: {}", path.display(), error.message()))
+        toml::from_str(&text).map_err(|error| anyhow!("{}: {}", path.display(), error.message()))
     }
 
-    fn to_toml(&self) -> Result<String, String> {
-        let text = toml::to_string(self).map_err(|error| error.to_string())?;
+    fn to_toml(&self) -> anyhow::Result<String> {
+        let text = toml::to_string(self)?;
         Ok(format!("{HEADER}{text}"))
     }
 
     /// Creates `cluster.toml` in the operator's folder. Fails if the file exists.
-    pub fn save(&self, operator: &Path) -> Result<(), String> {
+    pub fn save(&self, operator: &Path) -> anyhow::Result<()> {
         write_file(&operator.join(FILE), 0o600, &self.to_toml()?)
     }
 
     /// Replaces `cluster.toml` in the operator's folder.
-    pub fn replace(&self, operator: &Path) -> Result<(), String> {
+    pub fn replace(&self, operator: &Path) -> anyhow::Result<()> {
         replace_file(&operator.join(FILE), 0o600, &self.to_toml()?)
     }
 
-    pub fn add(&mut self, nodes: &[NodeHosts]) -> Result<(), String> {
+    pub fn add(&mut self, nodes: &[NodeHosts]) -> anyhow::Result<()> {
         for NodeHosts { name, hosts } in nodes {
             if self.nodes.contains_key(name) {
-                return Err(format!(
+                bail!(
                     "there are two nodes with the name `{name}`. To give a node another address, use --move. To replace \
                      a lost node under its old name, first remove its folder, and its line in {OPERATOR}/{FILE}"
-                ));
+                );
             }
             for (other, other_hosts) in &self.nodes {
                 // The first host must be unique, because peers connect to it. Nodes may share their other hosts.
                 if hosts.first() == other_hosts.first() {
                     let host = &hosts[0];
-                    return Err(format!(
+                    bail!(
                         "`{other}` and `{name}` have the same address {host}; give each node its own machine"
-                    ));
+                    );
                 }
             }
             self.nodes.insert(name.clone(), hosts.clone());
@@ -156,25 +151,25 @@ impl Cluster {
             .filter_map(|hosts| hosts.first())
             .partition(|host| is_loopback(host));
         match loopback_hosts.first() {
-            Some(host) if !network_hosts.is_empty() => Err(format!(
+            Some(host) if !network_hosts.is_empty() => bail!(
                 "the nodes on other machines cannot reach `{host}`, which means their own machine. Give an address of the \
                  network"
-            )),
+            ),
             _ => Ok(()),
         }
     }
 
     /// The hosts of a node. Never empty.
-    pub fn hosts_of(&self, node: &str) -> Result<&[String], String> {
+    pub fn hosts_of(&self, node: &str) -> anyhow::Result<&[String]> {
         match self.nodes.get(node) {
             Some(hosts) if hosts.is_empty() => {
-                Err(format!("`{node}` has no host in {OPERATOR}/{FILE}"))
+                bail!("`{node}` has no host in {OPERATOR}/{FILE}")
             }
             Some(hosts) => Ok(hosts),
-            None => Err(format!(
+            None => bail!(
                 "there is no node `{node}`, only {}",
                 self.nodes.keys().join(", ")
-            )),
+            ),
         }
     }
 

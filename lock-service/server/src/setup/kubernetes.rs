@@ -9,6 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use raft_core::certificate_validity;
 use rcgen::{CertificateParams, DnType, Issuer, KeyIdMethod, KeyPair, date_time_ymd};
@@ -16,7 +17,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use sha1::{Digest, Sha1};
 
-use super::certificates::{Ca, Purpose, cannot_make};
+use super::certificates::{CANNOT_MAKE, Ca, Purpose};
 use super::cluster::parse_host;
 use crate::cluster_clock::unix_ms;
 use crate::files::new_files::{NewFolder, create_folder, read_file, replace_file, write_file};
@@ -38,7 +39,7 @@ pub struct KubernetesArgs {
     host: Vec<String>,
 }
 
-fn parse_host_or_wildcard(text: &str) -> Result<String, String> {
+fn parse_host_or_wildcard(text: &str) -> anyhow::Result<String> {
     match text.strip_prefix("*.") {
         Some(domain) => Ok(format!("*.{}", parse_host(domain)?)),
         None => parse_host(text),
@@ -46,7 +47,7 @@ fn parse_host_or_wildcard(text: &str) -> Result<String, String> {
 }
 
 /// Writes both certificates. It changes no file before both are issued. Blocking.
-pub fn make_kubernetes_certificates(args: &KubernetesArgs) -> Result<(), String> {
+pub fn make_kubernetes_certificates(args: &KubernetesArgs) -> anyhow::Result<()> {
     let mut files = issue(&args.folder, Purpose::Peer, &args.peer_host)?;
     files.extend(issue(&args.folder, Purpose::Http, &args.host)?);
     for (path, text) in files {
@@ -63,7 +64,7 @@ fn issue(
     folder: &Path,
     purpose: Purpose,
     hosts: &[String],
-) -> Result<Vec<(PathBuf, String)>, String> {
+) -> anyhow::Result<Vec<(PathBuf, String)>> {
     let key_file = folder.join(format!("{purpose}-ca.key"));
     let secret = folder.join(purpose.to_string());
     let ca_file = secret.join("ca.crt");
@@ -71,16 +72,16 @@ fn issue(
     let (key, certificate) = if key_file.exists() || secret.exists() {
         // Drop the parser's message, because it could quote the key.
         let key = KeyPair::from_pem(&read_file(&key_file)?)
-            .map_err(|_| format!("{} holds no PEM private key", key_file.display()))?;
+            .map_err(|_| anyhow!("{} holds no PEM private key", key_file.display()))?;
         (key, read_file(&ca_file)?)
     } else {
-        let key = KeyPair::generate().map_err(cannot_make)?;
+        let key = KeyPair::generate().context(CANNOT_MAKE)?;
         let certificate = ca_params(purpose, &key).self_signed(&key);
         files.push((key_file, key.serialize_pem()));
-        (key, certificate.map_err(cannot_make)?.pem())
+        (key, certificate.context(CANNOT_MAKE)?.pem())
     };
     let to_keep = with_key_usage(purpose, &key, &certificate)
-        .map_err(|why| format!("{}: {why}", ca_file.display()))?;
+        .with_context(|| ca_file.display().to_string())?;
 
     // `Ca` works with the file names of `palisaded setup`. It gets the CA's old certificate, and so proves that the key
     // and the name belong to it.
@@ -109,20 +110,18 @@ fn ca_params(purpose: Purpose, key: &KeyPair) -> CertificateParams {
 
 /// Signs the CA's certificate again if it lacks `keyUsage`, which Python 3.13 requires. Name, key and expiry stay the
 /// same, so programs that have the old certificate notice nothing.
-fn with_key_usage(purpose: Purpose, key: &KeyPair, certificate: &str) -> Result<String, String> {
+fn with_key_usage(purpose: Purpose, key: &KeyPair, certificate: &str) -> anyhow::Result<String> {
     let damaged = "it holds no PEM certificate";
-    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| damaged)?;
-    let expires = certificate_validity(&der).ok_or(damaged)?.end;
+    let der =
+        CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| anyhow!(damaged))?;
+    let expires = certificate_validity(&der).context(damaged)?.end;
     if expires <= Duration::from_millis(unix_ms()) {
-        return Err(
-            "the CA has expired; make a new folder, and apply only its certificates.yaml"
-                .to_owned(),
-        );
+        bail!("the CA has expired; make a new folder, and apply only its certificates.yaml");
     }
     if der.windows(KEY_USAGE.len()).any(|bytes| bytes == KEY_USAGE) {
         return Ok(certificate.to_owned());
     }
     let mut params = ca_params(purpose, key);
     params.not_after = date_time_ymd(1970, 1, 1) + expires;
-    Ok(params.self_signed(key).map_err(cannot_make)?.pem())
+    Ok(params.self_signed(key).context(CANNOT_MAKE)?.pem())
 }

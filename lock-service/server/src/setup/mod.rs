@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use anyhow::bail;
 use clap::Args;
 use lock_api::TokenHash;
 
@@ -85,7 +86,7 @@ pub struct SetupArgs {
 }
 
 /// Writes the folders, and returns instructions for the operator. If it fails, it leaves no files. Blocking.
-pub fn run(args: &SetupArgs) -> Result<String, String> {
+pub fn run(args: &SetupArgs) -> anyhow::Result<String> {
     if args.moves {
         return move_nodes::move_nodes(&args.out, &args.nodes);
     }
@@ -95,14 +96,12 @@ pub fn run(args: &SetupArgs) -> Result<String, String> {
     Ok(next_steps(args, &create_cluster(args)?))
 }
 
-fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
+fn create_cluster(args: &SetupArgs) -> anyhow::Result<Cluster> {
     match (args.single, args.nodes.as_slice()) {
         (true, [_]) | (false, [_, _, ..]) => {}
-        (true, _) => return Err("--single is for one node".to_owned()),
+        (true, _) => bail!("--single is for one node"),
         (false, _) => {
-            let why =
-                "one node does not survive the loss of its machine. Name three, or add --single";
-            return Err(why.to_owned());
+            bail!("one node does not survive the loss of its machine. Name three, or add --single")
         }
     }
     // Check the nodes and the folder first, so that a mistake leaves no files.
@@ -113,14 +112,16 @@ fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
         nodes: BTreeMap::new(),
     };
     cluster.add(&args.nodes)?;
-    let entries = args.out.read_dir();
-    let is_taken = entries.is_ok_and(|mut entries| entries.next().is_some());
+    let is_taken = args
+        .out
+        .read_dir()
+        .is_ok_and(|mut entries| entries.next().is_some());
     if is_taken {
-        return Err(format!(
+        bail!(
             "{} exists already. To add nodes to its cluster, use --add; for another cluster, name another folder \
              with --out",
             args.out.display()
-        ));
+        );
     }
     let start = if args.single {
         "# `palisaded init` creates the cluster of this node, once.\n".to_owned()
@@ -159,7 +160,7 @@ fn create_cluster(args: &SetupArgs) -> Result<Cluster, String> {
     Ok(cluster)
 }
 
-fn add_nodes(args: &SetupArgs) -> Result<String, String> {
+fn add_nodes(args: &SetupArgs) -> anyhow::Result<String> {
     let operator = args.out.join(OPERATOR);
     let before = Cluster::open(&operator)?;
     let mut cluster = before.clone();
@@ -192,14 +193,15 @@ fn finish_folders(
     folders: Vec<(NewFolder, PathBuf)>,
     cluster: &Cluster,
     operator: &Path,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let mut finished = Vec::new();
-    let finish = folders.into_iter().try_for_each(|(folder, path)| {
-        folder.finish(&path, 0o750)?;
-        finished.push(path);
-        Ok(())
-    });
-    finish
+    folders
+        .into_iter()
+        .try_for_each(|(folder, path)| {
+            folder.finish(&path, 0o750)?;
+            finished.push(path);
+            Ok(())
+        })
         .and_then(|()| cluster.replace(operator))
         .inspect_err(|_| {
             for path in &finished {
@@ -224,7 +226,7 @@ impl Authorities {
         node: &NodeHosts,
         first_start: &str,
         folder: &Path,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let settings = all_settings(cluster, node, first_start);
         write_file(&folder.join(SETTINGS), 0o640, &settings)?;
         write_file(&folder.join(TOKENS), 0o640, &self.tokens)?;

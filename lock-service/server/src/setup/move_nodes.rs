@@ -4,6 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::bail;
+
 use super::certificates::{Ca, Purpose};
 use super::cluster::{Cluster, NodeHosts};
 use super::settings::settings_after_move;
@@ -11,7 +13,7 @@ use super::{OPERATOR, SETTINGS, finish_folders, login_command, scp_target};
 use crate::files::new_files::NewFolder;
 
 /// Writes a folder with certificates for each node, and returns what to do. If it fails, it leaves no files. Blocking.
-pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> Result<String, String> {
+pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> anyhow::Result<String> {
     let operator = out.join(OPERATOR);
     let before = Cluster::open(&operator)?;
     let mut cluster = before.clone();
@@ -22,10 +24,10 @@ pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> Result<String, String> {
             .first_hosts()
             .find(|(other, host)| other != name && *host == hosts[0])
         {
-            return Err(format!(
+            bail!(
                 "`{name}` cannot move to {host} while the cluster knows `{other}` at this address. Move `{other}` first, \
                  or give the nodes host names"
-            ));
+            );
         }
         cluster.nodes.remove(name);
     }

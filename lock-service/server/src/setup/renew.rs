@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use raft_core::certificate_validity;
 
@@ -37,7 +38,7 @@ pub struct RenewArgs {
 
 /// Issues certificates with new keys, or checks that the node uses them. Returns what to do next. Blocking.
 /// If it fails, it has written nothing.
-pub fn renew(args: &RenewArgs) -> Result<String, String> {
+pub fn renew(args: &RenewArgs) -> anyhow::Result<String> {
     let operator = args.out.join(OPERATOR);
     let cluster = Cluster::open(&operator)?;
     let renewal = Renewal {
@@ -68,7 +69,7 @@ struct Renewal<'a> {
 }
 
 impl Renewal<'_> {
-    fn issue(&self, args: &RenewArgs) -> Result<String, String> {
+    fn issue(&self, args: &RenewArgs) -> anyhow::Result<String> {
         let folder = NewFolder::create_new(&self.folder)?;
         self.peers.issue(self.node, self.hosts, folder.path())?;
         self.clients.issue(self.node, self.hosts, folder.path())?;
@@ -94,7 +95,7 @@ impl Renewal<'_> {
 
     /// Fails if a running node shows that the new certificates in `folder` would not work. Returns a paragraph that
     /// names the nodes that could not be asked, if any.
-    fn ask_nodes(&self, folder: &Path) -> Result<String, String> {
+    fn ask_nodes(&self, folder: &Path) -> anyhow::Result<String> {
         let unchecked = check_nodes_accept(self.cluster, &self.operator, &self.peers, folder)?;
         match http_certificate(&self.hosts[0], &self.clients.roots) {
             Err(ProbeError::OtherCa) => {
@@ -104,33 +105,33 @@ impl Renewal<'_> {
         }
     }
 
-    fn confirm(&self) -> Result<String, String> {
+    fn confirm(&self) -> anyhow::Result<String> {
         let (node, folder) = (self.node, self.folder.display());
         let new = read_certificates(&self.folder.join("http.crt"))?;
-        let used = http_certificate(&self.hosts[0], &self.clients.roots).map_err(|why| {
+        let used = http_certificate(&self.hosts[0], &self.clients.roots).with_context(|| {
             format!(
-                "cannot see the certificate of `{node}` at {}: {why}",
+                "cannot see the certificate of `{node}` at {}",
                 self.hosts[0]
             )
         })?;
         if new.first() != Some(&used) {
-            return Err(format!(
+            bail!(
                 "`{node}` still uses another certificate. Copy {folder} to it, and run `systemctl reload palisaded` there"
-            ));
+            );
         }
         if !self.uses_new_peer_certificate()? {
-            return Err(format!(
+            bail!(
                 "`{node}` does not use the new certificate for peers, and may be unable to start again. Do not stop it \
                  before {} finds no failure there. {folder} has the new files",
                 self.check_command()
-            ));
+            );
         }
         Ok(format!(
             "`{node}` uses the new certificates. You can remove {folder}\n"
         ))
     }
 
-    fn uses_new_peer_certificate(&self) -> Result<bool, String> {
+    fn uses_new_peer_certificate(&self) -> anyhow::Result<bool> {
         let (host, new) = (&self.hosts[0], PeerCertificate::read(&self.folder)?);
         let on_peer_port = match peer_certificate(host, &self.peers.roots, &new) {
             Ok(used) => return Ok(new.chain.first() == Some(&used)),
@@ -139,13 +140,12 @@ impl Renewal<'_> {
         };
         // Firewalls often open the port for peers only to the other nodes. The API tells when the certificate for peers
         // expires, provided that the node can use it.
-        let access_token = read_file(&self.operator.join(ADMIN_TOKEN));
-        let details = access_token
-            .and_then(|token| details(host, &self.clients.roots, token.trim()).map_err(|error| error.to_string()))
+        let details = read_file(&self.operator.join(ADMIN_TOKEN))
+            .and_then(|token| Ok(details(host, &self.clients.roots, token.trim())?))
             .map_err(|on_api| {
-                format!(
+                anyhow!(
                     "`{}` uses the new certificate for clients, but its certificate for peers cannot be seen from here: \
-                     not on the port for peers ({on_peer_port}), and not with {OPERATOR}/{ADMIN_TOKEN} ({on_api}). \
+                     not on the port for peers ({on_peer_port}), and not with {OPERATOR}/{ADMIN_TOKEN} ({on_api:#}). \
                      Run {} there",
                     self.node,
                     self.check_command()

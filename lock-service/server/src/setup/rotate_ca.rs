@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::bail;
 use clap::Args;
 use user_input::to_pem;
 
@@ -32,7 +33,7 @@ pub struct RotateCaArgs {
 }
 
 /// Begins or finishes a rotation. Returns what to do next. Blocking.
-pub fn rotate_ca(args: &RotateCaArgs) -> Result<String, String> {
+pub fn rotate_ca(args: &RotateCaArgs) -> anyhow::Result<String> {
     let operator = args.out.join(OPERATOR);
     let cluster = Cluster::open(&operator)?;
     let file = operator.join(format!("{}-ca.crt", args.purpose));
@@ -43,15 +44,15 @@ pub fn rotate_ca(args: &RotateCaArgs) -> Result<String, String> {
     }
 }
 
-fn begin(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> Result<String, String> {
+fn begin(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> anyhow::Result<String> {
     let out = out_option(&args.out);
     let finish = format!("palisaded rotate-ca {} --finish{out}", args.purpose);
     // The old CA may have expired, and its key may be lost. Only its certificate is needed.
     let [old] = &read_certificates(file)?[..] else {
-        return Err(format!(
+        bail!(
             "{} has several CAs, so a rotation has begun already. Renew the certificates of all nodes, and run `{finish}`",
             file.display()
-        ));
+        );
     };
     let new = Ca::generate(args.purpose)?;
     // The certificates come first. If this process ends between the two files, the old key still has its certificate.
@@ -71,7 +72,7 @@ fn begin(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> Result<String, 
     ))
 }
 
-fn finish(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> Result<String, String> {
+fn finish(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> anyhow::Result<String> {
     let (mut authorities, _) = read_with_key(file)?;
     // The first CA is the one that belongs to the key.
     authorities.truncate(1);
@@ -95,10 +96,10 @@ fn finish(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> Result<String,
         match used {
             Ok(_) => {}
             Err(ProbeError::OtherCa | ProbeError::Untrusted) => {
-                return Err(format!(
+                bail!(
                     "`{name}` still needs the old CA. First run `palisaded renew {name}{}`, and the commands that it prints",
                     out_option(&args.out)
-                ));
+                );
             }
             Err(ProbeError::Unknown(why)) => {
                 text += &format!(

@@ -54,7 +54,7 @@ pub struct PeerCertificate {
 
 impl PeerCertificate {
     /// Reads `peer.crt` and `peer.key` in a folder.
-    pub fn read(folder: &Path) -> Result<Self, String> {
+    pub fn read(folder: &Path) -> anyhow::Result<Self> {
         let (chain, key) = read_with_key(&folder.join("peer.crt"))?;
         Ok(Self { chain, key })
     }
@@ -63,12 +63,13 @@ impl PeerCertificate {
 /// Reads `NAME.crt`, and `NAME.key` beside it. The certificate of that key comes first.
 pub fn read_with_key(
     file: &Path,
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
+) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
     let key = file.with_extension("key");
     certificates_with_key(
         (&file.display().to_string(), read_file(file)?.as_bytes()),
         (&key.display().to_string(), read_file(&key)?.as_bytes()),
     )
+    .map_err(anyhow::Error::msg)
 }
 
 /// Returns the certificate that the node at `host` shows to clients. Fails unless one of `roots` has issued it.
@@ -164,7 +165,8 @@ fn connect_tcp(address: &str) -> io::Result<TcpStream> {
 }
 
 fn shown_certificate(tls: &ClientConnection) -> io::Result<CertificateDer<'static>> {
-    let own = tls.peer_certificates().and_then(<[_]>::first);
-    own.cloned()
+    tls.peer_certificates()
+        .and_then(<[_]>::first)
+        .cloned()
         .ok_or_else(|| io::Error::other("it has no certificate"))
 }

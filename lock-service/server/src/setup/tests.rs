@@ -12,14 +12,18 @@ struct Cli<A: Args> {
     args: A,
 }
 
-fn parse<A: Args>(out: &Path, words: &str) -> Result<A, String> {
+fn parse<A: Args>(out: &Path, words: &str) -> anyhow::Result<A> {
     let out = ["setup", "--out", out.to_str().unwrap()];
     let words = out.into_iter().chain(words.split_whitespace());
-    let cli = Cli::<A>::try_parse_from(words).map_err(|error| error.to_string())?;
-    Ok(cli.args)
+    Ok(Cli::<A>::try_parse_from(words)?.args)
 }
 
-fn setup(out: &Path, words: &str) -> Result<String, String> {
+/// The error of a command, as `palisaded` prints it.
+fn message(result: anyhow::Result<String>) -> String {
+    format!("{:#}", result.unwrap_err())
+}
+
+fn setup(out: &Path, words: &str) -> anyhow::Result<String> {
     // No nodes run at the addresses in these tests.
     run(&parse(out, &words.replace("--add", "--add --offline"))?)
 }
@@ -141,7 +145,7 @@ fn setup_names_mistakes_and_changes_nothing() {
     for case in cases.trim().lines() {
         let (typed, expected) = case.trim().split_once(" | ").unwrap();
         let (out, words) = typed.split_once(' ').unwrap();
-        let error = setup(&folder.path().join(out), words).unwrap_err();
+        let error = message(setup(&folder.path().join(out), words));
         assert!(error.contains(expected), "{case}: {error}");
         assert_eq!(files(folder.path()), before, "{case}");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "{case}");
@@ -164,7 +168,7 @@ fn issue_refuses_an_expired_or_mixed_up_ca() {
     ] {
         fs::write(&certificate, text).unwrap();
         let before = files(&out);
-        let error = setup(&out, "--add b=10.0.0.2").unwrap_err();
+        let error = message(setup(&out, "--add b=10.0.0.2"));
         assert!(error.contains(expected), "{error}");
         assert_eq!(files(&out), before);
     }
@@ -211,7 +215,7 @@ fn grant_read_changes_only_copied_files() {
 fn renew_writes_a_new_folder() {
     let (_folder, out) = new_cluster("a=10.0.0.1 --single");
     let renew = |node: &str| super::renew(&parse(&out, &format!("{node} --offline")).unwrap());
-    assert!(renew("b").unwrap_err().contains("no node `b`, only a"));
+    assert!(message(renew("b")).contains("no node `b`, only a"));
     let before = files(&out);
     let next = renew("a").unwrap();
     assert!(next.contains("renew a --confirm --out"), "{next}");
@@ -222,7 +226,7 @@ fn renew_writes_a_new_folder() {
         assert!(mode == old_mode && text != old, "{name}");
     }
     assert!(before.iter().all(|(path, file)| after[path] == *file));
-    assert!(renew("a").unwrap_err().contains("exists already"));
+    assert!(message(renew("a")).contains("exists already"));
 }
 
 #[test]
@@ -254,6 +258,6 @@ fn rotate_ca_lets_new_nodes_trust_both_cas() {
     assert_eq!(trusted[1..], old);
     // A second rotation would lose the key of the first.
     let before = files(&out);
-    assert!(rotate().unwrap_err().contains("has begun already"));
+    assert!(message(rotate()).contains("has begun already"));
     assert_eq!(files(&out), before);
 }

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
+
 use super::certificates::{Ca, Purpose};
 use super::cluster::Cluster;
 use super::running_node::{PeerCertificate, ProbeError, peer_certificate};
@@ -14,7 +16,7 @@ pub fn check_nodes_accept(
     operator: &Path,
     ca: &Ca,
     issued: &Path,
-) -> Result<String, String> {
+) -> anyhow::Result<String> {
     let ours = PeerCertificate::read(issued)?;
     let file = operator.join("peer-ca.crt");
     let file = file.display();
@@ -24,10 +26,10 @@ pub fn check_nodes_accept(
             Ok(_) => {}
             Err(ProbeError::OtherCa) => return Err(other_ca_error(operator, name, Purpose::Peer)),
             Err(ProbeError::Untrusted) => {
-                return Err(format!(
+                bail!(
                     "`{name}` would reject the new certificate, because it does not trust the CA that has issued it. \
                      First copy {file} to all nodes. Nothing was written"
-                ));
+                );
             }
             Err(ProbeError::Unknown(why)) => {
                 unchecked += &format!("Cannot check that `{name}` trusts {file}: {why}\n");
@@ -41,10 +43,10 @@ pub fn check_nodes_accept(
 }
 
 /// Says what to do if `node` uses a certificate that is not from the CA in the operator's folder.
-pub fn other_ca_error(operator: &Path, node: &str, purpose: Purpose) -> String {
+pub fn other_ca_error(operator: &Path, node: &str, purpose: Purpose) -> anyhow::Error {
     let ca = operator.join(format!("{purpose}-ca"));
     let ca = ca.display();
-    format!(
+    anyhow!(
         "the {purpose}.crt that `{node}` uses is not from the CA in {ca}.crt, so new certificates from this CA would be \
          rejected. If you have replaced the CA by hand, copy the certificate and the key of the new CA to {ca}.crt and \
          {ca}.key, and try again. --offline skips this check"

@@ -139,7 +139,7 @@ impl Judge {
             *newest = token.max(*newest);
         }
         if let Err(how) = self.queue_order.add(request) {
-            self.fail(format!("waiter is overtaken: {how}"));
+            self.fail(format!("waiter is overtaken: {how:#}"));
         }
     }
 

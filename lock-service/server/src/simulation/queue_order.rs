@@ -6,6 +6,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use anyhow::bail;
+
 use super::system_calls::now;
 
 /// After a fault has ended, the cluster may need this long to notice that the node is back.
@@ -91,7 +93,7 @@ impl QueueOrder {
     }
 
     /// Adds a request that was answered just now. Fails if it has overtaken a waiter, or was overtaken.
-    pub fn add(&mut self, request: Request) -> Result<(), String> {
+    pub fn add(&mut self, request: Request) -> anyhow::Result<()> {
         let queued_since = request.began + TIME_TO_QUEUE;
         let was_calm = self
             .troubled_nodes(request.began..queued_since)
@@ -110,10 +112,11 @@ impl QueueOrder {
             .find(|(waiter, other)| waiter.is_overtaken_by(&other.request));
         if let Some((waiter, other)) = overtaken {
             let (waiter, other) = (&waiter.request, &other.request);
-            return Err(format!(
+            bail!(
                 "c{} by c{}: {waiter:?} by {other:?}",
-                waiter.client, other.client
-            ));
+                waiter.client,
+                other.client
+            );
         }
         self.answered.push(new);
         Ok(())

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use lock_api::END_EARLIER;
 use raft_core::{Node, Start, StartError};
 use tokio::net::{TcpListener, TcpSocket};
@@ -52,8 +53,8 @@ pub enum ServeError {
         error: io::Error,
     },
     /// The settings, or a file that they name, cannot be used.
-    #[error("{0}")]
-    Settings(String),
+    #[error("{0:#}")]
+    Settings(anyhow::Error),
     #[error("{}", explain_error(.0))]
     Start(#[from] StartError),
     /// The node failed while it was running. It must stop, because its data may not be durable.
@@ -65,8 +66,9 @@ pub enum ServeError {
 }
 
 async fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
-    let listener = TcpListener::bind(address).await;
-    listener.map_err(|error| ServeError::Listen { address, error })
+    TcpListener::bind(address)
+        .await
+        .map_err(|error| ServeError::Listen { address, error })
 }
 
 /// Binds an address without listening on it. Connections are refused until the caller listens.
@@ -266,8 +268,9 @@ impl Protection {
         let auth = Auth::open(config.auth_file.as_deref(), config.initial_admin)
             .map_err(ServeError::Settings)?;
         let address = &config.node.member.service_address;
-        let files = config.http_certificate.as_ref();
-        let certificate = files
+        let certificate = config
+            .http_certificate
+            .as_ref()
             .map(|(chain, key)| Certificate::open(chain, key, address))
             .transpose()
             .map_err(ServeError::Settings)?;
@@ -293,7 +296,7 @@ impl Protection {
             Ok(Some(entries)) => tracing::info!(entries, "reloaded the access tokens"),
             Err(error) => {
                 tracing::error!(
-                    "cannot reload the access tokens, the old ones stay valid: {error}"
+                    "cannot reload the access tokens, the old ones stay valid: {error:#}"
                 );
             }
         }
@@ -301,7 +304,7 @@ impl Protection {
             match certificate.reload() {
                 Ok(()) => tracing::info!("reloaded the certificate for clients"),
                 Err(error) => tracing::error!(
-                    "cannot reload the certificate, the old one stays in use: {error}"
+                    "cannot reload the certificate, the old one stays in use: {error:#}"
                 ),
             }
         }
@@ -332,11 +335,10 @@ async fn stop_node(node: &Node<LockMachine>) -> Result<(), ServeError> {
 pub async fn init(config: &ServeConfig) -> Result<(), ServeError> {
     if let Start::InitialPeers(_) | Start::Join(_) = config.node.start {
         // Otherwise, each machine would create its own cluster, and each cluster could grant the same lock.
-        return Err(ServeError::Settings(
+        return Err(ServeError::Settings(anyhow!(
             "`init` makes a cluster of this node alone, but its settings name other nodes in `initial_peers` or `join`. \
              To make or join a cluster of several nodes, start `palisaded serve` on each of them, without `init`"
-                .to_owned(),
-        ));
+        )));
     }
     let (data_dir, member) = (&config.node.data_directory, config.node.member.clone());
     let founded = raft_core::bootstrap_alone(data_dir, member).await?;

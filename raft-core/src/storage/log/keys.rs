@@ -37,10 +37,14 @@ pub(super) fn entries_end() -> Vec<u8> {
 }
 
 /// Converts an error of RocksDB. Damage and missing files become `InvalidData`.
+///
+/// RocksDB passes on an error of the operating system only as text. This function restores its kind, so that no caller
+/// needs to read the text.
 pub(super) fn storage_error(error: rocksdb::Error) -> io::Error {
     let kind = match error.kind() {
         rocksdb::ErrorKind::Corruption | rocksdb::ErrorKind::NotFound => io::ErrorKind::InvalidData,
         _ if error.as_ref().contains("No such file") => io::ErrorKind::InvalidData,
+        _ if error.as_ref().contains("Permission denied") => io::ErrorKind::PermissionDenied,
         _ => io::ErrorKind::Other,
     };
     io::Error::new(kind, error)
