@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead, IsTerminal};
 
+use anyhow::{Context, anyhow, bail};
 use itertools::Itertools;
 use lock_api::{
     BlockReason, ChangeQuotaRequest, END_EARLIER, EndDelayRequest, ForceReleaseRequest, HolderView,
@@ -30,13 +31,13 @@ pub(crate) async fn force_release(
     {
         return end_waiter(client, &view, waiter, now, yes, output).await;
     }
-    let not_acquired = |message| Failure::new(exit::NOT_ACQUIRED, message);
+    let not_acquired = |error: anyhow::Error| Failure::new(exit::NOT_ACQUIRED, error);
     if let (true, [], Some(delay)) = (now, view.holders.as_slice(), &view.delay)
         && delay.reason != BlockReason::Restored
     {
         if arguments.token.is_some() || lease.is_some() {
             // A delay does not say whose it is, so it may protect a later holder than the one that the user means.
-            return Err(not_acquired(format!(
+            return Err(not_acquired(anyhow!(
                 "{} Nothing was changed, because that holder may not be the one that you named. To free \
                  the lock anyway, omit --token and --lease",
                 describe_delay(&view, delay)
@@ -47,7 +48,7 @@ pub(crate) async fn force_release(
     let holder = choose_holder(&view, lease).map_err(not_acquired)?;
     if let Some(token) = arguments.token.filter(|token| *token != holder.token) {
         let (lock, current) = (&view.lock, holder.token);
-        return Err(not_acquired(format!(
+        return Err(not_acquired(anyhow!(
             "\"{lock}\" is held under fencing token {current}, not {token}; nothing was changed"
         )));
     }
@@ -116,43 +117,43 @@ fn describe_delay(view: &LockView, delay: &LockDelay) -> String {
     )
 }
 
-fn choose_holder(view: &LockView, lease: Option<LeaseId>) -> Result<&HolderView, String> {
+fn choose_holder(view: &LockView, lease: Option<LeaseId>) -> anyhow::Result<&HolderView> {
     let lock = &view.lock;
-    let mut holders = view.holders.iter();
     match (lease, view.holders.as_slice()) {
-        (_, []) => Err(match (&view.delay, view.queue.first()) {
+        (_, []) => match (&view.delay, view.queue.first()) {
             (Some(delay), _) if delay.reason == BlockReason::Restored => {
-                describe_delay(view, delay)
+                bail!(describe_delay(view, delay))
             }
-            (Some(delay), _) => format!(
+            (Some(delay), _) => bail!(
                 "{} If that holder has stopped, --now frees the lock.",
                 describe_delay(view, delay)
             ),
             (None, Some(waiter)) => {
                 let why = view.first_waits_for.as_ref();
-                format!(
+                bail!(
                     "nobody holds \"{lock}\", but {} is first in its queue{}. To end that request, add --lease {}",
                     name_of(waiter.owner.as_ref()),
                     why.map_or(String::new(), |why| format!(" and waits: {}", why.detail)),
                     waiter.lease_id
                 )
             }
-            (None, None) => format!("nobody holds \"{lock}\""),
-        }),
+            (None, None) => bail!("nobody holds \"{lock}\""),
+        },
         (None, [holder]) => Ok(holder),
         (None, several) => {
             let leases: String = several
                 .iter()
                 .map(|holder| format!("\n  --lease {}  {}", holder.lease_id, owner_of(holder)))
                 .collect();
-            Err(format!(
+            bail!(
                 "{} leases hold \"{lock}\". Choose one:{leases}",
                 several.len()
-            ))
+            )
         }
-        (Some(lease), _) => holders
+        (Some(lease), holders) => holders
+            .iter()
             .find(|holder| holder.lease_id == lease)
-            .ok_or_else(|| {
+            .with_context(|| {
                 format!(
                     "lease {lease} does not hold \"{lock}\". Check `palisade lock-info \"{lock}\"`."
                 )
@@ -161,8 +162,7 @@ fn choose_holder(view: &LockView, lease: Option<LeaseId>) -> Result<&HolderView,
 }
 
 fn owner_of(holder: &HolderView) -> &str {
-    let owner = holder.owner.as_ref();
-    owner.map_or("its holder", Owner::as_str)
+    holder.owner.as_ref().map_or("its holder", Owner::as_str)
 }
 
 fn name_of(waiter: Option<&Owner>) -> &str {

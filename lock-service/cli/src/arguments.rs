@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use lock_api::{MembershipVersion, Principal, TokenRole};
@@ -692,35 +693,38 @@ pub(crate) struct ManArguments {
     pub(crate) out: Option<PathBuf>,
 }
 
-fn parse_address(text: &str) -> Result<SocketAddr, String> {
+// clap shows an error without its causes, so these parsers add no context to their errors.
+
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
     text.replace("localhost:", "127.0.0.1:")
         .parse()
-        .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:4040".to_owned())
+        .map_err(|_| "expected an IP address and a port, such as 127.0.0.1:4040")
 }
 
 /// The leases of a benchmark must outlast it, and by default a lease lasts at most an hour.
 const MAX_BENCH_DURATION: Duration = Duration::from_secs(30 * 60);
 
-fn parse_bench_time(text: &str) -> Result<Duration, String> {
+fn parse_bench_time(text: &str) -> Result<Duration, &'static str> {
     match duration::parse(text)? {
-        time if time > MAX_BENCH_DURATION => Err("too long: at most 30m".to_owned()),
+        time if time > MAX_BENCH_DURATION => Err("too long: at most 30m"),
         time => Ok(time),
     }
 }
 
-fn parse_rate(text: &str) -> Result<f64, String> {
-    user_input::check_unambiguous(text.trim()).map_err(|error| error.to_string())?;
-    let rate = text.parse().ok();
-    rate.filter(|rate| (0.1..=1e6).contains(rate))
-        .ok_or_else(|| "expected a number from 0.1 to 1000000".to_owned())
+fn parse_rate(text: &str) -> anyhow::Result<f64> {
+    user_input::check_unambiguous(text.trim())?;
+    text.parse()
+        .ok()
+        .filter(|rate| (0.1..=1e6).contains(rate))
+        .context("expected a number from 0.1 to 1000000")
 }
 
 /// Accepts only plain characters, because the benchmark puts lock names into requests without escaping them.
-fn parse_prefix(text: &str) -> Result<String, String> {
+fn parse_prefix(text: &str) -> Result<String, &'static str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
     match text.len() {
         1..=400 if text.chars().all(is_plain) => Ok(text.to_owned()),
-        _ => Err("expected up to 400 letters, digits and ._-/".to_owned()),
+        _ => Err("expected up to 400 letters, digits and ._-/"),
     }
 }
 
@@ -730,28 +734,24 @@ fn role_parser() -> impl TypedValueParser<Value = TokenRole> {
 }
 
 /// Parses one prefix. Ignores the spaces that people write after commas, and a `*` at the end.
-fn parse_token_prefix(text: &str) -> Result<LockName, String> {
+fn parse_token_prefix(text: &str) -> anyhow::Result<LockName> {
     let prefix = text.trim().trim_end_matches('*');
-    match prefix {
-        "" => Err("the prefix is empty; omit --prefixes to allow all names".to_owned()),
-        prefix => LockName::new(prefix).map_err(|error| error.to_string()),
-    }
+    ensure!(
+        !prefix.is_empty(),
+        "the prefix is empty; omit --prefixes to allow all names"
+    );
+    Ok(LockName::new(prefix)?)
 }
 
-fn parse_owner(text: &str) -> Result<Owner, String> {
-    match text {
-        "" => Err("the owner is empty".to_owned()),
-        text => text
-            .parse()
-            .map_err(|error: lock_api::InvalidText| error.to_string()),
-    }
+fn parse_owner(text: &str) -> anyhow::Result<Owner> {
+    ensure!(!text.is_empty(), "the owner is empty");
+    Ok(text.parse()?)
 }
 
-fn parse_token(text: &str) -> Result<FencingToken, String> {
-    let number: Result<u64, _> = text.parse();
-    number
+fn parse_token(text: &str) -> Result<FencingToken, &'static str> {
+    text.parse()
         .map(FencingToken)
-        .map_err(|_| "expected a fencing token, a number as `palisade locks` shows it".to_owned())
+        .map_err(|_| "expected a fencing token, a number as `palisade locks` shows it")
 }
 
 #[cfg(test)]

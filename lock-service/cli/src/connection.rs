@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, bail, ensure};
 use lock_api::MemberView;
-use lock_client::{
-    Client, ClientBuilder, Endpoint, Error, InvalidEndpoint, StoredClusters, read_token, token_in,
-};
+use lock_client::{Client, ClientBuilder, Endpoint, Error, StoredClusters, read_token, token_in};
 
 use crate::arguments::{ConnectionArguments, GatewayArguments};
 
@@ -24,26 +23,20 @@ impl Connection {
     pub(crate) fn new(
         arguments: &ConnectionArguments,
         has_given_endpoints: bool,
-    ) -> Result<Self, String> {
-        let to_text = |error: Error| error.to_string();
+    ) -> anyhow::Result<Self> {
         let endpoints = arguments.endpoints.concat();
-        if endpoints.is_empty() {
-            return Err(to_text(Error::NoEndpoints));
-        }
-        let stored = StoredClusters::load().map_err(to_text)?;
+        ensure!(!endpoints.is_empty(), Error::NoEndpoints);
+        let clusters = StoredClusters::load()?;
         let named = has_given_endpoints.then_some(&*endpoints);
-        let stored = stored
-            .choose(arguments.cluster.as_deref(), named)
-            .map_err(to_text)?;
+        let stored = clusters.choose(arguments.cluster.as_deref(), named)?;
         let mut connection = Self::from_arguments(arguments, endpoints)?;
         if let Some(stored) = stored {
             if !has_given_endpoints {
-                let known: Result<Vec<Endpoint>, _> = stored
+                connection.endpoints = stored
                     .endpoints
                     .iter()
                     .map(|endpoint| endpoint.parse())
-                    .collect();
-                connection.endpoints = known.map_err(|error| to_text(error.into()))?;
+                    .collect::<Result<_, _>>()?;
             }
             let ca = || stored.ca.clone().map(String::into_bytes);
             connection.authorities = connection.authorities.or_else(ca);
@@ -56,12 +49,12 @@ impl Connection {
     pub(crate) fn from_arguments(
         arguments: &ConnectionArguments,
         endpoints: Vec<Endpoint>,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let token = match &arguments.token_file {
-            Some(path) => Some(read_token(path).map_err(|error| error.to_string())?),
+            Some(path) => Some(read_token(path)?),
             None => {
                 let text = std::env::var("PALISADE_TOKEN").unwrap_or_default();
-                token_in(text.as_bytes()).map_err(|error| error.to_string())?
+                token_in(text.as_bytes())?
             }
         };
         Ok(Self {
@@ -73,7 +66,7 @@ impl Connection {
         })
     }
 
-    pub(crate) fn client(&self) -> Result<Client, String> {
+    pub(crate) fn client(&self) -> anyhow::Result<Client> {
         self.client_of(&self.endpoints)
     }
 
@@ -83,23 +76,20 @@ impl Connection {
             .any(|endpoint| endpoint.as_str().starts_with("https"))
     }
 
-    pub(crate) fn client_of_member(&self, member: &MemberView) -> Result<Client, String> {
+    pub(crate) fn client_of_member(&self, member: &MemberView) -> anyhow::Result<Client> {
         let scheme = if self.uses_tls() { "https" } else { "http" };
         // Some nodes announce a URL instead of HOST:PORT.
         let address = member.http_address.rsplit("://").next();
-        let endpoint = format!("{scheme}://{}", address.unwrap_or_default())
-            .parse()
-            .map_err(|error: InvalidEndpoint| error.to_string())?;
+        let endpoint = format!("{scheme}://{}", address.unwrap_or_default()).parse()?;
         // A member's own address may need the proxy, but does not lead to the gateway.
-        let builder = self.builder(&[endpoint]);
-        builder.build().map_err(|error| error.to_string())
+        Ok(self.builder(&[endpoint]).build()?)
     }
 
     pub(crate) fn is_direct(&self) -> bool {
         self.gateway == GatewayArguments::default()
     }
 
-    pub(crate) fn client_of(&self, endpoints: &[Endpoint]) -> Result<Client, String> {
+    pub(crate) fn client_of(&self, endpoints: &[Endpoint]) -> anyhow::Result<Client> {
         let mut builder = self.builder(endpoints);
         let gateway = &self.gateway;
         match (&gateway.client_cert, &gateway.client_key) {
@@ -107,19 +97,21 @@ impl Connection {
                 let key = key.as_ref().unwrap_or(certificate);
                 builder = builder.client_certificate(read(certificate)?, read(key)?);
             }
-            (None, Some(_)) => return Err("--client-key needs --client-cert".to_owned()),
+            (None, Some(_)) => bail!("--client-key needs --client-cert"),
             (None, None) => {}
         }
         let lines = gateway.headers.iter().flat_map(|text| text.lines());
         for line in lines.filter(|line| !line.trim().is_empty()) {
             // The error does not quote the line, which may be a secret.
-            let (name, value) = line.split_once(':').ok_or("--header must be NAME: VALUE")?;
+            let (name, value) = line
+                .split_once(':')
+                .context("--header must be NAME: VALUE")?;
             builder = builder.header(name.trim(), value);
         }
         if let Some(prefix) = &gateway.path_prefix {
             builder = builder.path_prefix(prefix);
         }
-        builder.build().map_err(|error| error.to_string())
+        Ok(builder.build()?)
     }
 
     fn builder(&self, endpoints: &[Endpoint]) -> ClientBuilder {
@@ -139,6 +131,6 @@ impl Connection {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    user_input::read_file(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    user_input::read_file(path).with_context(|| format!("cannot read {}", path.display()))
 }

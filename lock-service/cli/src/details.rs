@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::bail;
 use futures::future::join_all;
 use itertools::Itertools;
 use lock_api::{ClusterResponse, ErrorCode, MemberView, NodeResponse};
-use lock_client::Error;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -40,7 +40,7 @@ impl<'a> Details<'a> {
         let details = join_all(members.map(async |member| {
             let (node, error) = match ask(member, connection).await {
                 Ok(node) => (Some(node), None),
-                Err(error) => (None, Some(error)),
+                Err(error) => (None, Some(format!("{error:#}"))),
             };
             let name = member.name.clone();
             MemberDetails { name, node, error }
@@ -109,7 +109,7 @@ impl<'a> Details<'a> {
     }
 }
 
-async fn ask(member: &MemberView, connection: &Connection) -> Result<NodeResponse, String> {
+async fn ask(member: &MemberView, connection: &Connection) -> anyhow::Result<NodeResponse> {
     let client = connection.client_of_member(member)?;
     let ask = async {
         match client.node().await {
@@ -129,9 +129,10 @@ async fn ask(member: &MemberView, connection: &Connection) -> Result<NodeRespons
             answer => answer,
         }
     };
-    let asked = timeout(ANSWER_TIMEOUT, ask).await;
-    let answer = asked.map_err(|_| "it does not answer".to_owned())?;
-    answer.map_err(|error: Error| error.to_string())
+    match timeout(ANSWER_TIMEOUT, ask).await {
+        Ok(answer) => Ok(answer?),
+        Err(_) => bail!("it does not answer"),
+    }
 }
 
 /// Describes how long a certificate is still valid. `end` and `now` are Unix times in seconds.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
     let duration = user_input::duration(text)?;
     Ok(Duration::from_millis(
         u64::try_from((duration.as_nanos() + 500_000) / 1_000_000).unwrap_or(u64::MAX),

@@ -36,14 +36,15 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// If `message` is an `anyhow::Error`, the user sees all its causes.
     pub(crate) fn new(status: u8, message: impl Display) -> Self {
-        let message = message.to_string();
+        let message = format!("{message:#}");
         Self { status, message }
     }
 
     /// Returns a function for `map_err` that reports "cannot `what`: error", with the status [`UNAVAILABLE`].
     pub(crate) fn cannot<E: Display>(what: impl Display) -> impl FnOnce(E) -> Self {
-        move |error| Self::new(UNAVAILABLE, format_args!("cannot {what}: {error}"))
+        move |error| Self::new(UNAVAILABLE, format_args!("cannot {what}: {error:#}"))
     }
 
     /// Returns a function for `map_err` that reports, as a usage error, that the user's file cannot be written.

@@ -144,12 +144,11 @@ async fn finish_upgrade(client: &Client, connection: &Connection, output: Output
     let versions = try_join_all(members.iter().map(async |member| {
         let name = member.name.as_str();
         let ask = async {
-            let version = connection.client_of_member(member)?.version().await;
-            version.map_err(|error| error.to_string())
+            anyhow::Ok(connection.client_of_member(member)?.version().await?)
         };
         let version = ask.await.map_err(|why| {
             let message = format_args!(
-                "cannot ask {name} for its version: {why}. Nothing was changed, because a member that has \
+                "cannot ask {name} for its version: {why:#}. Nothing was changed, because a member that has \
                  not been upgraded would stop"
             );
             Failure::new(exit::UNAVAILABLE, message)

@@ -1,5 +1,6 @@
 //! `palisade settings`: shows and changes the limits of the cluster.
 
+use anyhow::{Context, bail};
 use lock_api::ChangeSettingsRequest;
 use lock_client::Client;
 use serde_json::{Map, Value};
@@ -35,12 +36,12 @@ fn row((name, value): (&String, &Value)) -> [String; 3] {
 }
 
 /// Parses `NAME=VALUE` pairs. A duration either has a unit, or is a number of milliseconds as in the API.
-fn parse(changes: &[String]) -> Result<ChangeSettingsRequest, String> {
+fn parse(changes: &[String]) -> anyhow::Result<ChangeSettingsRequest> {
     let mut fields = Map::new();
     for change in changes {
         let (name, text) = change
             .split_once('=')
-            .ok_or_else(|| format!("`{change}`: expected NAME=VALUE, such as ttl_max_ms=2h"))?;
+            .with_context(|| format!("`{change}`: expected NAME=VALUE, such as ttl_max_ms=2h"))?;
         let is_duration = name.ends_with(MILLISECONDS);
         let text = user_input::unquote(text);
         let has_unit = text.contains(char::is_alphabetic);
@@ -48,21 +49,21 @@ fn parse(changes: &[String]) -> Result<ChangeSettingsRequest, String> {
             Ok(number) => number,
             // As a duration, `5000.0` would be in seconds.
             Err(_) if is_duration && !has_unit => {
-                return Err(format!(
+                bail!(
                     "`{name}`: expected milliseconds without a point or separators, or a number and a unit, such as 2h"
-                ));
+                );
             }
             Err(_) if is_duration => {
-                let expected =
-                    format!("`{name}`: expected milliseconds, or a number and a unit, such as 2h");
-                let duration = duration::parse(text).map_err(|_| expected)?;
+                let Ok(duration) = duration::parse(text) else {
+                    bail!("`{name}`: expected milliseconds, or a number and a unit, such as 2h");
+                };
                 u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
             }
-            Err(_) => return Err(format!("`{name}`: expected a whole number")),
+            Err(_) => bail!("`{name}`: expected a whole number"),
         };
         fields.insert(name.to_owned(), value.into());
     }
-    serde_json::from_value(Value::Object(fields)).map_err(|error| error.to_string())
+    Ok(serde_json::from_value(Value::Object(fields))?)
 }
 
 #[cfg(test)]
@@ -87,7 +88,7 @@ mod tests {
             ("locks_max=2h", "whole number"),
             ("lok_max=2", "locks_max"),
         ] {
-            let error = parse(text).unwrap_err();
+            let error = parse(text).unwrap_err().to_string();
             assert!(error.contains(said), "{text}: {error}");
         }
     }

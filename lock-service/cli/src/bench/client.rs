@@ -35,10 +35,9 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 impl Node {
     /// Returns one `Node` for each endpoint of the connection.
-    pub(super) fn all(connection: &Connection) -> Result<Arc<[Self]>, String> {
+    pub(super) fn all(connection: &Connection) -> anyhow::Result<Arc<[Self]>> {
         let connector = if connection.uses_tls() {
-            let config =
-                tls_config(connection.authorities.as_deref()).map_err(|error| error.to_string())?;
+            let config = tls_config(connection.authorities.as_deref())?;
             Some(TlsConnector::from(Arc::new(config)))
         } else {
             None
@@ -54,13 +53,12 @@ impl Node {
         endpoint: &Endpoint,
         token: Option<&str>,
         connector: Option<&TlsConnector>,
-    ) -> Result<Self, String> {
+    ) -> anyhow::Result<Self> {
         let (scheme, authority) = endpoint.as_str().split_once("://").unwrap_or_default();
         let (host, _) = authority.rsplit_once(':').unwrap_or_default();
         let tls = match connector {
             Some(connector) if scheme == "https" => {
-                let name = host.trim_matches(['[', ']']).to_owned();
-                let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
+                let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
                 Some((connector.clone(), name))
             }
             _ => None,

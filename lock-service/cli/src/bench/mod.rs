@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{bail, ensure};
 use lock_client::{Client, LockName};
 use lock_load::plot::{Chart, Panel, Point, Series, number};
 use lock_load::{Client as _, Latencies, Measured, Plan, Progress, Quantiles};
@@ -111,12 +112,12 @@ struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
-    fn new(connection: &Connection, arguments: &'a BenchArguments) -> Result<Self, String> {
-        if !connection.is_direct() {
-            return Err("the benchmark connects directly to the nodes, so it cannot use --proxy, --client-cert, \
-                        --header or --path-prefix"
-                .to_owned());
-        }
+    fn new(connection: &Connection, arguments: &'a BenchArguments) -> anyhow::Result<Self> {
+        ensure!(
+            connection.is_direct(),
+            "the benchmark connects directly to the nodes, so it cannot use --proxy, --client-cert, --header or \
+             --path-prefix"
+        );
         let clients = arguments.clients.iter().max().copied().unwrap_or(1);
         raise_file_limit(u64::from(clients) + OTHER_FILES)?;
         let clients = connection
@@ -200,7 +201,7 @@ impl<'a> Bench<'a> {
 }
 
 /// Raises the limit of open files if it is below `needed`.
-fn raise_file_limit(needed: u64) -> Result<(), String> {
+fn raise_file_limit(needed: u64) -> anyhow::Result<()> {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= needed) {
         return Ok(());
@@ -209,10 +210,10 @@ fn raise_file_limit(needed: u64) -> Result<(), String> {
     if limit.maximum.is_some_and(|maximum| maximum < needed)
         || setrlimit(Resource::Nofile, limit).is_err()
     {
-        return Err(format!(
+        bail!(
             "so many clients need {needed} open files, more than the system allows; raise the limit (ulimit -n), \
              or use fewer --clients"
-        ));
+        );
     }
     Ok(())
 }

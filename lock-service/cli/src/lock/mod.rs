@@ -18,6 +18,7 @@ pub(crate) mod witness;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::bail;
 use itertools::Itertools;
 use lock_api::{BlockReason, END_EARLIER, ErrorCode};
 use lock_client::{Client, Error, LeaseId, LockGuard, LockRequest, Owner, fits, smallest_ttl};
@@ -66,7 +67,7 @@ pub(crate) async fn run(client: Client, arguments: LockArguments) -> Outcome {
 }
 
 /// Returns the grace period: `asked`, or else the default. Fails if the TTL is too short for this grace period.
-fn grace(ttl: Duration, asked: Option<Duration>) -> Result<Duration, String> {
+fn grace(ttl: Duration, asked: Option<Duration>) -> anyhow::Result<Duration> {
     let default = |ttl: Duration| (ttl / 5).min(MAX_DEFAULT_GRACE);
     let grace = asked.unwrap_or_else(|| default(ttl));
     if fits(ttl, grace + KILL_ALLOWANCE) {
@@ -86,13 +87,13 @@ fn grace(ttl: Duration, asked: Option<Duration>) -> Result<Duration, String> {
     } else {
         ""
     };
-    Err(format!(
+    bail!(
         "--ttl {} is too short to stop the command in time (grace {}, margin 350ms and 1% of the \
          TTL, 500ms for a renewal): the smallest is {}{hint}",
         duration::show(ttl),
         duration::show(grace),
         duration::show(smallest),
-    ))
+    )
 }
 
 /// Acquires the lock. If that fails, prints the reason and returns the exit status.
@@ -198,8 +199,10 @@ async fn acquire_with_retries(request: LockRequest, wait: Duration) -> Result<Lo
 }
 
 fn quote_names(arguments: &LockArguments) -> String {
-    let mut quoted = arguments.names().map(|name| format!("\"{name}\""));
-    quoted.join(", ")
+    arguments
+        .names()
+        .map(|name| format!("\"{name}\""))
+        .join(", ")
 }
 
 /// Whether the error means that somebody else holds the lock. During the wait after a restore, nobody holds it.
@@ -349,15 +352,15 @@ mod tests {
 
     #[test]
     fn grace_is_at_most_a_fifth_of_the_ttl() {
-        assert_eq!(grace(ms(15_000), None), Ok(ms(2_000)));
-        assert_eq!(grace(ms(2_000), None), Ok(ms(400)));
-        assert_eq!(grace(ms(15_000), Some(ms(5_000))), Ok(ms(5_000)));
+        assert_eq!(grace(ms(15_000), None).unwrap(), ms(2_000));
+        assert_eq!(grace(ms(2_000), None).unwrap(), ms(400));
+        assert_eq!(grace(ms(15_000), Some(ms(5_000))).unwrap(), ms(5_000));
     }
 
     #[test]
     fn grace_names_the_smallest_ttl_that_has_room() {
         for asked in [None, Some(ms(0)), Some(ms(2_000)), Some(ms(30_000))] {
-            let message = grace(ms(100), asked).unwrap_err();
+            let message = grace(ms(100), asked).unwrap_err().to_string();
             let smallest = message
                 .split("the smallest is ")
                 .nth(1)
