@@ -46,7 +46,9 @@ impl StateMachine for LockMachine {
 
     fn apply(&mut self, at: EntryContext, command: Command) -> Result<EntryOutcome, MachineError> {
         let outcome = self.table.apply(entry(at, self.late_ms), &command);
-        self.table.check().map_err(MachineError)?;
+        self.table
+            .check()
+            .map_err(|found| MachineError(found.to_string()))?;
         Ok(outcome)
     }
 

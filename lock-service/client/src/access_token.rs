@@ -4,7 +4,7 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use user_input::{InputFile, decode_text, unquote};
+use user_input::{InputFile, NotText, decode_text, unquote};
 
 use crate::Error;
 
@@ -12,6 +12,29 @@ use crate::Error;
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 /// A part of a path with this length may be an access token, because file names are rarely so long.
 const TOKEN_LIKE_LENGTH: usize = 20;
+
+/// Why a text is no access token. A message shows no character of the text, except the code of an invisible one.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidToken {
+    #[error("it is longer than {MAX_TOKEN_BYTES} bytes, so it is no access token")]
+    TooLong,
+    #[error("this is no access token: {0}")]
+    NotText(NotText),
+    #[error("the access token has the invisible character U+{:04X}; copy it again", u32::from(*.0))]
+    InvisibleCharacter(char),
+    #[error("write the access token without the word Bearer")]
+    WithBearer,
+    #[error(
+        "this is no access token: it has line breaks or other characters that no access token has"
+    )]
+    ForeignCharacters,
+}
+
+impl From<InvalidToken> for io::Error {
+    fn from(error: InvalidToken) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
 
 /// Reads the access token in a file. Ignores spaces, quotes, a byte-order mark and line breaks around it.
 ///
@@ -37,23 +60,17 @@ pub fn read_token(path: &Path) -> Result<String, Error> {
 /// Reads an access token, as [`read_token`] does. Returns `None` if the input has only whitespace. Fails if the input
 /// is too long, without reading it to its end.
 pub fn token_in(input: impl Read) -> io::Result<Option<String>> {
-    let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let mut content = Vec::new();
     input.take(MAX_TOKEN_BYTES + 1).read_to_end(&mut content)?;
     if content.len() as u64 > MAX_TOKEN_BYTES {
-        return Err(invalid(format!(
-            "it is longer than {MAX_TOKEN_BYTES} bytes, so it is no access token"
-        )));
+        return Err(InvalidToken::TooLong.into());
     }
-    let text = decode_text(&content)
-        .map_err(|error| invalid(format!("this is no access token: {error}")))?;
-    let token = parse_token(&text).map_err(invalid)?;
-    Ok(token.map(str::to_owned))
+    let text = decode_text(&content).map_err(InvalidToken::NotText)?;
+    Ok(parse_token(&text)?.map(str::to_owned))
 }
 
-/// Finds the access token in a text. Returns `None` if the text has only whitespace. An error describes the wrong
-/// characters, but shows a character's code only if the character is invisible.
-pub(crate) fn parse_token(text: &str) -> Result<Option<&str>, String> {
+/// Finds the access token in a text. Returns `None` if the text has only whitespace.
+pub(crate) fn parse_token(text: &str) -> Result<Option<&str>, InvalidToken> {
     let token = unquote(text);
     let is_invisible = |c: &char| {
         let ranges = [
@@ -66,15 +83,11 @@ pub(crate) fn parse_token(text: &str) -> Result<Option<&str>, String> {
     if token.is_empty() {
         Ok(None)
     } else if let Some(invisible) = token.chars().find(is_invisible) {
-        let code = u32::from(invisible);
-        Err(format!(
-            "the access token has the invisible character U+{code:04X}; copy it again"
-        ))
+        Err(InvalidToken::InvisibleCharacter(invisible))
     } else if token.to_ascii_lowercase().starts_with("bearer ") {
-        Err("write the access token without the word Bearer".to_owned())
+        Err(InvalidToken::WithBearer)
     } else if !token.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
-        let why = "this is no access token: it has line breaks or other characters that no access token has";
-        Err(why.to_owned())
+        Err(InvalidToken::ForeignCharacters)
     } else {
         Ok(Some(token))
     }

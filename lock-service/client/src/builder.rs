@@ -294,8 +294,8 @@ impl ClientBuilder {
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, Error> {
-    let content = user_input::read_file(path);
-    content.map_err(|error| Error::SetUp(format!("cannot read {}: {error}", path.display())))
+    user_input::read_file(path)
+        .map_err(|error| Error::SetUp(format!("cannot read {}: {error}", path.display())))
 }
 
 #[cfg(test)]
@@ -309,8 +309,10 @@ mod tests {
     /// Returns the settings of a client that gets only these environment variables.
     fn complete(variables: &[(&str, &str)]) -> Result<ClientBuilder, Error> {
         let environment = |wanted: &str| {
-            let found = variables.iter().find(|(name, _)| *name == wanted);
-            found.map(|(_, value)| (*value).to_owned())
+            variables
+                .iter()
+                .find(|(name, _)| *name == wanted)
+                .map(|(_, value)| (*value).to_owned())
         };
         Client::builder().add_defaults(environment, &StoredClusters::default())
     }
@@ -345,7 +347,7 @@ mod tests {
                 Some(BearerToken::Text(text)) => parse_token(&text).map(|token| json!(token)),
                 _ => Ok(Value::Null),
             };
-            row.check(read);
+            row.check(read.map_err(|error| error.to_string()));
         }
         let file = tempfile::NamedTempFile::new().unwrap();
         for row in rows(table, "file") {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
-use user_input::decode_text;
+use user_input::{NotText, decode_text};
 
 use crate::{Endpoint, Error};
 
@@ -31,7 +31,7 @@ pub struct StoredCluster {
     /// The CAs to trust, as PEM text. With `None`, the client trusts the machine's CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
-    /// The access token.
+    /// The access token for this cluster. It is sent to no other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
 }
@@ -53,6 +53,15 @@ impl StoredCluster {
             .map(Endpoint::as_str)
             .all(|endpoint| self.endpoints.iter().any(|known| known == endpoint))
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidFile {
+    #[error(transparent)]
+    NotText(#[from] NotText),
+    /// The parser's message is left out, because it could quote the access token.
+    #[error("invalid at line {line}, column {column}")]
+    Json { line: usize, column: usize },
 }
 
 impl StoredClusters {
@@ -94,15 +103,10 @@ impl StoredClusters {
         })
     }
 
-    /// Parses the file. An error omits the parser's message, because that message could quote the access token.
-    fn parse(content: &[u8]) -> Result<Self, String> {
-        let text = decode_text(content).map_err(|error| error.to_string())?;
-        serde_json::from_str(&text).map_err(|error| {
-            format!(
-                "invalid at line {}, column {}",
-                error.line(),
-                error.column()
-            )
+    fn parse(content: &[u8]) -> Result<Self, InvalidFile> {
+        serde_json::from_str(&decode_text(content)?).map_err(|error| InvalidFile::Json {
+            line: error.line(),
+            column: error.column(),
         })
     }
 
@@ -116,8 +120,10 @@ impl StoredClusters {
 
     fn write(&self, path: &Path) -> std::io::Result<()> {
         let folder = path.parent().unwrap_or(Path::new("/"));
-        let mut folders = DirBuilder::new();
-        folders.recursive(true).mode(0o700).create(folder)?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(folder)?;
         // `NamedTempFile` creates a file that only this user can read.
         let mut file = NamedTempFile::new_in(folder)?;
         serde_json::to_writer_pretty(&mut file, self)?;
@@ -135,8 +141,7 @@ impl StoredClusters {
         let Some(name) = name.or(self.current.as_deref()) else {
             return Ok(None);
         };
-        let found = self.clusters.get(name);
-        found.map(Some).ok_or_else(|| {
+        self.clusters.get(name).map(Some).ok_or_else(|| {
             let known: Vec<&str> = self.clusters.keys().map(String::as_str).collect();
             Error::SetUp(format!(
                 "there is no cluster `{name}`; `palisade login` has stored: {}",

@@ -30,7 +30,9 @@ impl fmt::Display for AttemptFailure {
     }
 }
 
-/// The prefix of [`AttemptFailure::reason`] if the client rejects a node's certificate.
+/// The prefix of [`AttemptFailure::reason`] if the client rejects a node's certificate. This is marked in the text,
+/// because programs that implement [`Exchange`](crate::Exchange) build a [`NoReply`](crate::NoReply) from its fields,
+/// so that a new field would break them.
 pub(crate) const CERTIFICATE_REJECTED: &str = "the node's certificate is not accepted";
 
 impl AttemptFailure {

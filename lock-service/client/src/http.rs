@@ -206,7 +206,8 @@ fn new_client(connector: &Connector) -> Client<Connector, Full<Bytes>> {
 }
 
 fn authorization(token: &str) -> Result<Option<HeaderValue>, Error> {
-    let Some(token) = parse_token(token).map_err(Error::SetUp)? else {
+    let parsed = parse_token(token).map_err(|error| Error::SetUp(error.to_string()))?;
+    let Some(token) = parsed else {
         return Ok(None);
     };
     let mut value = HeaderValue::try_from(format!("Bearer {token}"))

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
 use lock_api::{EventPosition, EventsQuery, LockEvent, LockName, ResponseBody, path};
 use tokio::time::{Instant, timeout};
-use tokio_util::codec::{FramedRead, LinesCodec};
+use tokio_util::codec::{FramedRead, LinesCodec, LinesCodecError};
 use tokio_util::io::StreamReader;
 
 use crate::transport::WireRequest;
@@ -124,6 +124,19 @@ struct Connection {
     data: String,
 }
 
+/// Why a connection brings no more events.
+#[derive(Debug, thiserror::Error)]
+enum Interruption {
+    #[error(transparent)]
+    Broken(LinesCodecError),
+    #[error("the node ended the stream")]
+    Ended,
+    #[error("nothing received for {} s", MAX_SILENCE.as_secs())]
+    SilentStream,
+    #[error("no sign of life")]
+    SilentNode,
+}
+
 impl Watch {
     async fn next(&mut self) -> Result<LockEvent, Error> {
         loop {
@@ -135,11 +148,11 @@ impl Watch {
             let line = tokio::select! {
                 biased;
                 next = timeout(MAX_SILENCE, connection.lines.next()) => match next {
-                    Ok(Some(line)) => line.map_err(|error| error.to_string()),
-                    Ok(None) => Err("the node ended the stream".to_owned()),
-                    Err(_) => Err(format!("nothing received for {} s", MAX_SILENCE.as_secs())),
+                    Ok(Some(line)) => line.map_err(Interruption::Broken),
+                    Ok(None) => Err(Interruption::Ended),
+                    Err(_) => Err(Interruption::SilentStream),
                 },
-                () = self.client.transport.wait_until_silent(endpoint) => Err("no sign of life".to_owned()),
+                () = self.client.transport.wait_until_silent(endpoint) => Err(Interruption::SilentNode),
             };
             match line {
                 Ok(line) => {
@@ -148,7 +161,8 @@ impl Watch {
                         return Ok(event);
                     }
                 }
-                Err(reason) => {
+                Err(interruption) => {
+                    let reason = interruption.to_string();
                     if connection.begin.elapsed() > LONGEST_PAUSE {
                         // The connection worked for a while, so the pauses start again.
                         self.failures = 0;

@@ -10,8 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::state::{Due, Lease, Lock, LockTable, Origin, WaitingRequest, change_lock};
 use crate::{LeaseId, LockName, Mode, Token};
 
-fn ensure(holds: bool, wrong: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(wrong()) }
+/// The state breaks an invariant. The message says which, for the person who looks for the bug.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Contradiction(String);
+
+fn ensure(holds: bool, wrong: impl FnOnce() -> String) -> Result<(), Contradiction> {
+    if holds {
+        Ok(())
+    } else {
+        Err(Contradiction(wrong()))
+    }
 }
 
 fn is_strictly_rising<T: Ord>(items: impl IntoIterator<Item = T>) -> bool {
@@ -27,7 +36,7 @@ fn is_valid_mode(lock: Option<&Lock>, mode: Mode) -> bool {
 
 impl LockTable {
     /// Checks the whole state. A contradiction comes from a bug or from damaged bytes.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Contradiction> {
         let mut indexed = self.clone();
         let delayed = self.locks.iter().filter(|(_, lock)| lock.delay.is_some());
         let only_delayed = |(name, lock): (&LockName, &Lock)| {
@@ -60,7 +69,7 @@ impl LockTable {
 
     /// Derives the indexes of a state that has none yet. At the start, `locks` must contain exactly the delayed locks.
     /// Returns the first contradiction as an error.
-    pub(crate) fn index(&mut self) -> Result<(), String> {
+    pub(crate) fn index(&mut self) -> Result<(), Contradiction> {
         self.check_settings()?;
         self.check_positions()?;
         for (name, lock) in &self.locks.clone() {
@@ -98,17 +107,18 @@ impl LockTable {
         self.index_access_tokens()
     }
 
-    fn check_settings(&self) -> Result<(), String> {
+    fn check_settings(&self) -> Result<(), Contradiction> {
         let (now, loosest) = (&self.settings, &self.loosest_settings);
-        let valid = now.validate().and_then(|()| loosest.validate());
-        valid.map_err(|error| error.to_string())?;
+        now.validate()
+            .and_then(|()| loosest.validate())
+            .map_err(|error| Contradiction(error.to_string()))?;
         ensure(*loosest == loosest.loosest(now), || {
             "the settings allow more than was ever allowed".to_owned()
         })
     }
 
     /// Checks that the events are sorted by position, and that no event or wait is later than `last_position`.
-    fn check_positions(&self) -> Result<(), String> {
+    fn check_positions(&self) -> Result<(), Contradiction> {
         let events = self.events.iter().map(|event| event.position);
         let events = || std::iter::once(self.forgotten_events).chain(events.clone());
         let last_wait = self.waits.get_max().map(|(place, _)| *place);
@@ -122,7 +132,7 @@ impl LockTable {
     }
 
     /// Checks that no fencing token is larger than the counter, and that the counter is below 2^53.
-    fn check_tokens(&self, mut tokens: impl Iterator<Item = Token>) -> Result<(), String> {
+    fn check_tokens(&self, mut tokens: impl Iterator<Item = Token>) -> Result<(), Contradiction> {
         let counter = self.token_counter;
         let above = tokens.find(|token| *token > counter.min(Token::MAX));
         ensure(above.is_none() && counter <= Token::MAX, || {
@@ -136,7 +146,7 @@ impl LockTable {
         id: LeaseId,
         lease: &Lease,
         lock_of: &mut BTreeMap<Token, LockName>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Contradiction> {
         let ended = lease.decided.iter().flat_map(|request| request.tokens());
         let last = lease.last_grant.iter().flat_map(|grant| grant.tokens());
         let held = lease.holds.iter().map(|hold| hold.token);
@@ -161,7 +171,7 @@ impl LockTable {
     }
 
     /// Adds the waits to their queues. Checks that each lease lists its waits, and holds or waits for a lock only once.
-    fn index_waits(&mut self) -> Result<(), String> {
+    fn index_waits(&mut self) -> Result<(), Contradiction> {
         let waits = self.waits.clone();
         let mut of_lease: BTreeMap<LeaseId, Vec<WaitingRequest>> = BTreeMap::new();
         let mut waited = BTreeSet::new();
@@ -191,7 +201,7 @@ impl LockTable {
     }
 
     /// Checks each lease that `OpenLease` did not create: it must hold or wait, and its origin must fit its last grant.
-    fn check_origins(&self) -> Result<(), String> {
+    fn check_origins(&self) -> Result<(), Contradiction> {
         self.leases.iter().try_for_each(|(id, lease)| {
             let is_used = !lease.holds.is_empty() || !lease.waits.is_empty();
             let agrees = match (lease.origin, &lease.last_grant) {
@@ -208,7 +218,7 @@ impl LockTable {
 
     /// Checks that no waiting request could be granted. During a restore hold, also checks that no lock is held, and
     /// that each lock with waiters is delayed until the restore hold ends.
-    fn check_grants(&self) -> Result<(), String> {
+    fn check_grants(&self) -> Result<(), Contradiction> {
         let tokens_left = Token::MAX.0.saturating_sub(self.token_counter.0);
         self.waits.iter().try_for_each(|(place, wait)| {
             let has_tokens = wait.locks.len() as u64 <= tokens_left;
@@ -229,7 +239,7 @@ impl LockTable {
 
     /// Indexes the access tokens. Checks that each hash belongs to only one access token. If there are access tokens,
     /// checks that at least one has the role `admin` on all locks.
-    fn index_access_tokens(&mut self) -> Result<(), String> {
+    fn index_access_tokens(&mut self) -> Result<(), Contradiction> {
         let tokens = self.access_tokens.clone();
         for (name, token) in tokens.iter() {
             let is_taken = token.hashes().any(|hash| self.check_hash(hash).is_err());

@@ -119,6 +119,7 @@ pub use command::{
     LockRequest, ModelVersion, NodeNumber, SeenHolder, UnknownModelVersion,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};
+pub use invariants::Contradiction;
 pub use lock_api::{
     ClusterId, FencingToken as Token, LeaseId, LockName, LockValue as Value, Metadata, Mode,
     NEVER_MS, Owner, Position, Principal, RequestId, TokenHash,

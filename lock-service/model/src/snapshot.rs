@@ -121,7 +121,9 @@ impl LockTable {
         }
         let record = Vec::new();
         let mut table = Reader { from, record }.table(found)?;
-        table.index().map_err(damage_error)?;
+        table
+            .index()
+            .map_err(|found| damage_error(found.to_string()))?;
         Ok(table)
     }
 }

@@ -22,4 +22,4 @@ pub use input_file::InputFile;
 pub use number::{AmbiguousNumber, check_unambiguous};
 pub use pem::to_pem;
 pub use printable::{is_hidden, printable, printable_except};
-pub use text::{NotText, decode_text, path, split_list, unquote};
+pub use text::{NotText, UnreplacedTilde, decode_text, path, split_list, unquote};

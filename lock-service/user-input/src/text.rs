@@ -11,6 +11,13 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 #[error("it is not in UTF-8; save it in this encoding")]
 pub struct NotText;
 
+/// The error for a path that begins with `~`, because no shell has replaced it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("only shells replace `~`, and only at the start of a word; write {}", .meant.display())]
+pub struct UnreplacedTilde {
+    meant: PathBuf,
+}
+
 /// Decodes UTF-8 or UTF-16, and removes the byte-order mark.
 ///
 /// # Errors
@@ -55,16 +62,15 @@ pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// Fails if the path begins with `~` and does not exist. Only shells replace `~` by the home directory.
-pub fn path(path: &Path) -> Result<PathBuf, String> {
+pub fn path(path: &Path) -> Result<PathBuf, UnreplacedTilde> {
     let unquoted = match path.to_str().map(unquote) {
         Some(unquoted) if !unquoted.is_empty() && !path.exists() => Path::new(unquoted),
         _ => path,
     };
     match (unquoted.strip_prefix("~"), home_dir()) {
-        (Ok(rest), Some(home)) if !unquoted.exists() => Err(format!(
-            "only shells replace `~`, and only at the start of a word; write {}",
-            home.join(rest).display()
-        )),
+        (Ok(rest), Some(home)) if !unquoted.exists() => Err(UnreplacedTilde {
+            meant: home.join(rest),
+        }),
         _ => Ok(unquoted.to_owned()),
     }
 }
@@ -107,7 +113,7 @@ mod tests {
 
     #[test]
     fn path_refuses_a_tilde_that_no_shell_replaced() {
-        let error = path(Path::new("~/no-such-folder")).unwrap_err();
+        let error = path(Path::new("~/no-such-folder")).unwrap_err().to_string();
         let home = home_dir().unwrap().join("no-such-folder");
         assert!(error.contains(&home.display().to_string()), "{error}");
         assert_eq!(path(Path::new("a~")), Ok(PathBuf::from("a~")));

@@ -190,7 +190,7 @@ fn check_finds_every_mistake() {
     for (number, (words, change)) in WRONG.iter().enumerate() {
         let mut table = busy_table();
         change(&mut table);
-        let found = table.check().expect_err(words);
+        let found = table.check().expect_err(words).to_string();
         assert!(found.contains(words), "{number}: {found}, not {words}");
     }
 }

@@ -16,7 +16,7 @@ impl Judged {
         let outcome = self.table.apply(entry, command);
         let expected = self.specification.apply(entry, command);
         let difference = difference(&outcome, &expected);
-        let wrong = difference.or_else(|| self.table.check().err());
+        let wrong = difference.or_else(|| self.table.check().err().map(|found| found.to_string()));
         if let Some(wrong) = wrong {
             panic!("{wrong}\n{entry:?} {command:?}\n{outcome:#?}");
         }

@@ -61,7 +61,9 @@ impl StateMachine for LockMachine {
             return Err(MachineError(refusal.to_string()));
         }
         if self.context.check_invariants {
-            self.table.check().map_err(MachineError)?;
+            self.table
+                .check()
+                .map_err(|found| MachineError(found.to_string()))?;
         }
         if let Some(record) = &self.context.record {
             record.add(&entry, &command, &outcome).map_err(|error| {

@@ -68,7 +68,7 @@ impl Access {
 
 fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
-    user_input::InputFile::open(&user_input::path(path)?)
+    user_input::InputFile::open(&user_input::path(path).map_err(|error| error.to_string())?)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut content))
         .map_err(|error| format!("cannot be read: {error}"))?;
     if content.len() as u64 > MAX_FILE_BYTES {

@@ -1,0 +1,99 @@
+//! Why a command of a Redis client is refused. The client gets the message after `ERR`. Where Redis has the same error,
+//! the message has the same words, because some clients look for them.
+
+use std::str::Utf8Error;
+
+use lock_api::InvalidText;
+use lock_model::LockName;
+
+use super::protocol::Reply;
+use super::script::ScriptError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum CommandError {
+    // The command is malformed.
+    #[error("wrong number of arguments for '{}' command", .command.to_lowercase())]
+    ArgumentCount { command: String },
+    #[error("syntax error; this port supports NX, XX, IFEQ, GET, EX, PX, EXAT, PXAT and KEEPTTL")]
+    SetSyntax,
+    #[error("syntax error; this port supports IFEQ and IFNE")]
+    DelexSyntax,
+    #[error("Unsupported option {0}")]
+    UnknownExpireCondition(String),
+    #[error("NX and XX, GT or LT options at the same time are not compatible")]
+    NxWithOtherCondition,
+    #[error("GT and LT options at the same time are not compatible")]
+    GtWithLt,
+    #[error("value is not an integer or out of range")]
+    NotAnInteger,
+    #[error("invalid expire time")]
+    InvalidExpireTime,
+    #[error("the key cannot be a lock's name: {0}")]
+    KeyNotText(Utf8Error),
+    #[error("the key cannot be a lock's name: {0}")]
+    InvalidKey(InvalidText),
+    #[error(transparent)]
+    InvalidValue(InvalidText),
+
+    // Redis would do it, but it would break a rule of locks.
+    #[error(
+        "the lock '{0}' was not acquired through this port, so only its holder can release or extend it; an \
+         administrator can with `palisade force-release '{0}'`"
+    )]
+    AcquiredElsewhere(LockName),
+    #[error(
+        "the lock '{0}' is not held, but cannot be taken yet: others wait for it, or it is delayed"
+    )]
+    Unavailable(LockName),
+    #[error(
+        "a lock cannot be released and taken in one script or transaction; its value would change without others \
+         getting a chance"
+    )]
+    ReleasedAndTaken,
+    #[error(
+        "the lock '{0}' is held with another value, and SET would take it from its holder: set it with NX, or delete \
+         it first"
+    )]
+    HeldWithOtherValue(LockName),
+
+    // A limit of this node forbids it.
+    #[error(
+        "this node only accepts locks that expire: set a timeout, or start the node without --redis-must-expire"
+    )]
+    MustExpire,
+    #[error(
+        "this node only accepts locks that expire within {max_ms} ms: set a shorter timeout, raise the cluster's \
+         setting ttl_max_ms, or start the node without --redis-limit-ttl"
+    )]
+    TtlTooLong { max_ms: u64 },
+    #[error("more than {max} watched keys; none is watched now")]
+    TooManyWatchedKeys { max: usize },
+
+    // A script cannot run.
+    #[error("the script is longer than {max_bytes} bytes")]
+    ScriptTooLong { max_bytes: usize },
+    #[error("the script: {0}")]
+    ScriptNotText(Utf8Error),
+    #[error(transparent)]
+    Script(#[from] ScriptError),
+    #[error("numkeys must be an integer no larger than the number of arguments")]
+    KeyCount,
+    #[error("the script uses the key '{0}', which is not in its KEYS")]
+    UndeclaredKey(String),
+    #[error("'{}' is not supported in scripts here: this port is for locks", .command.to_lowercase())]
+    NotInScripts { command: String },
+}
+
+impl CommandError {
+    pub fn argument_count(command: &str) -> Self {
+        Self::ArgumentCount {
+            command: command.to_owned(),
+        }
+    }
+}
+
+impl From<CommandError> for Reply {
+    fn from(error: CommandError) -> Self {
+        Self::error(error)
+    }
+}
