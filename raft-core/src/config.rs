@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use derive_more::Display;
 
+use crate::failure::StartError;
 use crate::trace::Tracer;
 use crate::types::Member;
 
@@ -105,7 +106,7 @@ impl Config {
     }
 
     /// Converts these settings to the settings of openraft.
-    pub(crate) fn to_openraft(&self, cluster: &str) -> Result<openraft::Config, String> {
+    pub(crate) fn to_openraft(&self, cluster: &str) -> Result<openraft::Config, StartError> {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let (election_timeout_min, election_timeout_max) = (
             millis(self.election_timeout.0),
@@ -133,7 +134,7 @@ impl Config {
             ..openraft::Config::default()
         }
         .validate()
-        .map_err(|error| error.to_string())
+        .map_err(|error| StartError::Configuration(error.to_string()))
     }
 }
 

@@ -47,13 +47,15 @@ pub fn router(node: Arc<KvNode>) -> Router {
 struct Key(String);
 
 impl TryFrom<String> for Key {
-    type Error = String;
+    type Error = anyhow::Error;
 
-    fn try_from(key: String) -> Result<Self, String> {
-        match key.len() {
-            ..=MAX_KEY_BYTES => Ok(Self(key)),
-            bytes => Err(format!("the key has {bytes} bytes, over {MAX_KEY_BYTES}")),
-        }
+    fn try_from(key: String) -> anyhow::Result<Self> {
+        let bytes = key.len();
+        anyhow::ensure!(
+            bytes <= MAX_KEY_BYTES,
+            "the key has {bytes} bytes, over {MAX_KEY_BYTES}"
+        );
+        Ok(Self(key))
     }
 }
 

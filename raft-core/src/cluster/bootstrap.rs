@@ -30,13 +30,25 @@ use crate::consensus::apply::Applier;
 use crate::error::with_context;
 use crate::failure::{SecondCluster, StartError, run_blocking};
 use crate::network::{
-    Acceptor, BootstrapHandler, Channel, Dialer, LogThrottle, Reply, Request, serve_bootstrap,
+    Acceptor, BootstrapHandler, CallError, Channel, Dialer, LogThrottle, Reply, Request,
+    serve_bootstrap,
 };
 use crate::storage::data_directory::{Bootstrap, DataDirectory, Identity, InitialMember, Joined};
 use crate::types::{ClusterId, Member, NodeId, TypeConfig};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a question to a peer has no useful answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error("{peer}: {error}")]
+    NoAnswer { peer: String, error: CallError },
+    #[error("{peer}: {why}")]
+    Refused { peer: String, why: String },
+    #[error("{peer}: unexpected reply type")]
+    UnexpectedReply { peer: String },
+}
 
 /// This node's part in the bootstrap. It answers questions of its peers as long as the node runs.
 pub(crate) struct BootstrapState {
@@ -190,7 +202,7 @@ impl BootstrapState {
                 match answer {
                     Ok((_, Some(bootstrap))) => return self.accept(bootstrap, peers).await,
                     Ok((member, None)) => members.push(member),
-                    Err(why) => silent.push(why),
+                    Err(error) => silent.push(error.to_string()),
                 }
             }
             // No peer has a cluster. Begin a cluster if this is allowed, all peers have answered, and this node is the
@@ -322,7 +334,7 @@ impl BootstrapState {
                         return Ok(());
                     }
                     Ok((_, None)) => silent.push(format!("{peer}: it is in no cluster yet")),
-                    Err(why) => silent.push(why),
+                    Err(error) => silent.push(error.to_string()),
                 }
             }
             let silent = silent.join("; ");
@@ -372,7 +384,7 @@ impl BootstrapState {
                 .filter_map(|answer| match answer {
                     Ok(Reply::Agreed) => None,
                     Ok(_) => Some("unexpected reply type".to_owned()),
-                    Err(why) => Some(why),
+                    Err(error) => Some(error.to_string()),
                 })
                 .collect();
             if missing.is_empty() {
@@ -395,23 +407,30 @@ impl BootstrapState {
     pub async fn identity_of(
         &self,
         peer: &str,
-    ) -> Result<(InitialMember, Option<Bootstrap>), String> {
+    ) -> Result<(InitialMember, Option<Bootstrap>), PeerError> {
         let question = Request::Identify {
             initial_peers: self.initial_peers().to_vec(),
         };
         match self.ask_peer(peer, &question).await? {
             Reply::Identity { member, agreed } => Ok((member, agreed)),
-            _ => Err(format!("{peer}: unexpected reply type")),
+            _ => Err(PeerError::UnexpectedReply {
+                peer: peer.to_owned(),
+            }),
         }
     }
 
-    async fn ask_peer(&self, peer: &str, question: &Request) -> Result<Reply, String> {
-        let why = match self.dialer.call(peer, None, question, CALL_TIMEOUT).await {
-            Ok(Reply::Failed(why)) => why,
-            Ok(reply) => return Ok(reply),
-            Err(error) => error.to_string(),
-        };
-        Err(format!("{peer}: {why}"))
+    async fn ask_peer(&self, peer: &str, question: &Request) -> Result<Reply, PeerError> {
+        match self.dialer.call(peer, None, question, CALL_TIMEOUT).await {
+            Ok(Reply::Failed(why)) => Err(PeerError::Refused {
+                peer: peer.to_owned(),
+                why,
+            }),
+            Ok(reply) => Ok(reply),
+            Err(error) => Err(PeerError::NoAnswer {
+                peer: peer.to_owned(),
+                error,
+            }),
+        }
     }
 
     fn identify(&self, initial_peers: &[String]) -> Reply {
@@ -505,9 +524,8 @@ impl Config {
     /// Returns `Some(reason)` if the node would wait because it may not begin a new cluster. Blocking. Fails like
     /// [`Node::open`](crate::Node::open).
     pub fn check(&self) -> Result<Option<String>, StartError> {
-        Admission::new(self).map_err(StartError::Configuration)?;
-        let valid = self.to_openraft("check");
-        valid.map_err(StartError::Configuration)?;
+        Admission::new(self)?;
+        self.to_openraft("check")?;
         if let Some(identity) = DataDirectory::check(&self.data_directory)? {
             refuse_removed(&identity)?;
             if identity.cluster().is_some() {

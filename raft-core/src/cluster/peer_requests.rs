@@ -102,7 +102,7 @@ impl PeerRequests {
             }
             Request::ReadIndex => match read_index(raft).await {
                 Ok(index) => Ok(Reply::ReadIndex(Some(index))),
-                Err(why) => Ok(Reply::Failed(why)),
+                Err(error) => Ok(Reply::Failed(error.to_string())),
             },
             Request::HasSpace => {
                 let progress = self.coordinator.status().progress;

@@ -12,6 +12,7 @@ use ::metrics::Counter;
 use parking_lot::Mutex;
 
 use crate::config::Config;
+use crate::failure::StartError;
 use crate::machine::Priority;
 use crate::metrics::refusal_counters;
 
@@ -36,12 +37,12 @@ pub(crate) struct Admission {
 
 impl Admission {
     /// Fails if the settings would admit nothing. The error names the setting.
-    pub fn new(config: &Config) -> Result<Self, String> {
+    pub fn new(config: &Config) -> Result<Self, StartError> {
         let (proposals, bytes) = (config.max_in_flight_proposals, config.max_in_flight_bytes);
         if proposals == 0 || bytes == 0 {
-            return Err(
+            return Err(StartError::Configuration(
                 "max_in_flight_proposals and max_in_flight_bytes must be at least 1".into(),
-            );
+            ));
         }
         // The reserve is rounded down, so that the share of `Priority::Normal` is never empty.
         let remaining = |total: usize, percent: usize| {
@@ -127,7 +128,7 @@ mod tests {
     use crate::config::Start;
     use crate::types::Member;
 
-    fn admission(proposals: usize, bytes: usize) -> Result<Arc<Admission>, String> {
+    fn admission(proposals: usize, bytes: usize) -> Result<Arc<Admission>, StartError> {
         let mut config = Config::new("", Member::default(), Start::Alone);
         config.max_in_flight_proposals = proposals;
         config.max_in_flight_bytes = bytes;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::error::{LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -60,9 +61,8 @@ async fn ask_leader(raft: &Raft<TypeConfig, Applier>, links: &PeerLinks) -> Opti
 /// On the leader, confirms with a quorum that this node is still the leader, and returns the read index.
 pub(crate) async fn read_index<R: Runtime>(
     raft: &Raft<TypeConfig<R>, Applier<R>>,
-) -> Result<u64, String> {
+) -> Result<u64, RaftError<TypeConfig<R>, LinearizableReadError<TypeConfig<R>>>> {
     raft.get_read_linearizer(ReadPolicy::ReadIndex)
         .await
         .map(|linearizer| linearizer.read_log_id().index())
-        .map_err(|error| error.to_string())
 }

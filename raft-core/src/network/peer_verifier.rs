@@ -10,7 +10,7 @@ use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
@@ -23,24 +23,32 @@ pub(super) struct PeerVerifier {
     server_verifier: Arc<WebPkiServerVerifier>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnusableCa {
+    #[error(transparent)]
+    Certificate(#[from] Error),
+    #[error(transparent)]
+    Verifier(#[from] VerifierBuilderError),
+}
+
 impl PeerVerifier {
     pub fn new(
         authorities: Vec<CertificateDer<'static>>,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, UnusableCa> {
         let mut roots = RootCertStore::empty();
         for authority in &authorities {
-            let added = roots.add(authority.clone());
-            added.map_err(|error| error.to_string())?;
+            roots.add(authority.clone())?;
         }
         let roots = Arc::new(roots);
         let client_verifier =
-            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
+        let server_verifier =
+            WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
         Ok(Self {
             authorities,
-            client_verifier: client_verifier.map_err(|error| error.to_string())?,
-            server_verifier: server_verifier.map_err(|error| error.to_string())?,
+            client_verifier,
+            server_verifier,
         })
     }
 

@@ -126,7 +126,7 @@ async fn start_parts(
 ) -> Result<RaftNode, StartError> {
     describe();
     register_outcomes();
-    let admission = Arc::new(Admission::new(&config).map_err(StartError::Configuration)?);
+    let admission = Arc::new(Admission::new(&config)?);
     let mut tasks = JoinSet::new();
 
     // Find out which node this is, and to which cluster it belongs. An empty node begins a cluster or joins one.
@@ -352,9 +352,7 @@ async fn start_raft(
     log: &LogStore,
     applier: Applier,
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
-    let mut config = config
-        .to_openraft(&identity.cluster.to_string())
-        .map_err(StartError::Configuration)?;
+    let mut config = config.to_openraft(&identity.cluster.to_string())?;
     allow_slow_replies(&mut config);
     let machine_failure = applier.failure.clone();
     let explain = |fatal: Fatal<TypeConfig>| match machine_failure.get() {

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use anyhow::{Context, bail};
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use power_cut::{Cut, Fsync, Tear};
@@ -65,8 +66,10 @@ enum Line {
 
 impl State {
     fn last_entry(&self) -> Option<(u64, u64)> {
-        let last = self.entries.iter().next_back();
-        last.map(|(index, (term, _))| (*term, *index))
+        self.entries
+            .iter()
+            .next_back()
+            .map(|(index, (term, _))| (*term, *index))
             .or(self.purged)
     }
 
@@ -236,7 +239,7 @@ struct Expected {
 }
 
 impl Expected {
-    fn check(&self, found: &State) -> Result<(), String> {
+    fn check(&self, found: &State) -> anyhow::Result<()> {
         let mut state = self.state.clone();
         let votes = self.steps.iter().map(|step| match step {
             Step::Vote(term, committed) => (*term, *committed),
@@ -254,14 +257,14 @@ impl Expected {
             }
         }
         let shown = |state: &State| (state.vote, state.purged, state.last_entry());
-        Err(format!(
+        bail!(
             "{} of {} steps were acknowledged, but the log is not in the state after any step from there on. Vote, purged \
              and last entry are {:?}, and {:?} after all steps",
             self.acknowledged,
             self.steps.len(),
             shown(found),
             shown(&state),
-        ))
+        )
     }
 }
 
@@ -279,10 +282,11 @@ fn work_until_killed(cut: &Cut, seed: u64, run_time: Duration) -> (ExitStatus, V
         .unwrap();
     let out = BufReader::new(process.stdout.take().unwrap());
     let reader = std::thread::spawn(move || {
-        let lines = out.lines().map_while(Result::ok);
         // The last line may be incomplete.
-        let lines = lines.filter_map(|line| serde_json::from_str(line.strip_prefix(PREFIX)?).ok());
-        lines.collect()
+        out.lines()
+            .map_while(Result::ok)
+            .filter_map(|line| serde_json::from_str(line.strip_prefix(PREFIX)?).ok())
+            .collect()
     });
     std::thread::sleep(run_time);
     // `kill` fails if the process has ended by itself. The exit status shows that case.
@@ -291,7 +295,7 @@ fn work_until_killed(cut: &Cut, seed: u64, run_time: Duration) -> (ExitStatus, V
 }
 
 /// Cuts the power of one log repeatedly. Returns how many steps were acknowledged.
-fn run(cuts: u64, seed: u64, fsync: Fsync) -> Result<usize, String> {
+fn run(cuts: u64, seed: u64, fsync: Fsync) -> anyhow::Result<usize> {
     eprintln!("replay with {SEED}={seed} {CUTS}={cuts}");
     let mut random = StdRng::seed_from_u64(seed);
     let folder = tempfile::tempdir().unwrap();
@@ -308,8 +312,9 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> Result<usize, String> {
         for line in lines {
             match line {
                 Line::Found(state) => {
-                    let checked = expected.check(&state);
-                    checked.map_err(|lost| format!("after cut {number}: {lost}"))?;
+                    expected
+                        .check(&state)
+                        .with_context(|| format!("after cut {number}"))?;
                     expected = Expected {
                         state,
                         ..Expected::default()
@@ -322,8 +327,7 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> Result<usize, String> {
             }
         }
         if status.code().is_some() {
-            let why = format!("after cut {number}: it ended by itself: {status}");
-            return Err(why);
+            bail!("after cut {number}: it ended by itself: {status}");
         }
         max_run_time = if recovered {
             MAX_RUN_TIME.max(max_run_time * 3 / 4)
@@ -348,7 +352,7 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> Result<usize, String> {
             Ok(_) if recovered => acknowledged += expected.acknowledged,
             // The process was killed before its first step.
             Ok(_) | Err(power_cut::Error::NeverLoaded(_)) => {}
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(acknowledged)
@@ -371,5 +375,5 @@ fn power_cuts_lose_no_acknowledged_entry_or_vote() {
 #[test]
 fn run_notices_losses_if_the_disk_does_not_sync() {
     let lost = run(DEFAULT_CUTS, rand::random(), Fsync::Lie).unwrap_err();
-    eprintln!("{lost}");
+    eprintln!("{lost:#}");
 }
