@@ -69,7 +69,7 @@ impl Access {
 
 fn read_file(path: &Path) -> Result<Vec<u8>> {
     let mut content = Vec::new();
-    user_input::InputFile::open(&user_input::path(path).map_err(anyhow::Error::msg)?)
+    user_input::InputFile::open(&user_input::path(path)?)
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut content))
         .context("cannot be read")?;
     if content.len() as u64 > MAX_FILE_BYTES {
