@@ -1,7 +1,8 @@
 //! Reads CSV as spreadsheets write it: a header with the names of the fields, then one row for each event.
 
 use super::cells::{Column, Role};
-use super::fields::{self, Recorded};
+use super::fields;
+use super::recorded::Recorded;
 use crate::value::is_same_name;
 use crate::{Malformed, Value};
 

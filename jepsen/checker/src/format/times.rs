@@ -7,12 +7,12 @@ use std::time::UNIX_EPOCH;
 use itertools::Itertools;
 use strum::{Display, EnumString, VariantArray};
 
-use super::fields::Recorded;
+use super::recorded::Recorded;
 use crate::{EventKind, Malformed, Value};
 
 /// A unit of time. The discriminant is the length of the unit in nanoseconds.
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq, Hash, VariantArray)]
-#[strum(parse_err_ty = String, parse_err_fn = unknown_unit)]
+#[strum(parse_err_ty = UnknownTimeUnit, parse_err_fn = unknown_unit)]
 pub enum TimeUnit {
     #[strum(to_string = "s")]
     Seconds = 1_000_000_000,
@@ -25,8 +25,12 @@ pub enum TimeUnit {
     Nanoseconds = 1,
 }
 
-fn unknown_unit(name: &str) -> String {
-    format!("there is no unit {name:?} of time; use s, ms, us or ns")
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("there is no unit {0:?} of time; use s, ms, us or ns")]
+pub struct UnknownTimeUnit(String);
+
+fn unknown_unit(name: &str) -> UnknownTimeUnit {
+    UnknownTimeUnit(name.to_owned())
 }
 
 /// The range in which the median duration of an operation is plausible.

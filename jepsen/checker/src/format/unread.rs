@@ -7,7 +7,7 @@ use std::sync::Arc;
 use indexmap::IndexMap;
 use itertools::Itertools;
 
-use super::fields::Recorded;
+use super::recorded::Recorded;
 use super::{lock_events, names, times};
 use crate::lock_operation::{LockFunction, find_no, is_nothing, read_flag};
 use crate::value::is_same_name;

@@ -259,7 +259,7 @@ fn check_names_the_line_of_an_unsupported_operation() {
         assert!(error.starts_with(&format!("line 2: {}", row[2])), "{error}");
     }
     let unknown = "mutexes".parse::<AnyModel>().unwrap_err();
-    assert!(unknown.contains("fenced-mutex"));
+    assert!(unknown.to_string().contains("fenced-mutex"));
     for model in AnyModel::all() {
         assert_eq!(model.name().parse(), Ok(model));
     }
