@@ -359,9 +359,9 @@ impl FromStr for Model {
             ("transactions" | "list-append", None) => {
                 Ok(Model::Transactions(Isolation::StrictSerializable))
             }
-            ("transactions" | "list-append", Some(level)) => Ok(Model::Transactions(
-                level.parse().map_err(anyhow::Error::msg)?,
-            )),
+            ("transactions" | "list-append", Some(level)) => {
+                Ok(Model::Transactions(level.parse()?))
+            }
             ("bank", total) => total
                 .map(str::parse)
                 .transpose()
