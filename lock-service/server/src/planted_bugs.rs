@@ -134,18 +134,18 @@ mod chosen {
     ];
 
     /// Plants the bug that [`VARIABLE`] names, and returns its name.
-    pub fn plant() -> Result<Option<&'static str>, String> {
+    pub fn plant() -> anyhow::Result<Option<&'static str>> {
         let Some(wanted) = std::env::var_os(VARIABLE) else {
             return Ok(None);
         };
         let found = BUGS.iter().find(|(name, _)| wanted == *name);
         let Some((name, bug)) = found else {
             let all = BUGS.map(|(name, _)| name);
-            return Err(format!(
+            anyhow::bail!(
                 "{VARIABLE}={} is not one of {}",
                 wanted.to_string_lossy(),
                 all.join(", ")
-            ));
+            );
         };
         // Only fails if a bug was planted before; this is called once.
         let _ = PLANTED.set(*bug);

@@ -263,8 +263,7 @@ fn choose_isolation(offered: &[String], wanted: Option<Isolation>) -> Result<Opt
     let known = offered
         .iter()
         .map(|name| name.parse())
-        .collect::<Result<Vec<Isolation>, _>>()
-        .map_err(anyhow::Error::msg)?;
+        .collect::<Result<Vec<Isolation>, _>>()?;
     match wanted {
         Some(wanted) if !known.contains(&wanted) => Err(anyhow!(
             "the adapter does not offer the isolation {wanted}, but {offered:?}"
