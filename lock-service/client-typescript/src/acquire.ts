@@ -12,7 +12,7 @@ import { setMaxListeners } from "node:events";
 import { now, sleep } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { LockHeldError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
-import type { Json } from "./node.js";
+import type { Json } from "./json.js";
 import { Lease, LEASE_GONE_CODES, type LeaseOptions } from "./lease.js";
 import { Lock } from "./lock.js";
 import { log } from "./log.js";

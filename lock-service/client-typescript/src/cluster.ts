@@ -7,7 +7,8 @@
 
 import { now, sleep } from "./clock.js";
 import { RefusedError, UnavailableError, type Problem } from "./errors.js";
-import { NoAnswer, readObject, type Json, type Node } from "./node.js";
+import type { Json } from "./json.js";
+import { NoAnswer, readObject, type Node } from "./node.js";
 import { PROXY_PASSWORD_HINT } from "./proxy.js";
 import { Question } from "./question.js";
 import type { Credentials } from "./settings.js";

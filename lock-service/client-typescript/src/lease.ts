@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { inBackground, now, timers } from "./clock.js";
 import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
 import { LockLostError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
-import type { Json } from "./node.js";
+import type { Json } from "./json.js";
 import { log, warn } from "./log.js";
 import { tokensOf } from "./question.js";
 

@@ -3,11 +3,10 @@
 import { inBackground, now, timers } from "./clock.js";
 import type { RefusedError } from "./errors.js";
 import { TunnelRefused } from "./proxy.js";
+import type { Json } from "./json.js";
 import type { Question } from "./question.js";
 import type { Endpoint } from "./settings.js";
 import type { HttpResponse, Transport } from "./transport.js";
-
-export type Json = Record<string, unknown>;
 
 /** How long a node may take to accept a connection. All times are in milliseconds. */
 const CONNECT_TIMEOUT = 1000;

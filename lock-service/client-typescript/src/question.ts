@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 
-import type { Json } from "./node.js";
+import type { Json } from "./json.js";
 
 /** The fields that a successful reply of each route has. */
 const FIELDS: Record<string, readonly string[]> = {

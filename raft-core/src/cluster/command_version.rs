@@ -17,7 +17,7 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::membership_coordinator::MembershipCoordinator;
+use super::membership_coordinator::{MembershipCoordinator, RefusedVersion};
 use crate::error::ProposeError;
 use crate::membership::{MembershipError, MembershipRequest};
 use crate::network::{Reply, Request};
@@ -28,13 +28,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new cluster tries to begin with the version of its members.
 const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 const NEW_CLUSTER_PAUSE: Duration = Duration::from_millis(100);
-
-/// The leader's last refusal to raise the version for a proposal of this node.
-pub(crate) struct RefusedVersion {
-    version: u32,
-    at: Instant,
-    error: ProposeError,
-}
 
 impl MembershipCoordinator {
     /// The cluster's version, as far as this node has applied the log.

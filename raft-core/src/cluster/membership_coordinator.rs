@@ -14,11 +14,11 @@ use openraft::{Precondition, Raft};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::command_version::RefusedVersion;
 use super::health::HealthWatch;
 use super::membership_rules::LeaderView;
 use crate::consensus::apply::Applier;
 use crate::consensus::proposal_router::ProposalRouter;
+use crate::error::ProposeError;
 use crate::machine::ErasedMachine;
 use crate::membership::{
     ForwardedRequest, Membership, MembershipChange, MembershipError, MembershipReply,
@@ -51,6 +51,13 @@ pub(crate) struct MembershipCoordinator {
     pub leader_heard_at: parking_lot::Mutex<Instant>,
     /// How long a leader may be silent before this node checks whether the leader is gone.
     pub max_silence: Duration,
+}
+
+/// The leader's last refusal to raise the version for a proposal of this node.
+pub(crate) struct RefusedVersion {
+    pub version: u32,
+    pub at: Instant,
+    pub error: ProposeError,
 }
 
 impl MembershipCoordinator {

@@ -1,7 +1,7 @@
 /** Answers the requests of a client as a node would. */
 
 import { now, sleep } from "../clock.js";
-import type { Json } from "../node.js";
+import type { Json } from "../json.js";
 import { leaseId } from "../question.js";
 import type { HttpRequest, HttpResponse, Transport } from "../transport.js";
 import { Claim, type Table } from "./table.js";
