@@ -2,8 +2,8 @@
 
 import { inBackground, now, timers } from "./clock.js";
 import type { RefusedError } from "./errors.js";
-import { TunnelRefused } from "./proxy.js";
 import type { Json } from "./json.js";
+import { TunnelRefused } from "./proxy.js";
 import type { Question } from "./question.js";
 import type { Endpoint } from "./settings.js";
 import type { HttpResponse, Transport } from "./transport.js";

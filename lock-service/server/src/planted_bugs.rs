@@ -28,11 +28,11 @@ pub(crate) enum ServiceBug {
     /// An old acknowledgement confirms a leader that has been replaced. This bug is in `raft-core`.
     #[cfg(test)]
     StaleRead,
-    /// If the access token of a waiting request is removed, its node cancels the request.
+    /// A node cancels a request that it should withdraw, for example because its access token is removed.
     CancelAfterTokenRemoval,
     /// A stopping node cancels a request without ids, and tells the client the ids for a repeat.
     CancelAtStop,
-    /// If a node is lost, the leader also reports the attempts at the other followers as lost.
+    /// With the attempts at a lost node, the leader also reports those at the other followers as lost.
     BrokenQueue,
     /// A Redis command runs although its client has closed the connection.
     LateRedisCommand,

@@ -10,11 +10,11 @@ pub type Result<T> = std::result::Result<T, Error>;
 #[non_exhaustive]
 pub enum Error {
     /// A file operation failed. If this happened in `Cut::apply`, the directory may be partly restored: throw it away.
-    #[error("{doing} {}: {source}", path.display())]
+    #[error("{doing} {}: {cause}", path.display())]
     Io {
         doing: &'static str,
         path: PathBuf,
-        source: io::Error,
+        cause: io::Error,
     },
     /// The folder `kept` is inside the watched directory, or on another file system.
     #[error("the folder {} must lie outside of the directory {} and on the same file system",
@@ -33,10 +33,10 @@ pub enum Error {
 impl Error {
     /// Returns a function for `map_err` that adds the operation and the path to an IO error.
     pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
-        move |source| Error::Io {
+        move |cause| Error::Io {
             doing,
             path: path.to_owned(),
-            source,
+            cause,
         }
     }
 }

@@ -77,7 +77,7 @@ impl FaultyNode {
             Command::ReportAttempts {
                 state: AttemptState::Lost,
                 ..
-            } if is_planted(ServiceBug::BrokenQueue) => {
+            } if is_planted(ServiceBug::BrokenQueue) && self.node.is_leader() => {
                 self.node
                     .propose(&self.report_of_all_other_nodes(), deadline)
                     .await?;

@@ -126,8 +126,8 @@ impl LogStore {
         Ok(Self { shared, writer })
     }
 
-    /// Keeps the data directory locked while RocksDB is open. Tasks of openraft can outlive their node, and the next node
-    /// must then find the directory in use, and not a log that it cannot open.
+    /// Keeps the data directory locked until the log is dropped or released. Tasks of openraft can outlive their node. The
+    /// next node must then find the directory in use, and not a log that it cannot open.
     pub fn hold_until_dropped(&self, directory_lock: File) {
         self.shared.directory_lock.get_or_init(|| directory_lock);
     }
