@@ -10,11 +10,14 @@ use faults::Ports;
 use tests::eventually;
 use tokio::time::Instant;
 
-use super::grpc::{Grpc, Message, Value, field};
+use super::grpc::{
+    Compare, DeleteRange, Grpc, LeaseGrant, LeaseRevoke, Lock, Operation, Range, Request, Status,
+    Txn,
+};
 
 const NODES: usize = 3;
 /// Longer than any measurement.
-const LEASE_SECONDS: u64 = 3_600;
+const LEASE_SECONDS: i64 = 3_600;
 /// etcd's limit for the operations of one transaction is 128.
 const KEYS_PER_TRANSACTION: usize = 125;
 
@@ -70,12 +73,11 @@ impl Etcd {
     pub async fn leader(&self) -> io::Result<usize> {
         for (number, client) in self.clients.iter().enumerate() {
             let mut connection = Grpc::connect(*client).await?;
-            let path = "/etcdserverpb.Maintenance/Status";
-            let status = connection.call(path, &[]).await?;
-            let Some(Value::Bytes(header)) = field(&status, 1) else {
-                continue;
-            };
-            if field(header, 2).is_some() && field(header, 2) == field(&status, 4) {
+            let status = connection.call(Status {}).await?;
+            if status
+                .header
+                .is_some_and(|header| header.member_id == status.leader)
+            {
                 return Ok(number);
             }
         }
@@ -96,10 +98,16 @@ impl Etcd {
         let lease = grant(&mut connection).await?;
         let locks: Vec<usize> = locks.collect();
         for some in locks.chunks(KEYS_PER_TRANSACTION) {
-            let puts = some.iter().fold(Message::default(), |all, lock| {
-                all.bytes(2, put(&format!("held/{lock:08}/{lease:x}"), lease))
-            });
-            connection.call(TXN, puts.as_ref()).await?;
+            let success = some
+                .iter()
+                .map(|lock| Operation::put(format!("held/{lock:08}/{lease:x}"), lease))
+                .collect();
+            connection
+                .call(Txn {
+                    success,
+                    ..Txn::default()
+                })
+                .await?;
         }
         Ok(())
     }
@@ -115,19 +123,11 @@ impl Drop for Etcd {
     }
 }
 
-const TXN: &str = "/etcdserverpb.KV/Txn";
-
-async fn grant(connection: &mut Grpc) -> io::Result<u64> {
-    let lease = u64::from(rand::random::<u32>()) + 1;
-    let request = Message::default().number(1, LEASE_SECONDS).number(2, lease);
-    let path = "/etcdserverpb.Lease/LeaseGrant";
-    connection.call(path, request.as_ref()).await?;
-    Ok(lease)
-}
-
-/// An operation of a transaction that puts a key without a value.
-fn put(key: &str, lease: u64) -> Message {
-    Message::default().bytes(2, Message::default().bytes(1, key).number(3, lease))
+async fn grant(connection: &mut Grpc) -> io::Result<i64> {
+    let id = i64::from(rand::random::<u32>()) + 1;
+    let ttl_seconds = LEASE_SECONDS;
+    connection.call(LeaseGrant { ttl_seconds, id }).await?;
+    Ok(id)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ pub struct EtcdClient {
     connection: Option<Grpc>,
     task: Task,
     lock: String,
-    lease: u64,
+    lease: i64,
     /// The key that holds the lock.
     key: Vec<u8>,
 }
@@ -164,12 +164,12 @@ impl EtcdClient {
     }
 
     /// Calls etcd. A connection on which anything went wrong is not used again.
-    async fn call(&mut self, path: &str, request: &Message) -> io::Result<Vec<u8>> {
+    async fn call<R: Request>(&mut self, request: R) -> io::Result<R::Response> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => Grpc::connect(self.address).await?,
         };
-        let answer = connection.call(path, request.as_ref()).await?;
+        let answer = connection.call(request).await?;
         self.connection = Some(connection);
         Ok(answer)
     }
@@ -178,30 +178,37 @@ impl EtcdClient {
     async fn acquire(&mut self) -> io::Result<()> {
         let prefix = format!("{}/", self.lock);
         let key = format!("{prefix}{:x}", self.lease);
-        // The end of all keys with the prefix, because `0` follows `/`.
-        let end = format!("{}0", self.lock);
-        // Sorted by creation (2), ascending (1): the oldest key.
-        let oldest = Message::default()
-            .bytes(1, &prefix)
-            .bytes(2, end)
-            .number(3, 1)
-            .number(5, 1)
-            .number(6, 2);
-        let oldest = Message::default().bytes(1, oldest);
-        let own = Message::default().bytes(1, Message::default().bytes(1, &key));
-        // Compares the key's creation revision (target 1) with 0. They are equal if the key does not exist.
-        let is_new = Message::default().number(2, 1).bytes(3, &key).number(5, 0);
-        let transaction = Message::default()
-            .bytes(1, is_new)
-            .bytes(2, put(&key, self.lease))
-            .bytes(2, &oldest)
-            .bytes(3, own)
-            .bytes(3, &oldest);
-        let answer = self.call(TXN, &transaction).await?;
+        let oldest = Range {
+            key: prefix.into(),
+            // The end of all keys with the prefix, because `0` follows `/`.
+            range_end: format!("{}0", self.lock).into(),
+            limit: 1,
+            sort_order: Range::ASCENDING,
+            sort_target: Range::BY_CREATION,
+        };
+        // A key that does not exist was created in revision 0.
+        let is_new = Compare {
+            target: Compare::CREATION,
+            key: key.clone().into(),
+            create_revision: Some(0),
+        };
+        let transaction = Txn {
+            compare: vec![is_new],
+            success: vec![
+                Operation::put(&*key, self.lease),
+                Operation::read(oldest.clone()),
+            ],
+            failure: vec![
+                Operation::read(Range::of_key(&*key)),
+                Operation::read(oldest),
+            ],
+        };
+        let answer = self.call(transaction).await?;
         self.key = key.into_bytes();
-        match field(&answer, 2) {
-            Some(Value::Number(1)) => Ok(()),
-            _ => Err(io::Error::other("etcd's lock was taken")),
+        if answer.succeeded {
+            Ok(())
+        } else {
+            Err(io::Error::other("etcd's lock was taken"))
         }
     }
 }
@@ -228,32 +235,23 @@ impl lock_load::Client for EtcdClient {
         match (self.task, step) {
             (Task::Own, 0) => self.acquire().await?,
             (Task::Shared, 0) => {
-                let request = Message::default()
-                    .bytes(1, &self.lock)
-                    .number(2, self.lease);
-                let answer = self.call("/v3lockpb.Lock/Lock", &request).await?;
-                let Some(Value::Bytes(key)) = field(&answer, 2) else {
+                let (name, lease) = (self.lock.clone(), self.lease);
+                self.key = self.call(Lock { name, lease }).await?.key;
+                if self.key.is_empty() {
                     return Err(io::Error::other("etcd granted no key"));
-                };
-                self.key = key.to_vec();
+                }
             }
-            (Task::Read, _) => {
-                let request = Message::default().bytes(1, &self.key);
-                self.call("/etcdserverpb.KV/Range", &request).await?;
-            }
+            (Task::Read, _) => self.call(Range::of_key(self.key.clone())).await?,
             (Task::Own | Task::Shared, _) => {
-                let request = Message::default().bytes(1, &self.key);
-                self.call("/etcdserverpb.KV/DeleteRange", &request).await?;
+                let key = self.key.clone();
+                self.call(DeleteRange { key }).await?;
             }
         }
         Ok(due)
     }
 
     async fn clean_up(&mut self) -> io::Result<()> {
-        let request = Message::default().number(1, self.lease);
-        let path = "/etcdserverpb.Lease/LeaseRevoke";
-        self.call(path, &request).await?;
-        Ok(())
+        self.call(LeaseRevoke { id: self.lease }).await
     }
 }
 

@@ -1,149 +1,218 @@
-//! A gRPC client that makes one call at a time. gRPC is etcd's fastest interface.
+//! The calls and messages of etcd's gRPC interface that the comparison uses. gRPC is etcd's fastest interface.
+//!
+//! The messages have only the fields that we need, with the numbers of etcd's `rpc.proto` and `v3lock.proto`. They are
+//! written as structs, so that a build needs no `protoc`.
 
 use std::io;
 use std::net::SocketAddr;
 
-use h2::client::{SendRequest, handshake};
-use hyper::Request;
-use hyper::body::Bytes;
-use tokio::net::TcpStream;
+use hyper::http::uri::PathAndQuery;
+use prost::Message;
+use tonic::transport::{Channel, Endpoint};
+use tonic_prost::ProstCodec;
 
-pub struct Grpc {
-    requests: SendRequest<Bytes>,
-    address: SocketAddr,
-}
+pub struct Grpc(tonic::client::Grpc<Channel>);
 
 impl Grpc {
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let socket = TcpStream::connect(address).await?;
-        socket.set_nodelay(true)?;
-        let (requests, connection) = handshake(socket).await.map_err(io::Error::other)?;
-        // The task ends after the last request.
-        tokio::spawn(connection);
-        Ok(Self { requests, address })
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).map_err(io::Error::other)?;
+        let channel = endpoint.connect().await.map_err(io::Error::other)?;
+        Ok(Self(tonic::client::Grpc::new(channel)))
     }
 
-    pub async fn call(&mut self, path: &str, message: &[u8]) -> io::Result<Vec<u8>> {
-        let request = Request::post(format!("http://{}{path}", self.address))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .body(())
-            .map_err(io::Error::other)?;
-        let length = u32::try_from(message.len()).map_err(io::Error::other)?;
-        let data = [&[0][..], &length.to_be_bytes(), message].concat();
-        let exchange = async {
-            let mut requests = self.requests.clone().ready().await?;
-            let (answer, mut body) = requests.send_request(request, false)?;
-            body.send_data(data.into(), true)?;
-            let mut answer = answer.await?.into_body();
-            let mut received = Vec::new();
-            while let Some(piece) = answer.data().await {
-                let piece = piece?;
-                answer.flow_control().release_capacity(piece.len())?;
-                received.extend_from_slice(&piece);
-            }
-            Ok::<_, h2::Error>(received)
-        };
-        let answer = exchange.await.map_err(io::Error::other)?;
-        // An answer without a message is an error, whose text etcd logs.
-        match answer.split_first_chunk::<5>() {
-            Some((_, message)) => Ok(message.to_vec()),
-            None => Err(io::Error::other(format!("etcd refused {path}"))),
+    pub async fn call<R: Request>(&mut self, request: R) -> io::Result<R::Response> {
+        self.0.ready().await.map_err(io::Error::other)?;
+        let path = PathAndQuery::from_static(R::PATH);
+        self.0
+            .unary(tonic::Request::new(request), path, ProstCodec::default())
+            .await
+            .map(tonic::Response::into_inner)
+            .map_err(io::Error::other)
+    }
+}
+
+pub trait Request: Message + 'static {
+    const PATH: &str;
+    /// `()` if we read nothing of the response.
+    type Response: Message + Default + 'static;
+}
+
+#[derive(Message)]
+pub struct Status {}
+
+impl Request for Status {
+    const PATH: &str = "/etcdserverpb.Maintenance/Status";
+    type Response = StatusResponse;
+}
+
+#[derive(Message)]
+pub struct StatusResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: Option<ResponseHeader>,
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+}
+
+#[derive(Message)]
+pub struct ResponseHeader {
+    #[prost(uint64, tag = "2")]
+    pub member_id: u64,
+}
+
+#[derive(Message)]
+pub struct LeaseGrant {
+    #[prost(int64, tag = "1")]
+    pub ttl_seconds: i64,
+    #[prost(int64, tag = "2")]
+    pub id: i64,
+}
+
+impl Request for LeaseGrant {
+    const PATH: &str = "/etcdserverpb.Lease/LeaseGrant";
+    type Response = ();
+}
+
+#[derive(Message)]
+pub struct LeaseRevoke {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+}
+
+impl Request for LeaseRevoke {
+    const PATH: &str = "/etcdserverpb.Lease/LeaseRevoke";
+    type Response = ();
+}
+
+#[derive(Clone, Message)]
+pub struct Range {
+    #[prost(bytes, tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(bytes, tag = "2")]
+    pub range_end: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub limit: i64,
+    #[prost(int32, tag = "5")]
+    pub sort_order: i32,
+    #[prost(int32, tag = "6")]
+    pub sort_target: i32,
+}
+
+impl Range {
+    pub const ASCENDING: i32 = 1;
+    pub const BY_CREATION: i32 = 2;
+
+    pub fn of_key(key: impl Into<Vec<u8>>) -> Self {
+        Self {
+            key: key.into(),
+            ..Self::default()
         }
     }
 }
 
-/// Builds a message of Protocol Buffers.
-#[derive(Default)]
-pub struct Message(Vec<u8>);
-
-impl Message {
-    pub fn number(mut self, field: u8, value: u64) -> Self {
-        self.0.push(field << 3);
-        self.varint(value);
-        self
-    }
-
-    pub fn bytes(mut self, field: u8, value: impl AsRef<[u8]>) -> Self {
-        self.0.push(field << 3 | 2);
-        self.varint(value.as_ref().len() as u64);
-        self.0.extend_from_slice(value.as_ref());
-        self
-    }
-
-    fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.0.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.0.push(value as u8);
-    }
+impl Request for Range {
+    const PATH: &str = "/etcdserverpb.KV/Range";
+    type Response = ();
 }
 
-impl AsRef<[u8]> for Message {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
+#[derive(Message)]
+pub struct DeleteRange {
+    #[prost(bytes, tag = "1")]
+    pub key: Vec<u8>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Value<'a> {
-    Number(u64),
-    Bytes(&'a [u8]),
+impl Request for DeleteRange {
+    const PATH: &str = "/etcdserverpb.KV/DeleteRange";
+    type Response = ();
 }
 
-/// Finds the first field with this number. `None` means that the field is absent, and so has its default value.
-pub fn field(mut message: &[u8], wanted: u64) -> Option<Value<'_>> {
-    while !message.is_empty() {
-        let key = varint(&mut message)?;
-        let value = match key & 7 {
-            0 => Value::Number(varint(&mut message)?),
-            2 => {
-                let length = usize::try_from(varint(&mut message)?).ok()?;
-                let (value, rest) = message.split_at_checked(length)?;
-                message = rest;
-                Value::Bytes(value)
-            }
-            _ => return None,
-        };
-        if key >> 3 == wanted {
-            return Some(value);
-        }
-    }
-    None
+#[derive(Message)]
+pub struct Txn {
+    #[prost(message, repeated, tag = "1")]
+    pub compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    pub success: Vec<Operation>,
+    #[prost(message, repeated, tag = "3")]
+    pub failure: Vec<Operation>,
 }
 
-fn varint(message: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = message.split_first()?;
-        *message = rest;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
+impl Request for Txn {
+    const PATH: &str = "/etcdserverpb.KV/Txn";
+    type Response = TxnResponse;
+}
+
+#[derive(Message)]
+pub struct TxnResponse {
+    #[prost(bool, tag = "2")]
+    pub succeeded: bool,
+}
+
+/// Holds if the key's `target` equals the given value.
+#[derive(Message)]
+pub struct Compare {
+    #[prost(int32, tag = "2")]
+    pub target: i32,
+    #[prost(bytes, tag = "3")]
+    pub key: Vec<u8>,
+    #[prost(int64, optional, tag = "5")]
+    pub create_revision: Option<i64>,
+}
+
+impl Compare {
+    pub const CREATION: i32 = 1;
+}
+
+/// Exactly one field is set.
+#[derive(Message)]
+pub struct Operation {
+    #[prost(message, optional, tag = "1")]
+    range: Option<Range>,
+    #[prost(message, optional, tag = "2")]
+    put: Option<Put>,
+}
+
+impl Operation {
+    pub fn read(range: Range) -> Self {
+        Self {
+            range: Some(range),
+            put: None,
         }
     }
-    None
+
+    /// Puts a key without a value.
+    pub fn put(key: impl Into<Vec<u8>>, lease: i64) -> Self {
+        let key = key.into();
+        Self {
+            range: None,
+            put: Some(Put { key, lease }),
+        }
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+#[derive(Message)]
+struct Put {
+    #[prost(bytes, tag = "1")]
+    key: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    lease: i64,
+}
 
-    #[test]
-    fn fields_are_found_by_their_numbers() {
-        let inner = Message::default().bytes(1, "key").number(5, 0);
-        let message = Message::default().number(2, 300).bytes(3, &inner);
-        // 300 takes two bytes, the lower seven bits first.
-        assert_eq!(message.as_ref()[..3], [0x10, 0xac, 0x02]);
-        assert_eq!(field(message.as_ref(), 2), Some(Value::Number(300)));
-        assert_eq!(
-            field(message.as_ref(), 3),
-            Some(Value::Bytes(inner.as_ref()))
-        );
-        assert_eq!(field(inner.as_ref(), 5), Some(Value::Number(0)));
-        assert_eq!(field(message.as_ref(), 4), None);
-        let cut = &message.as_ref()[..5];
-        assert_eq!(field(cut, 3), None, "a cut message has no such field");
-    }
+#[derive(Message)]
+pub struct Lock {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(int64, tag = "2")]
+    pub lease: i64,
+}
+
+impl Request for Lock {
+    const PATH: &str = "/v3lockpb.Lock/Lock";
+    type Response = LockResponse;
+}
+
+#[derive(Message)]
+pub struct LockResponse {
+    /// The key that holds the lock.
+    #[prost(bytes, tag = "2")]
+    pub key: Vec<u8>,
 }
