@@ -16,6 +16,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use url::{Position, Url};
 
 use crate::arguments::SidecarArguments;
 use crate::duration;
@@ -201,26 +202,13 @@ impl HttpCheck {
 
 /// Returns the target of a redirect, or `None` if the target is on another server.
 fn redirect_target(from: &Uri, location: &str) -> Option<Uri> {
-    let authority = from.authority()?;
-    let location = location.split('#').next()?;
-    let path = if location.starts_with("//") || location.contains("://") {
-        let to: Uri = match location.strip_prefix("//") {
-            Some(rest) => format!("http://{rest}").parse().ok()?,
-            None => location.parse().ok()?,
-        };
-        let same = to.scheme() == from.scheme()
-            && to.host() == from.host()
-            && to.port_u16().unwrap_or(80) == from.port_u16().unwrap_or(80);
-        to.path_and_query().filter(|_| same)?.to_string()
-    } else if location.starts_with('/') {
-        location.to_owned()
-    } else if location.starts_with('?') {
-        format!("{}{location}", from.path())
-    } else {
-        let (folder, _) = from.path().rsplit_once('/').unwrap_or_default();
-        format!("{folder}/{location}")
-    };
-    format!("http://{authority}{path}").parse().ok()
+    let base = Url::parse(&from.to_string()).ok()?;
+    let target = base.join(location).ok()?;
+    if target.origin() != base.origin() {
+        return None;
+    }
+    let path = &target[Position::BeforePath..Position::AfterQuery];
+    format!("http://{}{path}", from.authority()?).parse().ok()
 }
 
 /// Returns the innermost error, because "Connection refused" helps more than "client error (Connect)".
@@ -289,6 +277,10 @@ mod tests {
                 "HTTP/1.1 302 Found\r\nLocation: /health\r\n\r\n",
                 "redirects",
             ),
+            (
+                "HTTP/1.1 302 Found\r\nLocation: /login?next=http://x/\r\n\r\n",
+                "redirects",
+            ),
             ("nonsense\r\n\r\n", "HTTP"),
         ] {
             let uri = app(answer, Duration::ZERO).await;
@@ -306,6 +298,17 @@ mod tests {
             ("?y=1", Some("http://app:8080/a/health?y=1")),
             ("http://app:8080/b?c#d", Some("http://app:8080/b?c")),
             ("//app:8080/b", Some("http://app:8080/b")),
+            (
+                "/login?next=http://x/",
+                Some("http://app:8080/login?next=http://x/"),
+            ),
+            ("../x", Some("http://app:8080/x")),
+            ("./b/../c", Some("http://app:8080/a/c")),
+            ("#top", Some("http://app:8080/a/health?x")),
+            ("/a b", Some("http://app:8080/a%20b")),
+            ("HTTP://APP:8080/b", Some("http://app:8080/b")),
+            ("http://me:secret@app:8080/b", Some("http://app:8080/b")),
+            ("mailto:me@app", None),
             ("http://app/b", None),
             ("https://app:8080/b", None),
             ("//other:8080/b", None),
