@@ -16,9 +16,11 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::version::TLS13;
-use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use tokio::time::sleep;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode;
 
 use super::certificate_files::{certificates, certificates_with_key, read_certificate_file};
 use super::log_throttle::LogThrottle;
@@ -171,30 +173,9 @@ fn load(
 
 /// Returns the period in which a DER certificate is valid, in Unix time. `None` if the certificate is malformed.
 pub fn certificate_validity(certificate: &[u8]) -> Option<Range<Duration>> {
-    let certificate = CertificateDer::from(certificate);
-    let mut roots = RootCertStore::empty();
-    roots.add(certificate.clone()).ok()?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier =
-        rustls::client::WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-            .build()
-            .ok()?;
-    let any_name = ServerName::try_from("localhost").ok()?;
-    // Verify the certificate at the earliest and at the latest possible time. The verifier's errors then contain the
-    // start and the end of the period. If there is no such error at the earliest time, the period starts there.
-    let at = |time| {
-        let time = UnixTime::since_unix_epoch(time);
-        match verifier.verify_server_cert(&certificate, &[], &any_name, &[], time) {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::ExpiredContext { not_after: end, .. }
-                | CertificateError::NotValidYetContext {
-                    not_before: end, ..
-                },
-            )) => Some(Duration::from_secs(end.as_secs())),
-            _ => None,
-        }
-    };
-    Some(at(Duration::ZERO).unwrap_or_default()..at(Duration::MAX)?)
+    let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
+    let validity = certificate.tbs_certificate().validity();
+    Some(validity.not_before.to_unix_duration()..validity.not_after.to_unix_duration())
 }
 
 /// Checks this node's certificate like a peer would, so that a problem is reported here.
@@ -313,5 +294,52 @@ pub(super) fn with_explanation(error: io::Error) -> io::Error {
     match tls {
         Some(tls) => io::Error::new(error.kind(), explain_tls_error(tls)),
         None => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    /// Returns a certificate that is valid from the first day of one year to the first day of another.
+    fn certificate(years: Range<i32>, change: fn(&mut CertificateParams)) -> Vec<u8> {
+        let mut params = CertificateParams::new(["a".to_owned()]).unwrap();
+        params.not_before = date_time_ymd(years.start, 1, 1);
+        params.not_after = date_time_ymd(years.end, 1, 1);
+        change(&mut params);
+        let key = KeyPair::generate().unwrap();
+        params.self_signed(&key).unwrap().der().to_vec()
+    }
+
+    #[test]
+    fn certificate_validity_reads_both_dates() {
+        let changes: [fn(&mut CertificateParams); 3] = [
+            |_| (),
+            |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
+            // RFC 5280 allows 20 bytes, but rustls accepts more.
+            |params| params.serial_number = Some(vec![1; 32].into()),
+        ];
+        // Dates from 2050 on have another encoding.
+        for (years, start, end) in [
+            (1970..2001, 0, 978_307_200),
+            (2001..2050, 978_307_200, 2_524_608_000),
+            (2050..9999, 2_524_608_000, 253_370_764_800),
+        ] {
+            for change in changes {
+                let found = certificate_validity(&certificate(years.clone(), change));
+                let expected = Duration::from_secs(start)..Duration::from_secs(end);
+                assert_eq!(found, Some(expected), "{years:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn certificate_validity_rejects_a_cut_certificate() {
+        let whole = certificate(2001..2050, |_| ());
+        for length in 0..whole.len() {
+            assert_eq!(certificate_validity(&whole[..length]), None, "{length}");
+        }
     }
 }
