@@ -1,6 +1,9 @@
-//! Draws charts as SVG, for light and dark pages.
+//! Draws charts as SVG with plotters, for light and dark pages.
 
-use std::fmt::Write;
+use std::io;
+
+use plotters::coord::Shift;
+use plotters::prelude::*;
 
 /// Panels side by side, with the same values on their x axes.
 #[derive(Clone, Debug)]
@@ -51,129 +54,142 @@ impl Point {
     }
 }
 
-const PANEL_WIDTH: f64 = 410.0;
-const HEIGHT: f64 = 330.0;
-/// The edges of the plotted area within its panel.
-const LEFT: f64 = 66.0;
-const RIGHT: f64 = 390.0;
-const TOP: f64 = 74.0;
-const BOTTOM: f64 = 276.0;
+const PANEL_WIDTH: u32 = 410;
+const HEIGHT: u32 = 330;
+/// The space above a panel's axes, for its label and its legend.
+const HEADER_HEIGHT: u32 = 62;
+/// plotters divides the size of a font by 1.24, so this is 13 pixels.
+const FONT: (&str, f64) = ("sans-serif", 16.0);
 
-const STYLE: &str = r#"  <style>
-    .page { fill: #f7f9fb; stroke: #d5dde5 }
-    text { font: 13px system-ui, -apple-system, "Segoe UI", Roboto, "DejaVu Sans", sans-serif; fill: #536273 }
-    .strong { font-weight: 600; fill: #1f2a36 }
-    .grid { stroke: #d5dde5 }
-    .series { fill: none; stroke-width: 2 } .dots { stroke-width: 7; stroke-linecap: round }
-    .c0 { stroke: #2b72c4 } .c1 { stroke: #b8651b } .c2 { stroke: #1a7f4b } .c3 { stroke: #8a4fbf }
-    @media (prefers-color-scheme: dark) {
-      .page { fill: #18212b; stroke: #2e3b48 }
-      text { fill: #a3b2c1 } .strong { fill: #e4ebf2 }
-      .grid { stroke: #2e3b48 }
-      .c0 { stroke: #5fa3ea } .c1 { stroke: #e5a15c } .c2 { stroke: #57c98c } .c3 { stroke: #bb8ae8 }
-    }
-  </style>
-"#;
-const COLOURS: usize = 4;
-const MIDDLE: &str = r#"text-anchor="middle""#;
+/// A colour for light pages, and the colour that replaces it on dark pages.
+struct Colour {
+    light: RGBColor,
+    dark: &'static str,
+}
 
-impl Chart {
-    /// Returns the chart as an SVG document.
-    pub fn to_svg(&self) -> String {
-        let width = PANEL_WIDTH * self.panels.len() as f64;
-        let title = escape(&self.title);
-        let mut svg = format!(
-            r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEIGHT}" width="{width}" height="{HEIGHT}" role="img" aria-labelledby="title">
-  <title id="title">{title}</title>
-{STYLE}  <rect class="page" x="0.5" y="0.5" width="{}" height="{}" rx="10"/>
-"#,
-            width - 1.0,
-            HEIGHT - 1.0
-        );
-        for (number, panel) in self.panels.iter().enumerate() {
-            self.draw_panel(&mut svg, panel, PANEL_WIDTH * number as f64);
-        }
-        svg.push_str("</svg>\n");
-        svg
-    }
-
-    fn draw_panel(&self, svg: &mut String, panel: &Panel, offset: f64) {
-        // Choose the scale of the y axis, and compute where a value is on each axis.
-        let points = panel.series.iter().flat_map(|series| &series.points);
-        let step = axis_step(points.map(|point| point.high).fold(0.0, f64::max));
-        let top = step * STEPS;
-        let at_y = |y: f64| BOTTOM - (BOTTOM - TOP) * y / top;
-        let distance = (RIGHT - LEFT) / self.x.len() as f64;
-        let at_x = |number: usize| LEFT + distance * (number as f64 + 0.5);
-
-        let _ = writeln!(svg, r#"  <g transform="translate({offset} 0)">"#);
-        svg.push_str(&text(20.0, 29.0, r#"class="strong""#, &panel.y_label));
-        // The legend: a short line and the name of each series.
-        let mut x = 20.0;
-        for (number, series) in panel.series.iter().enumerate() {
-            let colour = number % COLOURS;
-            let _ = writeln!(
-                svg,
-                r#"    <path class="series c{colour}" d="M{x} 48h18"/>"#
-            );
-            svg.push_str(&text(x + 24.0, 52.0, "", &series.name));
-            x += 48.0 + 7.0 * series.name.chars().count() as f64;
-        }
-        // The y axis: a horizontal line and a number for each step.
-        for line in 0..=STEPS as u8 {
-            let value = step * f64::from(line);
-            let y = at_y(value);
-            let _ = writeln!(
-                svg,
-                r#"    <path class="grid" d="M{LEFT} {y:.1}H{RIGHT}"/>"#
-            );
-            let label = number(value);
-            svg.push_str(&text(LEFT - 8.0, y + 4.5, r#"text-anchor="end""#, &label));
-        }
-        // The x axis.
-        for (number, value) in self.x.iter().enumerate() {
-            svg.push_str(&text(at_x(number), BOTTOM + 20.0, MIDDLE, value));
-        }
-        let middle = (LEFT + RIGHT) / 2.0;
-        svg.push_str(&text(middle, BOTTOM + 40.0, MIDDLE, &self.x_label));
-        // The series: a line through the points, a dot for each point, and a vertical bar for its range.
-        for (number, series) in panel.series.iter().enumerate() {
-            let (mut line, mut ranges, mut dots) = (String::new(), String::new(), String::new());
-            for (x, point) in series.points.iter().enumerate() {
-                let command = if x == 0 { 'M' } else { 'L' };
-                let x = at_x(x);
-                let _ = write!(line, "{command}{x:.1} {:.1}", at_y(point.y));
-                if point.low < point.high {
-                    let (low, high) = (at_y(point.low), at_y(point.high));
-                    let _ = write!(ranges, "M{x:.1} {low:.1}V{high:.1}");
-                }
-                let _ = write!(dots, "M{x:.1} {:.1}h0", at_y(point.y));
-            }
-            let colour = number % COLOURS;
-            let _ = writeln!(
-                svg,
-                r#"    <path class="series c{colour}" d="{line}{ranges}"/><path class="series dots c{colour}" d="{dots}"/>"#
-            );
-        }
-        svg.push_str("  </g>\n");
+const fn colour(light: u32, dark: &'static str) -> Colour {
+    let [_, red, green, blue] = light.to_be_bytes();
+    Colour {
+        light: RGBColor(red, green, blue),
+        dark,
     }
 }
 
-/// How many steps a y axis has.
-const STEPS: f64 = 4.0;
+const PAGE: Colour = colour(0xf7f9fb, "#18212b");
+const GRID: Colour = colour(0xd5dde5, "#2e3b48");
+const TEXT: Colour = colour(0x536273, "#a3b2c1");
+const HEADING: Colour = colour(0x1f2a36, "#e4ebf2");
+const LINES: [Colour; 4] = [
+    colour(0x2b72c4, "#5fa3ea"),
+    colour(0xb8651b, "#e5a15c"),
+    colour(0x1a7f4b, "#57c98c"),
+    colour(0x8a4fbf, "#bb8ae8"),
+];
 
-/// The smallest round step with which an axis reaches `highest`.
-fn axis_step(highest: f64) -> f64 {
-    let needed = highest / STEPS;
-    if needed <= 0.0 {
-        return 1.0;
+type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
+type Drawn = Result<(), DrawingAreaErrorKind<io::Error>>;
+
+impl Chart {
+    /// Returns the chart as an SVG document.
+    #[expect(
+        clippy::expect_used,
+        reason = "the backend writes to a string, and loads no fonts"
+    )]
+    pub fn to_svg(&self) -> String {
+        let mut svg = String::new();
+        self.draw(&mut svg).expect("drawing an SVG cannot fail");
+        // plotters writes neither a title nor styles.
+        let title = self.title.replace('&', "&amp;").replace('<', "&lt;");
+        let head = format!(" role=\"img\">\n<title>{title}</title>\n{}", dark_style());
+        svg.replacen('>', &head, 1)
     }
-    let magnitude = 10_f64.powf(needed.log10().floor());
-    let factors = [1.0, 1.5, 2.0, 2.5, 3.0, 4.0, 5.0, 7.5, 10.0];
-    let factor = factors
-        .into_iter()
-        .find(|factor| factor * magnitude >= needed);
-    factor.unwrap_or(10.0) * magnitude
+
+    fn draw(&self, svg: &mut String) -> Drawn {
+        let size = (PANEL_WIDTH * self.panels.len() as u32, HEIGHT);
+        let page = SVGBackend::with_string(svg, size).into_drawing_area();
+        page.fill(&PAGE.light)?;
+        let areas = page.split_evenly((1, self.panels.len()));
+        for (panel, area) in self.panels.iter().zip(areas) {
+            let (header, body) = area.split_vertically(HEADER_HEIGHT);
+            draw_header(&header, panel)?;
+            self.draw_lines(&body, panel)?;
+        }
+        page.present()
+    }
+
+    fn draw_lines(&self, area: &Area<'_>, panel: &Panel) -> Drawn {
+        let highest = panel
+            .series
+            .iter()
+            .flat_map(|series| &series.points)
+            .map(|point| point.high)
+            .filter(|high| high.is_finite())
+            .fold(0.0, f64::max);
+        let top = if highest > 0.0 { highest * 1.1 } else { 1.0 };
+        // The values of the x axis are at 1, 3, 5 and so on, which leaves a margin on both sides.
+        let places = || (1_usize..).step_by(2);
+        let x_axis =
+            (0..2 * self.x.len().max(1)).with_key_points(places().take(self.x.len()).collect());
+        let mut chart = ChartBuilder::on(area)
+            .margin(10)
+            .x_label_area_size(44)
+            .y_label_area_size(60)
+            .build_cartesian_2d(x_axis, 0.0..top)?;
+        chart
+            .configure_mesh()
+            .disable_x_mesh()
+            .max_light_lines(0)
+            .bold_line_style(GRID.light)
+            .axis_style(GRID.light)
+            .label_style(FONT.into_font().color(&TEXT.light))
+            .x_desc(&self.x_label)
+            .x_label_formatter(&|place| self.x.get(place / 2).cloned().unwrap_or_default())
+            .y_labels(7)
+            .y_label_formatter(&|value| number(*value))
+            .draw()?;
+        for (series, colour) in panel.series.iter().zip(LINES.iter().cycle()) {
+            let style = colour.light.filled().stroke_width(2);
+            let points = || places().zip(&series.points);
+            let line = LineSeries::new(points().map(|(x, point)| (x, point.y)), style);
+            chart.draw_series(line.point_size(4))?;
+            let ranges = points()
+                .filter(|(_, point)| point.low < point.high)
+                .map(|(x, point)| PathElement::new([(x, point.low), (x, point.high)], style));
+            chart.draw_series(ranges)?;
+        }
+        Ok(())
+    }
+}
+
+/// Draws the label of the y axis, and the legend in a row. plotters' own legend would hide a part of the lines.
+fn draw_header(area: &Area<'_>, panel: &Panel) -> Drawn {
+    let heading = FONT
+        .into_font()
+        .style(FontStyle::Bold)
+        .color(&HEADING.light);
+    area.draw_text(&panel.y_label, &heading, (20, 18))?;
+    let text = FONT.into_font().color(&TEXT.light);
+    let mut x = 20;
+    for (series, colour) in panel.series.iter().zip(LINES.iter().cycle()) {
+        let sample = PathElement::new([(x, 48), (x + 18, 48)], colour.light.stroke_width(2));
+        area.draw(&sample)?;
+        area.draw_text(&series.name, &text, (x + 24, 43))?;
+        x += 48 + area.estimate_text_size(&series.name, &text)?.0 as i32;
+    }
+    Ok(())
+}
+
+/// Returns the style sheet that replaces each colour on dark pages.
+fn dark_style() -> String {
+    let rules: String = [PAGE, GRID, TEXT, HEADING]
+        .iter()
+        .chain(&LINES)
+        .map(|Colour { light, dark }| {
+            let light = format!("#{:02X}{:02X}{:02X}", light.0, light.1, light.2);
+            format!("[fill='{light}'] {{ fill: {dark} }} [stroke='{light}'] {{ stroke: {dark} }}\n")
+        })
+        .collect();
+    format!("<style>@media (prefers-color-scheme: dark) {{\n{rules}}}</style>")
 }
 
 /// Formats a number with thousands separators. Only numbers below 10 get decimals, and trailing zeros are left out.
@@ -201,15 +217,6 @@ pub fn number(value: f64) -> String {
     grouped + rest
 }
 
-fn text(x: f64, y: f64, attributes: &str, text: &str) -> String {
-    let text = escape(text);
-    format!("    <text x=\"{x:.1}\" y=\"{y:.1}\" {attributes}>{text}</text>\n")
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -231,34 +238,55 @@ mod tests {
         }
     }
 
-    #[test]
-    fn step_is_a_round_number() {
-        for (highest, expected) in [(0.0, 1.0), (4.0, 1.0), (4_100.0, 1_500.0), (0.9, 0.25)] {
-            let found = axis_step(highest);
-            assert!((found - expected).abs() < 1e-9, "{highest}: {found}");
+    fn chart(points: Vec<Point>) -> Chart {
+        Chart {
+            title: "a < b".to_owned(),
+            x_label: "clients".to_owned(),
+            x: (1..=points.len()).map(|x| format!("x{x}")).collect(),
+            panels: vec![Panel {
+                y_label: "per second".to_owned(),
+                series: vec![Series {
+                    name: "Palisade".to_owned(),
+                    points,
+                }],
+            }],
         }
+    }
+
+    /// Returns the corners of all lines in the first colour.
+    fn lines(svg: &str) -> Vec<Vec<(i32, i32)>> {
+        let corner = |text: &str| {
+            let (x, y) = text.split_once(',').unwrap();
+            (x.parse().unwrap(), y.parse().unwrap())
+        };
+        svg.lines()
+            .filter(|line| line.starts_with("<polyline") && line.contains("#2B72C4"))
+            .map(|line| line.rsplit('"').nth(1).unwrap())
+            .map(|points| points.split_whitespace().map(corner).collect())
+            .collect()
     }
 
     #[test]
     fn points_are_where_their_values_are() {
         let (y, low, high) = (40.0, 20.0, 40.0);
-        let range = Point { y, low, high };
-        let chart = Chart {
-            title: "a < b".to_owned(),
-            x_label: "clients".to_owned(),
-            x: vec!["1".to_owned(), "64".to_owned()],
-            panels: vec![Panel {
-                y_label: "per second".to_owned(),
-                series: vec![Series {
-                    name: "Palisade".to_owned(),
-                    points: vec![Point::once(0.0), range],
-                }],
-            }],
-        };
-        let svg = chart.to_svg();
-        assert!(svg.contains("a &lt; b"), "{svg}");
+        let svg = chart(vec![Point::once(0.0), Point { y, low, high }]).to_svg();
+        for text in ["<title>a &lt; b</title>", "x1", "x2", "clients", "Palisade"] {
+            assert!(svg.contains(text), "{text}: {svg}");
+        }
         // The line goes from the bottom left to the top right. The range of the second point reaches half way down.
-        let line = r#"d="M147.0 276.0L309.0 74.0M309.0 175.0V74.0""#;
-        assert!(svg.contains(line), "{svg}");
+        let [_legend, line, range] = &lines(&svg)[..] else {
+            panic!("{svg}");
+        };
+        let ((left, bottom), (right, top)) = (line[0], line[1]);
+        assert!(left < right && top < bottom, "{line:?}");
+        assert_eq!(range[1], (right, top));
+        assert!(range[0].1.abs_diff((top + bottom) / 2) <= 1, "{range:?}");
+    }
+
+    #[test]
+    fn to_svg_draws_a_run_without_results() {
+        for points in [vec![], vec![Point::once(0.0)], vec![Point::once(f64::NAN)]] {
+            assert!(chart(points).to_svg().contains("per second"));
+        }
     }
 }
