@@ -135,7 +135,8 @@ impl LeaderStep {
     }
 
     fn set_index(&mut self, index: u64) {
-        self.span.record("palisade.log.index", index);
+        // OpenTelemetry has only signed integers. It would export an unsigned one as text.
+        self.span.record("palisade.log.index", index.cast_signed());
         if let Some(report) = &mut self.report {
             report.step.index = Some(index);
         }

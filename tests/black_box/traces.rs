@@ -1,14 +1,28 @@
 //! Traces of requests, as a collector gets them.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use axum::Router;
+use axum::body::Bytes;
+use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
-use axum::{Json, Router};
+use faults::Ports;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use prost::Message;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
 use serde_json::{Value, json};
-use tests::{Acquire, Cluster, Http, Reply, Scrape, eventually, run_to_end, until};
-use tokio::net::TcpListener;
+use tests::{
+    Acquire, Authority, Cluster, Http, NodeCertificate, Reply, Scrape, eventually, run_to_end,
+    until,
+};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
+use tokio_rustls::TlsAcceptor;
 
 /// The id of a trace that the caller began. `PARENT` is the id of the caller's span that sends the request.
 const TRACE: &str = "0123456789abcdef0123456789abcdef";
@@ -21,23 +35,93 @@ fn trace_parent(flags: &str) -> String {
 /// Accepts OTLP over HTTP and keeps what it gets.
 struct Collector {
     url: String,
+    address: SocketAddr,
     resources: Arc<Mutex<Vec<Value>>>,
+    headers: Arc<Mutex<Vec<HeaderMap>>>,
 }
 
 impl Collector {
     async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let resources = Arc::<Mutex<Vec<Value>>>::default();
-        let received = resources.clone();
-        let receive = post(async move |Json(mut body): Json<Value>| {
+        Self::answering(0, &[]).await
+    }
+
+    /// Gives the first requests these answers, and accepts the later ones.
+    async fn answering(port: u16, answers: &[(StatusCode, &'static str)]) -> Self {
+        let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let collector = Self {
+            url: format!("http://{address}"),
+            address,
+            resources: Arc::default(),
+            headers: Arc::default(),
+        };
+        let (resources, all_headers) = (collector.resources.clone(), collector.headers.clone());
+        let answers = answers.to_vec();
+        let receive = post(async move |headers: HeaderMap, body: Bytes| {
+            let mut all_headers = all_headers.lock().await;
+            let mut body: Value = match headers["content-type"].as_bytes() {
+                b"application/x-protobuf" => {
+                    json!(ExportTraceServiceRequest::decode(body).unwrap())
+                }
+                _ => serde_json::from_slice(&body).unwrap(),
+            };
+            all_headers.push(headers);
+            if let Some(answer) = answers.get(all_headers.len() - 1) {
+                return *answer;
+            }
             let sent = body["resourceSpans"].as_array_mut().unwrap();
-            received.lock().await.append(sent);
-            Json(json!({}))
+            resources.lock().await.append(sent);
+            (StatusCode::OK, "")
         });
         let app = Router::new().route("/v1/traces", receive);
         tokio::spawn(axum::serve(listener, app).into_future());
-        Self { url, resources }
+        collector
+    }
+
+    /// Also accepts HTTPS, from clients with a certificate of the same CA. Returns the URL.
+    async fn serve_https(&self, own: &NodeCertificate) -> String {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut roots = RootCertStore::empty();
+        roots
+            .add(CertificateDer::from_pem_file(&own.ca).unwrap())
+            .unwrap();
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_client_cert_verifier(clients.build().unwrap())
+            .with_single_cert(
+                vec![CertificateDer::from_pem_file(&own.certificate).unwrap()],
+                PrivateKeyDer::from_pem_file(&own.key).unwrap(),
+            )
+            .unwrap();
+        let (acceptor, plain) = (TlsAcceptor::from(Arc::new(config)), self.address);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((connection, _)) = listener.accept().await {
+                let handshake = acceptor.accept(connection);
+                tokio::spawn(async move {
+                    let mut secure = handshake.await?;
+                    let mut plain = TcpStream::connect(plain).await?;
+                    tokio::io::copy_bidirectional(&mut secure, &mut plain).await
+                });
+            }
+        });
+        url
+    }
+
+    /// A header of the first request.
+    async fn header(&self, name: &str) -> String {
+        self.headers.lock().await[0][name]
+            .to_str()
+            .unwrap()
+            .to_owned()
+    }
+
+    /// An attribute of the first node that has sent spans.
+    async fn node_attribute(&self, name: &str) -> Value {
+        attribute(&self.resources.lock().await[0]["resource"], name)
     }
 
     /// All spans, each with the node that sent it.
@@ -45,7 +129,6 @@ impl Collector {
         let resources = self.resources.lock().await;
         let of_resource = |resource: &Value| {
             let node = attribute(&resource["resource"], "service.instance.id");
-            assert_eq!(attribute(&resource["resource"], "service.name"), "palisade");
             let spans = resource["scopeSpans"][0]["spans"].as_array().unwrap();
             let span = |span: &Value| Span(span.clone(), node.as_str().unwrap().to_owned());
             spans.iter().map(span).collect::<Vec<_>>()
@@ -104,6 +187,28 @@ async fn acquire(http: &Http, lock: &str, trace_parent: &str) -> Reply {
     http.post("/v1/acquire", &body).await
 }
 
+/// Starts a cluster of one node with these arguments and environment variables.
+async fn node(arguments: &[&str], variables: &[(&'static str, &str)]) -> Cluster {
+    let variables: Vec<_> = variables
+        .iter()
+        .map(|(name, value)| (*name, value.to_string()))
+        .collect();
+    Cluster::builder(1)
+        .arguments(arguments.iter().copied())
+        .customise(move |_, command| {
+            command.envs(variables.clone());
+        })
+        .init()
+        .await
+}
+
+async fn dropped_spans(http: &Http) -> f64 {
+    let scrape = Scrape::of(http).await;
+    scrape
+        .get("palisade_dropped_spans_total", &[])
+        .unwrap_or(0.0)
+}
+
 #[tokio::test]
 async fn trace_includes_the_leader() {
     let collector = Collector::start().await;
@@ -137,6 +242,18 @@ async fn trace_includes_the_leader() {
     }
     let request = collector.span("POST /v1/acquire").await;
     assert_eq!(attribute(&request.0, "palisade.locks"), "a");
+    assert_eq!(collector.header("content-type").await, "application/json");
+    assert_eq!(collector.node_attribute("service.name").await, "palisade");
+    let attributes = request.0["attributes"].as_array().unwrap();
+    let status = json!({"key": "http.response.status_code", "value": {"intValue": "200"}});
+    assert!(attributes.contains(&status), "{attributes:?}");
+    assert_eq!(attributes.len(), 4, "{attributes:?}");
+    let applied = collector.part(&request, "leader: apply").await;
+    let [index] = &applied.0["attributes"].as_array().unwrap()[..] else {
+        panic!("{applied:?}");
+    };
+    assert_eq!(index["key"], "palisade.log.index");
+    assert!(index["value"]["intValue"].is_string(), "{index}");
     let age = UNIX_EPOCH.elapsed().unwrap() - request.time("startTimeUnixNano");
     assert!(age < Duration::from_secs(60), "{age:?}");
     assert_eq!(collector.spans().await.len(), 10);
@@ -189,14 +306,13 @@ async fn hanging_collector_delays_no_request() {
     // The kernel accepts connections to this listener, but no program reads from them.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let arguments = ["--otlp-endpoint", &url];
-    let mut cluster = Cluster::builder(1).arguments(arguments).init().await;
+    let variables = [("OTEL_EXPORTER_OTLP_TIMEOUT", "3000")];
+    let mut cluster = node(&["--otlp-endpoint", &url], &variables).await;
     let http = cluster.http(0);
     let granted = Acquire::new("a").granted(&http).await;
     until("lost spans are counted", async || {
         granted.renew(&http).await.expect(200);
-        let scrape = Scrape::of(&http).await;
-        scrape.get("palisade_dropped_spans_total", &[]) > Some(0.0)
+        dropped_spans(&http).await > 0.0
     })
     .await;
     cluster
@@ -205,4 +321,217 @@ async fn hanging_collector_delays_no_request() {
     granted.renew(&http).await.expect(200);
     let stopping = tokio::time::timeout(Duration::from_secs(8), cluster.terminate(0));
     stopping.await.expect("a node stops without the collector");
+}
+
+#[tokio::test]
+async fn spans_wait_for_a_collector_that_is_down() {
+    let ports = Ports::free(1).unwrap();
+    let port = ports.numbers()[0];
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_TIMEOUT", "600000"),
+        ("OTEL_BSP_MAX_QUEUE_SIZE", "8"),
+    ];
+    let cluster = node(
+        &["--otlp-endpoint", &format!("127.0.0.1:{port}")],
+        &variables,
+    )
+    .await;
+    let http = cluster.http(0);
+    let granted = Acquire::new("first").granted(&http).await;
+    until("the queue overflows", async || {
+        granted.renew(&http).await.expect(200);
+        dropped_spans(&http).await > 0.0
+    })
+    .await;
+    let collector = Collector::answering(port, &[(StatusCode::SERVICE_UNAVAILABLE, "busy")]).await;
+    let first = collector.span("POST /v1/acquire").await;
+    assert_eq!(attribute(&first.0, "palisade.locks"), "first");
+    // The queue has room again.
+    until("new spans arrive", async || {
+        http.clone()
+            .with_header("traceparent", trace_parent("01"))
+            .list("locks")
+            .await;
+        collector
+            .spans()
+            .await
+            .iter()
+            .any(|span| span.text("traceId") == TRACE)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn node_stops_while_it_retries_a_batch() {
+    let collector = Collector::answering(0, &[(StatusCode::SERVICE_UNAVAILABLE, ""); 1_000]).await;
+    let variables = [("OTEL_EXPORTER_OTLP_TIMEOUT", "600000")];
+    let mut cluster = node(&["--otlp-endpoint", &collector.url], &variables).await;
+    Acquire::new("a").granted(&cluster.http(0)).await;
+    until("a retry", async || collector.headers.lock().await.len() > 1).await;
+    let stopping = tokio::time::timeout(Duration::from_secs(30), cluster.terminate(0));
+    stopping.await.expect("a node stops without the collector");
+    assert!(
+        cluster
+            .log(0)
+            .contains("the last traces were not sent in time")
+    );
+}
+
+#[tokio::test]
+async fn rejected_spans_are_counted() {
+    let answer = r#"{"partialSuccess": {"rejectedSpans": "1"}}"#;
+    let collector = Collector::answering(0, &[(StatusCode::OK, answer)]).await;
+    let cluster = node(&["--otlp-endpoint", &collector.url], &[]).await;
+    let http = cluster.http(0);
+    Acquire::new("a").granted(&http).await;
+    until("one lost span", async || dropped_spans(&http).await == 1.0).await;
+}
+
+#[tokio::test]
+async fn variables_alone_send_traces_without_lock_names() {
+    let collector = Collector::start().await;
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &*collector.url),
+        ("OTEL_SERVICE_NAME", "locks"),
+        ("OTEL_RESOURCE_ATTRIBUTES", "service.name=other,zone=b"),
+        ("OTEL_TRACES_SAMPLER", "always_on"),
+    ];
+    let cluster = node(&[], &variables).await;
+    acquire(&cluster.http(0), "private", &trace_parent("00"))
+        .await
+        .expect(200);
+    let request = collector.span("POST /v1/acquire").await;
+    assert_eq!(request.text("parentSpanId"), PARENT);
+    collector.part(&request, "leader: apply").await;
+    assert!(!format!("{:?}", collector.spans().await).contains("private"));
+    assert_eq!(
+        collector.header("content-type").await,
+        "application/x-protobuf"
+    );
+    assert_eq!(collector.node_attribute("service.name").await, "locks");
+    assert_eq!(collector.node_attribute("zone").await, "b");
+}
+
+#[tokio::test]
+async fn flags_override_variables() {
+    let (own, platforms) = (Collector::start().await, Collector::start().await);
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &*platforms.url),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
+        ("OTEL_SERVICE_NAME", "other"),
+        ("OTEL_RESOURCE_ATTRIBUTES", "service.name=other"),
+        ("OTEL_TRACES_SAMPLER", "always_off"),
+    ];
+    let arguments = [
+        "--otlp-endpoint",
+        &own.url,
+        "--otlp-service-name=own",
+        "--trace-ratio=1",
+    ];
+    let cluster = node(&arguments, &variables).await;
+    Acquire::new(&"ü".repeat(200))
+        .granted(&cluster.http(0))
+        .await;
+    let request = own.span("POST /v1/acquire").await;
+    assert_eq!(attribute(&request.0, "palisade.locks"), "ü".repeat(128));
+    assert_eq!(own.node_attribute("service.name").await, "own");
+    assert!(platforms.headers.lock().await.is_empty());
+}
+
+#[tokio::test]
+async fn node_serves_without_traces_if_variables_say_so() {
+    for variable in [
+        ("OTEL_SDK_DISABLED", "true"),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
+    ] {
+        let collector = Collector::start().await;
+        let variables = [("OTEL_EXPORTER_OTLP_ENDPOINT", &*collector.url), variable];
+        let mut cluster = node(&[], &variables).await;
+        Acquire::new("a").granted(&cluster.http(0)).await;
+        cluster.terminate(0).await;
+        assert!(collector.headers.lock().await.is_empty(), "{variable:?}");
+    }
+}
+
+#[tokio::test]
+async fn headers_are_sent_but_never_logged() {
+    let refusal = (StatusCode::UNAUTHORIZED, "unknown key: Bearer s3cret");
+    let collector = Collector::answering(0, &[refusal]).await;
+    let variables = [
+        (
+            "OTEL_EXPORTER_OTLP_HEADERS",
+            "authorization=Bearer%20s3cret,x-team=a,s3cret",
+        ),
+        ("PALISADE_LOG", "trace,openraft=off"),
+    ];
+    let mut cluster = node(&["--otlp-endpoint", &collector.url], &variables).await;
+    Acquire::new("a").granted(&cluster.http(0)).await;
+    let lines = ["traces are lost: HTTP 401 Unauthorized"];
+    cluster.until_logged(0, &lines).await;
+    cluster.terminate(0).await;
+    assert_eq!(collector.header("authorization").await, "Bearer s3cret");
+    assert_eq!(collector.header("x-team").await, "a");
+    let log = cluster.log(0);
+    assert!(log.contains("a part of OTEL_EXPORTER_OTLP_HEADERS is ignored"));
+    assert!(!log.contains("s3cret"));
+}
+
+#[tokio::test]
+async fn https_needs_a_collector_with_a_trusted_certificate() {
+    let (authority, collector) = (Authority::create(), Collector::start().await);
+    let url = collector
+        .serve_https(&authority.issue("collector", "IP:127.0.0.1"))
+        .await;
+    let own = authority.issue("node", "IP:127.0.0.1");
+    let [ca, certificate, key] =
+        [&own.ca, &own.certificate, &own.key].map(|file| file.to_str().unwrap());
+    let with = async |variable| {
+        let variables = [
+            ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", certificate),
+            ("OTEL_EXPORTER_OTLP_CLIENT_KEY", key),
+            variable,
+        ];
+        let cluster = node(&["--otlp-endpoint", &url], &variables).await;
+        Acquire::new("a").granted(&cluster.http(0)).await;
+        cluster
+    };
+    // `SSL_CERT_FILE` names the CAs of the machine.
+    for variable in ["OTEL_EXPORTER_OTLP_CERTIFICATE", "SSL_CERT_FILE"] {
+        let mut cluster = with((variable, ca)).await;
+        collector.span("POST /v1/acquire").await;
+        cluster.terminate(0).await;
+        collector.resources.lock().await.clear();
+    }
+    let missing = with(("OTEL_EXPORTER_OTLP_CERTIFICATE", "/no/such.crt")).await;
+    missing
+        .until_logged(0, &["the node sends no traces", "/no/such.crt"])
+        .await;
+
+    let other = Authority::create();
+    let other_ca = other.ca();
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_CERTIFICATE", other_ca.to_str().unwrap()),
+        ("OTEL_EXPORTER_OTLP_TIMEOUT", "3000"),
+    ];
+    let distrustful = node(&["--otlp-endpoint", &url], &variables).await;
+    Acquire::new("a").granted(&distrustful.http(0)).await;
+    distrustful
+        .until_logged(0, &["traces are lost", "invalid peer certificate"])
+        .await;
+}
+
+#[tokio::test]
+async fn tracestate_is_kept_up_to_its_limit() {
+    let collector = Collector::start().await;
+    let cluster = node(&["--otlp-endpoint", &collector.url], &[]).await;
+    let long = "x".repeat(250);
+    let http = cluster
+        .http(0)
+        .with_header("tracestate", "a=1, b=2")
+        .with_header("tracestate", format!("c={long},d={long}"));
+    acquire(&http, "a", &trace_parent("01")).await.expect(200);
+    for name in ["POST /v1/acquire", "propose"] {
+        let span = collector.span(name).await;
+        assert_eq!(span.text("traceState"), format!("a=1,b=2,c={long}"));
+    }
 }

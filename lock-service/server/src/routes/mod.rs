@@ -55,7 +55,7 @@ use crate::status::member_reports::MemberReports;
 use crate::status::node_details::NodeDetails;
 use crate::status::oldest_lock::OldestLock;
 use crate::telemetry::metrics::{Exposition, measure_response};
-use crate::telemetry::traces::{record_response, request_span};
+use crate::telemetry::traces::{Sampling, record_response, request_span};
 
 pub type App = Arc<Shared>;
 
@@ -252,8 +252,8 @@ fn public_api() -> Api {
         .get(path::OPENAPI, openapi::openapi, document)
 }
 
-/// Builds the router with all routes. `trace_ratio` is passed to [`request_span`].
-pub fn router(app: App, trace_ratio: Option<f64>) -> Router {
+/// Builds the router with all routes. Without `sampling`, no request is traced.
+pub fn router(app: App, sampling: Option<Sampling>) -> Router {
     let admit_caller = from_fn_with_state(app.clone(), access::admit_caller);
     let require_administrator = from_fn_with_state(app.clone(), access::require_administrator);
     let administrators = administrators_api()
@@ -280,19 +280,19 @@ pub fn router(app: App, trace_ratio: Option<f64>) -> Router {
         .fallback(not_found)
         .layer(cross_origin::allow_member_pages(app.clone()))
         .merge(locking)
-        .layer(from_fn_with_state(trace_ratio, observe_request))
+        .layer(from_fn_with_state(sampling, observe_request))
         .with_state(app)
 }
 
 /// Records the metrics of a request. Also traces the request if [`request_span`] selects it.
 async fn observe_request(
-    State(trace_ratio): State<Option<f64>>,
+    State(sampling): State<Option<Sampling>>,
     request: Request,
     next: Next,
 ) -> Response {
     let began = Instant::now();
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let span = trace_ratio.map_or_else(Span::none, |ratio| request_span(&request, ratio));
+    let span = sampling.map_or_else(Span::none, |sampling| request_span(&request, sampling));
     let response = next.run(request).instrument(span.clone()).await;
     record_response(&span, &response);
     measure_response(route.as_ref(), began.elapsed(), &response);

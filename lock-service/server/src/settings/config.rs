@@ -14,7 +14,7 @@ use raft_core::{Config, Member, MutualTls, PeerSecurity, Pem, Start};
 
 use crate::files::toml_file;
 use crate::settings::setting_values::{self as values, host_port, host_ports};
-use crate::telemetry::traces::{TraceConfig, parse_collector};
+use crate::telemetry::traces::{TraceConfig, TraceFlags, parse_collector};
 
 const DEFAULT_DATA_DIR: &str = "./palisade-data";
 
@@ -191,8 +191,8 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_FREE_SPACE_FLOOR", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub free_space_floor: Option<u64>,
 
-    /// Send traces of requests to this OpenTelemetry collector, as OTLP over HTTP, for example to
-    /// http://127.0.0.1:4318 [default: off]
+    /// Send traces of requests to this OpenTelemetry collector, as OTLP over HTTP or HTTPS, for example to
+    /// http://127.0.0.1:4318. It overrides OTEL_EXPORTER_OTLP_ENDPOINT [default: off]
     #[arg(long, env = "PALISADE_OTLP_ENDPOINT", value_name = "URL", value_parser = values::text)]
     pub otlp_endpoint: Option<String>,
 
@@ -200,7 +200,7 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_OTLP_SERVICE_NAME", value_name = "NAME", value_parser = values::text)]
     pub otlp_service_name: Option<String>,
 
-    /// With --otlp-endpoint: the fraction of POST requests to trace, from 0 to 1. It applies only to requests without a
+    /// With a collector: the fraction of POST requests to trace, from 0 to 1. It applies only to requests without a
     /// `traceparent` header. If a request has this header, the header decides [default: 1]
     #[arg(long, env = "PALISADE_TRACE_RATIO", value_name = "RATIO", value_parser = values::ratio)]
     pub trace_ratio: Option<f64>,
@@ -510,20 +510,22 @@ fn trace_config(
     ratio: Option<f64>,
 ) -> Result<Option<TraceConfig>, String> {
     // An empty environment variable counts as not set.
-    let Some(endpoint) = endpoint.filter(|endpoint| !endpoint.is_empty()) else {
-        return Ok(None);
-    };
-    let ratio = ratio.unwrap_or(1.0);
-    if !(0.0..=1.0).contains(&ratio) {
-        return error(format!("--trace-ratio {ratio} is not between 0 and 1"));
-    }
-    let collector =
-        parse_collector(&endpoint).map_err(|why| format!("--otlp-endpoint {endpoint}: {why}"))?;
-    Ok(Some(TraceConfig {
+    let collector = endpoint
+        .filter(|endpoint| !endpoint.is_empty())
+        .map(|endpoint| parse_collector(&endpoint).map_err(|why| format!("--otlp-endpoint: {why}")))
+        .transpose()?;
+    let flags = TraceFlags {
         collector,
-        service_name: service_name.unwrap_or_else(|| "palisade".to_owned()),
+        service_name,
         ratio,
-    }))
+    };
+    let config = TraceConfig::resolve(flags, &|name| std::env::var(name).ok());
+    match ratio {
+        Some(ratio) if config.is_some() && !(0.0..=1.0).contains(&ratio) => {
+            error(format!("--trace-ratio {ratio} is not between 0 and 1"))
+        }
+        _ => Ok(config),
+    }
 }
 
 fn peer_security(settings: &ServeArgs) -> Result<PeerSecurity, String> {
@@ -788,7 +790,8 @@ mod tests {
             initial_peers = ['a:1'] & learner = true        | --learner
             election_timeout_ms = 49                        | --election-timeout-ms
             election_timeout_ms = 60001                     | --election-timeout-ms
-            otlp_endpoint = 'https://a:4318'                | http://127.0.0.1:4318
+            otlp_endpoint = 'grpc://a:4317'                 | http://127.0.0.1:4318
+            otlp_endpoint = 'https://me:secret@a'           | http://127.0.0.1:4318
             otlp_endpoint = 'http://'                       | http://127.0.0.1:4318
             otlp_endpoint = '::'                            | http://127.0.0.1:4318
             otlp_endpoint = 'http://a' & trace_ratio = 1.5  | --trace-ratio";

@@ -102,9 +102,12 @@ pub async fn run(
     let mut background = JoinSet::new();
     background.spawn(protection.clone().reload_on_hangup(hangups));
     background.spawn(exposition.clone().upkeep());
-    let traces = config.traces.clone();
-    let trace_ratio = traces.as_ref().map(|traces| traces.ratio);
-    let exporter = traces.map(|traces| Exporter::start(traces, &config.node.member.name, recorder));
+    let traces = config.traces.as_ref();
+    let exporter =
+        traces.and_then(|traces| Exporter::start(traces, &config.node.member.name, recorder));
+    let sampling = traces
+        .filter(|_| exporter.is_some())
+        .map(|traces| traces.sampling);
     let details = NodeDetails::new(&config, protection.certificate.clone());
     let auth = protection.auth.clone();
     let app = Arc::new(Shared::new(exposition.clone(), auth, details));
@@ -118,7 +121,7 @@ pub async fn run(
         max_connections,
         idle_timeout,
     };
-    let router = router(app.clone(), trace_ratio);
+    let router = router(app.clone(), sampling);
     let listener = accept(http_listener, Some(HTTP_IDLE_TIMEOUT));
     let mut clients = JoinSet::new();
     clients.spawn(http_server::run(listener, router, stopping.clone()));

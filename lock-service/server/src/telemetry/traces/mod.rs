@@ -1,26 +1,37 @@
 //! Traces of requests for OpenTelemetry: which part of a request took how long, on this node and on the leader.
 //!
 //! Each part is a span of `tracing`, in this crate or in `raft-core`. [`request_span`] decides which requests are
-//! traced, and gives each of them a span. A [`SpanRecorder`] records this span and all spans within it, and the
-//! [`Exporter`] sends them. A request that is not traced has no span, so the spans of its parts are disabled.
+//! traced, and gives each of them a span. A [`SpanRecorder`] passes this span and all spans within it to
+//! OpenTelemetry's SDK, which the [`Exporter`] sets up. A request that is not traced has no span, so the spans of its
+//! parts are disabled.
 
 mod exporter;
+mod http_client;
+mod losses;
 mod recorder;
+mod sampling;
+mod settings;
 
 use axum::extract::{MatchedPath, Request};
-use axum::http::Method;
+use axum::http::HeaderMap;
 use axum::response::Response;
+use itertools::Itertools;
 use lock_api::{TRACE_PARENT_HEADER, TraceParent};
 use tracing::field::Empty;
 use tracing::{Span, info_span};
 
-pub use self::exporter::{Exporter, TraceConfig, parse_collector};
+pub use self::exporter::Exporter;
 pub use self::recorder::{SpanRecorder, current_context, is_our_span};
+pub use self::sampling::Sampling;
+pub use self::settings::{TraceConfig, TraceFlags, parse_collector};
 use crate::telemetry::metrics::AnsweredCode;
 
-/// Returns the span of a request. The span is disabled if the request is not traced. If a GET or POST request has a
-/// `traceparent` header, the header decides. A POST request without this header is traced with probability `ratio`.
-pub fn request_span(request: &Request, ratio: f64) -> Span {
+const TRACE_STATE_HEADER: &str = "tracestate";
+/// Each waiting span has a copy of the state. The W3C asks to pass on at least this much.
+const MAX_TRACE_STATE_BYTES: usize = 512;
+
+/// Returns the span of a request. The span is disabled if the request is not traced.
+pub fn request_span(request: &Request, sampling: Sampling) -> Span {
     let Some(route) = request.extensions().get::<MatchedPath>() else {
         return Span::none();
     };
@@ -30,18 +41,14 @@ pub fn request_span(request: &Request, ratio: f64) -> Span {
         .get(TRACE_PARENT_HEADER)
         .and_then(|value| value.to_str().ok()?.parse::<TraceParent>().ok());
     let method = request.method();
-    let is_traced = match (method, &parent) {
-        (&Method::GET | &Method::POST, Some(parent)) => parent.is_sampled,
-        (&Method::POST, None) => rand::random::<f64>() < ratio,
-        _ => false,
-    };
-    if !is_traced {
+    if !sampling.is_traced(method, parent.as_ref()) {
         return Span::none();
     }
-    // Names that begin with `otel` mean the same as in the crate `tracing-opentelemetry`.
+    // `tracing-opentelemetry` interprets the fields that begin with `otel`.
     info_span!(
         "request",
         traceparent = parent.map(tracing::field::display),
+        tracestate = trace_state(request.headers()),
         otel.name = %format_args!("{method} {route}"),
         otel.kind = "server",
         otel.status_code = Empty,
@@ -53,10 +60,23 @@ pub fn request_span(request: &Request, ratio: f64) -> Span {
     )
 }
 
+/// Joins all `tracestate` headers. Leaves out the last entries of a state that is too long.
+fn trace_state(headers: &HeaderMap) -> String {
+    let mut state = headers
+        .get_all(TRACE_STATE_HEADER)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .join(",");
+    if let Some(start) = state.get(..=MAX_TRACE_STATE_BYTES) {
+        state.truncate(start.rfind(',').unwrap_or(0));
+    }
+    state
+}
+
 /// Adds the response to the span of its request.
 pub fn record_response(span: &Span, response: &Response) {
     let status = response.status();
-    span.record("http.response.status_code", status.as_u16());
+    span.record("http.response.status_code", i64::from(status.as_u16()));
     if let Some(AnsweredCode(code)) = response.extensions().get() {
         span.record("error.type", code.as_str());
     }

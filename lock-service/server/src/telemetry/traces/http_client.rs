@@ -1,0 +1,191 @@
+//! The exporter's HTTP client: hyper and rustls, as everywhere in Palisade.
+//!
+//! The body of a collector's answer is never logged, because it can repeat the secrets in the request's headers.
+
+use std::error::Error;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, Response};
+use bytes::Bytes;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use opentelemetry_http::{HttpClient, HttpError};
+use opentelemetry_otlp::Protocol;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
+use prost::Message;
+use raft_core::{certificates_with_key, read_certificate_file};
+use rustls::{ClientConfig, RootCertStore};
+use rustls_platform_verifier::BuilderVerifierExt;
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+use super::losses::Losses;
+use super::settings::TraceConfig;
+
+/// The longest answer of a collector that is read.
+const MAX_ANSWER_BYTES: usize = 64 << 10;
+/// The usual port for OTLP over gRPC, which nodes do not speak.
+const GRPC_PORT: u16 = 4317;
+
+#[derive(Clone, Debug)]
+pub(super) struct CollectorClient {
+    http: Client<HttpsConnector<HttpConnector>, Body>,
+    /// The SDK calls the client on a thread of its own, which has no runtime.
+    runtime: Handle,
+    protocol: Protocol,
+    timeout: Duration,
+    losses: Arc<Losses>,
+}
+
+impl CollectorClient {
+    /// Reads the certificates for HTTPS. Blocking. Must be called inside a tokio runtime.
+    pub fn new(config: &TraceConfig, losses: Arc<Losses>) -> Result<Self, HttpError> {
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(tls_config(config)?)
+            .https_or_http()
+            .enable_http1()
+            .build();
+        Ok(Self {
+            // Use a new connection for each batch, because the collector could close an idle connection at any moment.
+            http: Client::builder(TokioExecutor::new())
+                .pool_max_idle_per_host(0)
+                .build(connector),
+            runtime: Handle::current(),
+            protocol: config.protocol,
+            timeout: config.timeout,
+            losses,
+        })
+    }
+
+    async fn post(self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let exchange = async {
+            let response = self.http.request(request.map(Body::from)).await?;
+            let (head, body) = response.into_parts();
+            let body = to_bytes(Body::new(body), MAX_ANSWER_BYTES).await?;
+            Ok(Response::from_parts(head, body))
+        };
+        timeout(self.timeout, exchange)
+            .await
+            .map_err(|_| format!("no answer in {:?}", self.timeout))?
+    }
+}
+
+#[async_trait]
+impl HttpClient for CollectorClient {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let advice = match request.uri().port_u16() {
+            Some(GRPC_PORT) => "; OTLP over HTTP usually has port 4318",
+            _ => "",
+        };
+        let answer = self.runtime.spawn(self.clone().post(request)).await?;
+        *self.losses.last_failure.lock() = match &answer {
+            Err(error) => Some(format!("{}{advice}", root_cause(error.as_ref()))),
+            Ok(answer) if !answer.status().is_success() => {
+                Some(format!("HTTP {}", answer.status()))
+            }
+            Ok(answer) => {
+                if let Some(rejected @ 1..) = rejected_spans(self.protocol, answer.body()) {
+                    self.losses.count(rejected);
+                    self.losses
+                        .log("the collector has rejected a part of a batch");
+                }
+                None
+            }
+        };
+        answer
+    }
+}
+
+fn tls_config(config: &TraceConfig) -> Result<ClientConfig, HttpError> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let mut roots = RootCertStore::empty();
+    // Plain HTTP must work on a machine that has no CAs.
+    if config.collector.scheme_str() != Some("https") {
+        return Ok(builder.with_root_certificates(roots).with_no_client_auth());
+    }
+    let read = |what: &str, path: &Path| {
+        let name = format!("{what} {}", path.display());
+        read_certificate_file(&name, path).map(|content| (name, content))
+    };
+    let builder = match &config.authorities {
+        None => builder.with_platform_verifier()?,
+        Some(path) => {
+            let (name, content) = read("the collector's CA", path)?;
+            for authority in
+                user_input::certificates(&content).map_err(|error| format!("{name} {error}"))?
+            {
+                roots.add(authority)?;
+            }
+            builder.with_root_certificates(roots)
+        }
+    };
+    match (&config.client_certificate, &config.client_key) {
+        (None, None) => Ok(builder.with_no_client_auth()),
+        (Some(chain), Some(key)) => {
+            let (chain_name, chain) = read("the client certificate", chain)?;
+            let (key_name, key) = read("the client key", key)?;
+            let (chain, key) = certificates_with_key((&chain_name, &chain), (&key_name, &key))?;
+            Ok(builder.with_client_auth_cert(chain, key)?)
+        }
+        _ => Err(
+            "set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY"
+                .into(),
+        ),
+    }
+}
+
+/// Returns how many spans of a successful request the collector has rejected, if its answer says so.
+fn rejected_spans(protocol: Protocol, answer: &[u8]) -> Option<u64> {
+    if protocol == Protocol::HttpBinary {
+        let answer = ExportTraceServiceResponse::decode(answer).ok()?;
+        return answer.partial_success?.rejected_spans.try_into().ok();
+    }
+    // OTLP encodes 64-bit integers as JSON strings, but also allows JSON numbers.
+    match &serde_json::from_slice::<Value>(answer).ok()?["partialSuccess"]["rejectedSpans"] {
+        Value::String(text) => text.parse().ok(),
+        number => number.as_u64(),
+    }
+}
+
+/// Returns the innermost error, such as "Connection refused" instead of "client error (Connect)".
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    error.source().map_or(error, root_cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_spans_reads_both_protocols() {
+        let (json, binary) = (Protocol::HttpJson, Protocol::HttpBinary);
+        let cases: [(Protocol, &[u8], Option<u64>); 6] = [
+            (json, b"{}", None),
+            (json, b"OK", None),
+            (
+                json,
+                br#"{"partialSuccess": {"rejectedSpans": "2"}}"#,
+                Some(2),
+            ),
+            (
+                json,
+                br#"{"partialSuccess": {"rejectedSpans": 3}}"#,
+                Some(3),
+            ),
+            (binary, b"", None),
+            (binary, b"\x0a\x02\x08\x04", Some(4)),
+        ];
+        for (protocol, answer, expected) in cases {
+            assert_eq!(rejected_spans(protocol, answer), expected, "{answer:?}");
+        }
+    }
+}
