@@ -514,10 +514,16 @@ async fn https_needs_a_collector_with_a_trusted_certificate() {
         ("OTEL_EXPORTER_OTLP_TIMEOUT", "3000"),
     ];
     let distrustful = node(&["--otlp-endpoint", &url], &variables).await;
-    Acquire::new("a").granted(&distrustful.http(0)).await;
-    distrustful
-        .until_logged(0, &["traces are lost", "invalid peer certificate"])
-        .await;
+    let http = distrustful
+        .http(0)
+        .with_header("traceparent", trace_parent("01"));
+    until("the certificate is refused", async || {
+        http.list("locks").await;
+        distrustful
+            .log(0)
+            .contains("traces are lost: invalid peer certificate")
+    })
+    .await;
 }
 
 #[tokio::test]
