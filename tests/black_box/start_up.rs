@@ -81,7 +81,7 @@ async fn signals_that_ask_for_no_stop_do_not_end_a_node() {
 }
 
 #[tokio::test]
-async fn serve_advises_chown_if_it_may_not_read_its_data() {
+async fn serve_advises_chown_if_it_may_not_use_its_data() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let options = format!(
@@ -103,14 +103,15 @@ async fn serve_advises_chown_if_it_may_not_read_its_data() {
         let (_, said) = run_to_end(&mut command, 1).await;
         said
     };
-    // The node reads the first file itself, and RocksDB reads the second.
-    for name in ["identity.json", "log/rocksdb/CURRENT"] {
-        let file = data.join(name);
-        fs::set_permissions(&file, Permissions::from_mode(0o000)).unwrap();
+    fs::create_dir_all(data.join("log/rocksdb")).unwrap();
+    // The node reads the file itself, and RocksDB writes into the folder.
+    for (name, mode) in [("identity.json", 0o000), ("log/rocksdb", 0o500)] {
+        let path = data.join(name);
+        fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         let said = serve().await;
         assert!(said.contains("Permission denied"), "{name}: {said}");
         assert!(said.contains("sudo chown -R"), "{name}: {said}");
-        fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o700)).unwrap();
     }
     fs::write(data.join("identity.json"), "").unwrap();
     let said = serve().await;
