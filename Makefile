@@ -3,7 +3,7 @@
 
 NODES ?= 3
 DATA ?= ./palisade-data
-# Of `make soak`.
+# Of `make soak`, and of each target of `make fuzz`.
 SECONDS ?= 600
 SEED ?=
 # Of `make test-upgrade`.
@@ -38,6 +38,7 @@ help:
 	@echo 'make jepsen  the long matrix of the harness: hours of real clusters under real faults'
 	@echo 'make find-old-bugs   shows that the harness finds the bugs of a released build, and none in this one'
 	@echo 'make attack  what attackers can do to a cluster on this machine, with a healthy client beside each; a table'
+	@echo 'make fuzz    searches for input that breaks a parser, $(SECONDS) s for each; SECONDS=N sets the time'
 	@echo 'make stored-data    adds data of this commit to those that later builds must open'
 	@echo 'make test-upgrade FROM=COMMIT  upgrades a cluster under load, from that commit to this one'
 	@echo 'make interfaces      adds new commands, fields, functions and so on to the lists of what must not go away'
@@ -142,6 +143,11 @@ bench-peers: set-up-bench
 attack: set-up-tests
 	cargo build --release --workspace --bins --examples --locked
 	'$(target_dir)/release/examples/attack'
+
+.PHONY: fuzz
+fuzz:
+	@scripts/set-up fuzz
+	tests/fuzz/run $(SECONDS)
 
 .PHONY: test-upgrade
 test-upgrade: set-up-tests

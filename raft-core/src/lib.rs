@@ -81,3 +81,11 @@ pub use sessions::{CommandId, SessionCommand, SessionError, SessionId, SessionRe
 pub use status::{Health, MemberHealth, MemberStatus, NodeProgress, Role, Sickness, Status};
 pub use trace::{TraceContext, TracedStep, Tracer};
 pub use types::{ClusterId, Member, NodeId, ParseIdError, StateHash};
+
+/// Checks of the parsers, for `cargo fuzz`. Each panics if its parser misbehaves on the input.
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing {
+    pub use crate::cluster::backup::fuzzing::check_backup;
+    pub use crate::network::fuzzing::check_peer_frames;
+    pub use crate::storage::log::fuzzing::{check_rocksdb_log, check_rocksdb_table};
+}

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::search::{Found, search};
 use crate::{
-    Alternative, Budget, EventIndex, History, LinearizedCall, Malformed, Model, Moment,
+    Alternative, Budget, EventIndex, History, LeadsTo, LinearizedCall, Malformed, Model, Moment,
     OperationId, PartialLinearization, PartitionReport, Problem, Report, Specification, Value,
     Verdict, Violation,
 };
@@ -252,8 +252,8 @@ fn explain_dead_end<S: Specification>(
             origin: timed.origin,
             call: specification.describe_call(&timed.call),
             leads_to: match specification.step(&state, &timed.call) {
-                Some(after) => Ok(specification.describe_state(&after)),
-                None => Err(specification.refusal(&state, &timed.call)),
+                Some(after) => LeadsTo::State(specification.describe_state(&after)),
+                None => LeadsTo::Refusal(specification.refusal(&state, &timed.call)),
             },
         }
     });

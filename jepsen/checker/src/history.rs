@@ -36,10 +36,14 @@ pub struct Position {
     pub ordinal: u32,
 }
 
-impl std::str::FromStr for Position {
-    type Err = String;
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a position is two numbers, `index.ordinal`, not {0:?}")]
+pub struct InvalidPosition(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl std::str::FromStr for Position {
+    type Err = InvalidPosition;
+
+    fn from_str(text: &str) -> Result<Self, InvalidPosition> {
         let parse = || {
             let (index, ordinal) = text.split_once('.')?;
             Some(Position {
@@ -47,7 +51,7 @@ impl std::str::FromStr for Position {
                 ordinal: ordinal.parse().ok()?,
             })
         };
-        parse().ok_or_else(|| format!("a position is two numbers, `index.ordinal`, not {text:?}"))
+        parse().ok_or_else(|| InvalidPosition(text.to_owned()))
     }
 }
 
@@ -321,17 +325,44 @@ enum Client {
     Busy(OperationId),
 }
 
+/// Why a client cannot have an event. The message follows the name of the client.
+#[derive(Debug, thiserror::Error)]
+enum UnexpectedEvent<'e> {
+    #[error("has `{kind}` of `{function}`, which it did not invoke")]
+    NotInvoked { kind: EventKind, function: &'e str },
+    #[error("invokes `{function}` while its `{pending}` of line {line} is pending")]
+    StillPending {
+        function: &'e str,
+        pending: &'e str,
+        line: u64,
+    },
+    #[error("completes `{function}`, but its `{pending}` of line {line} is pending")]
+    OtherFunction {
+        function: &'e str,
+        pending: &'e str,
+        line: u64,
+    },
+    #[error("completes `{function}` with another key than on line {line}")]
+    OtherKey { function: &'e str, line: u64 },
+    #[error("ends `{function}` at {ended} ns, before it began at {began} ns")]
+    EndsTooEarly {
+        function: &'e str,
+        began: u64,
+        ended: u64,
+    },
+}
+
 impl Client {
     /// Records an event in `operations`, and returns the client's next state, or why the event is not allowed.
-    fn apply_event(
+    fn apply_event<'e>(
         &self,
         number: u64,
         at: EventIndex,
-        events: &[Event],
+        events: &'e [Event],
         operations: &mut Vec<Operation>,
-    ) -> Result<Client, String> {
+    ) -> Result<Client, UnexpectedEvent<'e>> {
         let event = &events[at.0 as usize];
-        let (kind, function) = (event.kind, &event.function);
+        let (kind, function) = (event.kind, &*event.function);
         let id = match self {
             Client::Busy(id) => id,
             Client::Idle if kind == EventKind::Invoke => {
@@ -339,7 +370,7 @@ impl Client {
                 operations.push(Operation {
                     id,
                     client: number,
-                    function: function.clone(),
+                    function: event.function.clone(),
                     key: event.key.clone(),
                     input: event.value.clone(),
                     outcome: OperationOutcome::Info,
@@ -348,33 +379,36 @@ impl Client {
                 });
                 return Ok(Client::Busy(id));
             }
-            Client::Idle => {
-                return Err(format!(
-                    "has `{kind}` of `{function}`, which it did not invoke"
-                ));
-            }
+            Client::Idle => return Err(UnexpectedEvent::NotInvoked { kind, function }),
         };
         let operation = &mut operations[id.0 as usize];
         let invocation = &events[operation.invocation.0 as usize];
-        let (pending, line) = (&invocation.function, invocation.line);
-        let pending = || format!("its `{pending}` of line {line} is pending");
+        let (pending, line) = (&*invocation.function, invocation.line);
         if kind == EventKind::Invoke {
-            return Err(format!("invokes `{function}` while {}", pending()));
+            return Err(UnexpectedEvent::StillPending {
+                function,
+                pending,
+                line,
+            });
         }
-        if invocation.function != *function {
-            return Err(format!("completes `{function}`, but {}", pending()));
+        if pending != function {
+            return Err(UnexpectedEvent::OtherFunction {
+                function,
+                pending,
+                line,
+            });
         }
         if event.key.is_some() && event.key != invocation.key {
-            return Err(format!(
-                "completes `{function}` with another key than on line {line}"
-            ));
+            return Err(UnexpectedEvent::OtherKey { function, line });
         }
         if let (Some(began), Some(ended)) = (invocation.time_ns, event.time_ns)
             && ended < began
         {
-            return Err(format!(
-                "ends `{function}` at {ended} ns, before it began at {began} ns"
-            ));
+            return Err(UnexpectedEvent::EndsTooEarly {
+                function,
+                began,
+                ended,
+            });
         }
         operation.completion = Some(at);
         operation.outcome = match kind {

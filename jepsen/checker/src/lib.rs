@@ -68,12 +68,13 @@ pub use cause::{Cause, Mistake, cause};
 pub use check::check;
 pub use check_report::{CheckReport, Conclusion, Finding};
 pub use history::{
-    Event, EventIndex, EventKind, FailMeaning, History, Malformed, Operation, OperationId,
-    OperationOutcome, Position, Process,
+    Event, EventIndex, EventKind, FailMeaning, History, InvalidPosition, Malformed, Operation,
+    OperationId, OperationOutcome, Position, Process,
 };
 pub use lost_elements::lost_elements;
 pub use model::{Model, Moment, Origin, Problem, Specification, TimedCall};
 pub use value::Value;
 pub use verdict::{
-    Alternative, LinearizedCall, PartialLinearization, PartitionReport, Report, Verdict, Violation,
+    Alternative, LeadsTo, LinearizedCall, PartialLinearization, PartitionReport, Report, Verdict,
+    Violation,
 };

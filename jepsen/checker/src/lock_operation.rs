@@ -128,6 +128,21 @@ pub struct LockOperation {
     pub completed: Option<EventIndex>,
 }
 
+/// A field of an argument or an answer has a value that it cannot have.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InvalidField {
+    #[error("`{name}` must be a whole number from 0, not {value}")]
+    Number { name: &'static str, value: Value },
+    #[error("`{name}` must be true or false, not {value}")]
+    Flag { name: &'static str, value: Value },
+    #[error("`locks` must be a list of names, or of maps with `name`, not {0}")]
+    Locks(Value),
+    #[error("`locks` has {0} twice")]
+    LockTwice(Value),
+    #[error("`mode` must be exclusive, shared or permits, not {0}")]
+    Mode(Value),
+}
+
 /// Reads the lock operations of a history in order. It remembers the holder of each client's last acquire, and the TTL
 /// of each lease.
 #[derive(Debug)]
@@ -155,8 +170,8 @@ impl<'h> LockReader<'h> {
         let answer = operation.answer().unwrap_or(&Value::Nil);
         let history = self.history;
         let with_name = |problem| format!("`{}`: {problem}", operation.function);
-        let in_input = |problem: String| history.bad_request(operation, with_name(problem));
-        let in_answer = |problem: String| history.bad_answer(operation, with_name(problem));
+        let in_input = |problem: InvalidField| history.bad_request(operation, with_name(problem));
+        let in_answer = |problem: InvalidField| history.bad_answer(operation, with_name(problem));
 
         let is_acquire = function == LockFunction::Acquire;
         let mut locks = locks(function, operation).map_err(in_input)?;
@@ -205,7 +220,7 @@ impl<'h> LockReader<'h> {
         }))
     }
 
-    fn answer(&self, operation: &Operation) -> Result<LockAnswer, String> {
+    fn answer(&self, operation: &Operation) -> Result<LockAnswer, InvalidField> {
         Ok(match &operation.outcome {
             OperationOutcome::Ok(answer) if read_flag(answer, "granted")? == Some(false) => {
                 LockAnswer::Waiting
@@ -288,22 +303,27 @@ pub(crate) fn find_field<'v>(value: &'v Value, name: &str) -> Option<&'v Value> 
     })
 }
 
-fn read_number(value: &Value, name: &str) -> Result<Option<u64>, String> {
+fn read_number(value: &Value, name: &'static str) -> Result<Option<u64>, InvalidField> {
     let number = |value: &Value| {
-        let number = value.as_count();
-        number.ok_or_else(|| format!("`{name}` must be a whole number from 0, not {value}"))
+        value.as_count().ok_or_else(|| InvalidField::Number {
+            name,
+            value: value.clone(),
+        })
     };
     find_field(value, name).map(number).transpose()
 }
 
-pub(crate) fn read_flag(value: &Value, name: &str) -> Result<Option<bool>, String> {
+pub(crate) fn read_flag(value: &Value, name: &'static str) -> Result<Option<bool>, InvalidField> {
     let flag = |value: &Value| {
         let text = value.as_str().map(str::to_ascii_lowercase);
         match (value, text.as_deref()) {
             (Value::Bool(flag), _) => Ok(*flag),
             (Value::Integer(0), _) | (_, Some("false" | "f" | "no" | "n" | "0")) => Ok(false),
             (Value::Integer(1), _) | (_, Some("true" | "t" | "yes" | "y" | "1")) => Ok(true),
-            _ => Err(format!("`{name}` must be true or false, not {value}")),
+            _ => Err(InvalidField::Flag {
+                name,
+                value: value.clone(),
+            }),
         }
     };
     find_field(value, name).map(flag).transpose()
@@ -335,7 +355,7 @@ pub(crate) fn find_no(text: &str) -> Option<&'static str> {
 }
 
 /// Reads a fencing token, which is either the value itself or its field `token`.
-fn token(value: &Value) -> Result<Option<u64>, String> {
+fn token(value: &Value) -> Result<Option<u64>, InvalidField> {
     match value {
         Value::Integer(_) => read_number(&Value::map([("token".into(), value.clone())]), "token"),
         Value::Map(_) => read_number(value, "token"),
@@ -344,7 +364,7 @@ fn token(value: &Value) -> Result<Option<u64>, String> {
     }
 }
 
-fn locks(function: LockFunction, operation: &Operation) -> Result<Vec<NamedLock>, String> {
+fn locks(function: LockFunction, operation: &Operation) -> Result<Vec<NamedLock>, InvalidField> {
     let is_acquire = function == LockFunction::Acquire;
     let several = named_locks(&operation.input, is_acquire)?;
     let needs_one = matches!(function, LockFunction::Acquire | LockFunction::Release);
@@ -363,12 +383,11 @@ fn locks(function: LockFunction, operation: &Operation) -> Result<Vec<NamedLock>
 }
 
 /// The field `locks` of an argument or an answer; empty if there is none.
-fn named_locks(value: &Value, is_acquire: bool) -> Result<Vec<NamedLock>, String> {
+fn named_locks(value: &Value, is_acquire: bool) -> Result<Vec<NamedLock>, InvalidField> {
     let Some(locks) = find_field(value, "locks") else {
         return Ok(Vec::new());
     };
-    let malformed =
-        || format!("`locks` must be a list of names, or of maps with `name`, not {locks}");
+    let malformed = || InvalidField::Locks(locks.clone());
     let items = locks.as_list().filter(|items| !items.is_empty());
     let mut named: Vec<NamedLock> = Vec::new();
     for item in items.ok_or_else(malformed)? {
@@ -377,14 +396,14 @@ fn named_locks(value: &Value, is_acquire: bool) -> Result<Vec<NamedLock>, String
             name => (name, &Value::Nil),
         };
         if named.iter().any(|other| other.name == *name) {
-            return Err(format!("`locks` has {name} twice"));
+            return Err(InvalidField::LockTwice(name.clone()));
         }
         named.push(named_lock(name.clone(), fields, is_acquire)?);
     }
     Ok(named)
 }
 
-fn named_lock(name: Value, fields: &Value, is_acquire: bool) -> Result<NamedLock, String> {
+fn named_lock(name: Value, fields: &Value, is_acquire: bool) -> Result<NamedLock, InvalidField> {
     let permits = read_number(fields, "permits")?;
     let limit = read_number(fields, "limit")?;
     let mode = find_field(fields, "mode")
@@ -400,8 +419,7 @@ fn named_lock(name: Value, fields: &Value, is_acquire: bool) -> Result<NamedLock
         (Some("shared" | "read"), _) => Some(Mode::Shared),
         (Some(_), _) => {
             let mode = fields.field("mode").unwrap_or(fields);
-            let problem = format!("`mode` must be exclusive, shared or permits, not {mode}");
-            return Err(problem);
+            return Err(InvalidField::Mode(mode.clone()));
         }
     };
     Ok(NamedLock {

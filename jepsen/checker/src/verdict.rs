@@ -53,9 +53,16 @@ pub struct PartialLinearization {
 pub struct Alternative {
     pub origin: Origin,
     pub call: String,
-    /// `Ok` has the state after the call, in which the stuck operation is still illegal. `Err` says why the call itself
-    /// is illegal, such as `the register holds 3, not 4`.
-    pub leads_to: Result<String, String>,
+    pub leads_to: LeadsTo,
+}
+
+/// Why an [`Alternative`] does not help.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeadsTo {
+    /// The state after the call, in which the stuck operation is still illegal.
+    State(String),
+    /// Why the call itself is illegal, such as `the register holds 3, not 4`.
+    Refusal(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

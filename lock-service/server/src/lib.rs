@@ -43,5 +43,8 @@ mod start;
 mod status;
 mod telemetry;
 
+#[cfg(any(test, fuzzing))]
+pub use redis::fuzzing;
+
 /// The commit that this build was made from, if it is a release. `scripts/build-dist` sets it.
 pub(crate) const COMMIT: Option<&str> = option_env!("PALISADE_COMMIT");

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use openraft::Membership;
 use serde::{Deserialize, Serialize};
 
-use crate::error::with_context;
+use crate::error::{corrupt_data, with_context};
 use crate::failure::StartError;
 use crate::machine::{EntryContext, SnapshotWriter, StateMachine};
 use crate::storage::checksummed_file;
@@ -100,9 +100,15 @@ pub fn restore<M: StateMachine>(
     let cluster = ClusterId(rand::random());
     // The log index continues, because clients remember indexes of the old cluster. Terms start again at 0, because the
     // new cluster has had no election yet.
+    let index = info.index.checked_add(1).ok_or_else(|| {
+        corrupt_data(format!(
+            "backup {}: its log index is too high",
+            backup.display()
+        ))
+    })?;
     let entry = EntryContext {
         ordinal: 0,
-        index: info.index + 1,
+        index,
         term: 0,
         stamp: 0,
     };
@@ -142,5 +148,7 @@ fn write_directory(
     })
 }
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
 #[cfg(test)]
 mod tests;

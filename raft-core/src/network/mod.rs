@@ -13,6 +13,8 @@ mod channel;
 mod connection;
 mod detours;
 mod frame;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
 mod log_throttle;
 mod lost_entries;
 mod messages;

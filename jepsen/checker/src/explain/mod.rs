@@ -2,7 +2,7 @@
 
 mod text;
 
-use crate::{EventIndex, History, OperationId, OperationOutcome, Origin, Value};
+use crate::{EventIndex, History, LeadsTo, OperationId, OperationOutcome, Origin, Value};
 
 pub use text::{anomaly_text, report_text, transactions_text};
 
@@ -64,10 +64,10 @@ pub(crate) fn origin_words(history: &History, origin: Origin) -> String {
 }
 
 /// Explains why a call that could come next does not make the stuck operation legal.
-pub(crate) fn why_words(leads_to: &Result<String, String>) -> String {
+pub(crate) fn why_words(leads_to: &LeadsTo) -> String {
     match leads_to {
-        Err(reason) => format!("refused: {reason}"),
-        Ok(state) => {
+        LeadsTo::Refusal(reason) => format!("refused: {reason}"),
+        LeadsTo::State(state) => {
             format!("legal, but the answer is illegal after it too: the state is then {state}")
         }
     }

@@ -2,11 +2,12 @@
 //! all cells of a column are examined first, and only then are they read.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use super::cell_words::{
     NIL, NIL_MARKS, NIL_WORDS, count_digits_of_short_form, is_error, may_be_nil, read_truth,
 };
-use super::{json, lock_events, names};
+use super::{json_value, lock_events, names};
 use crate::lock_operation::{LOCK_NAMES, LockFunction, OTHER_NAMES, find_no};
 use crate::value::is_same_name;
 use crate::{Malformed, Value};
@@ -67,8 +68,29 @@ impl Role {
     }
 }
 
-pub(super) struct Column<'t> {
-    pub(super) name: &'t str,
+/// Why a cell cannot be read. The message follows the name of the column and the cell.
+#[derive(Debug, thiserror::Error)]
+enum UnclearCell {
+    #[error("an error of a spreadsheet. Use the original file")]
+    SpreadsheetError,
+    #[error(
+        "a number that a spreadsheet has rounded. Use the original file, or import the column as text"
+    )]
+    Rounded,
+    #[error(
+        "which may be a text or mean nothing. Leave cells without a value empty, or write the history as JSON"
+    )]
+    TextOrNil,
+    #[error(
+        "and {first} in an earlier row. If they are the same, write them in the same way. If they differ, write the \
+         history as JSON, with strings"
+    )]
+    OtherSpelling { first: String },
+}
+
+pub(super) struct Column {
+    /// All rows share the name.
+    pub(super) name: Arc<str>,
     kind: Kind,
     /// Whether the name is that of a field of events or of lock operations.
     is_known: bool,
@@ -94,8 +116,8 @@ pub(super) struct Column<'t> {
     has_full_time: bool,
 }
 
-impl<'t> Column<'t> {
-    pub(super) fn new(name: &'t str) -> Self {
+impl Column {
+    pub(super) fn new(name: &str) -> Self {
         let is_one_of = |fields: &[&str]| {
             let aliases = OTHER_NAMES
                 .iter()
@@ -124,7 +146,7 @@ impl<'t> Column<'t> {
             Kind::Other
         };
         Column {
-            name,
+            name: name.into(),
             kind,
             is_known: names::is_known(name) || lock_events::is_known(name),
             is_text: kind == Kind::Text,
@@ -148,14 +170,18 @@ impl<'t> Column<'t> {
         self.examine_loss(cell, role, line)
             .and_then(|()| self.examine_word(cell, role, line))
             .and_then(|()| self.examine_number(cell))
-            .map_err(|problem| Malformed::new(line, problem))
+            .map_err(|problem| self.malformed(line, cell, problem))
+    }
+
+    fn malformed(&self, line: u64, cell: &str, problem: UnclearCell) -> Malformed {
+        Malformed::new(line, format!("`{}` has {cell}, {problem}", self.name))
     }
 
     /// Fails if the cells are unclear together. Call it after all cells were examined.
     pub(super) fn conclude(&self) -> Result<(), Malformed> {
         match (&self.unclear_time, &self.unknown_grant) {
             (Some((line, cell)), _) if !self.has_full_time => {
-                Err(Malformed::new(*line, self.describe_rounding(cell)))
+                Err(self.malformed(*line, cell, UnclearCell::Rounded))
             }
             (_, Some((line, cell))) if self.has_true_grant => {
                 let problem = format!(
@@ -167,12 +193,9 @@ impl<'t> Column<'t> {
         }
     }
 
-    fn examine_loss(&mut self, cell: &str, role: Role, line: u64) -> Result<(), String> {
+    fn examine_loss(&mut self, cell: &str, role: Role, line: u64) -> Result<(), UnclearCell> {
         if self.kind != Kind::Other && is_error(cell) {
-            return Err(format!(
-                "`{}` has {cell}, an error of a spreadsheet. Use the original file",
-                self.name
-            ));
+            return Err(UnclearCell::SpreadsheetError);
         }
         let Some(digits) = count_digits_of_short_form(cell) else {
             return Ok(());
@@ -188,19 +211,12 @@ impl<'t> Column<'t> {
             // Programs write floats with a small `e`. Those that round them keep 6 or 7 digits.
             Kind::Value if !role.is_of_lock() && cell.contains('e') && !matches!(digits, 6 | 7) => {
             }
-            _ => return Err(self.describe_rounding(cell)),
+            _ => return Err(UnclearCell::Rounded),
         }
         Ok(())
     }
 
-    fn describe_rounding(&self, cell: &str) -> String {
-        format!(
-            "`{}` has {cell}, a number that a spreadsheet has rounded. Use the original file, or import the column as text",
-            self.name
-        )
-    }
-
-    fn examine_word(&mut self, cell: &str, role: Role, line: u64) -> Result<(), String> {
+    fn examine_word(&mut self, cell: &str, role: Role, line: u64) -> Result<(), UnclearCell> {
         let truth = read_truth(cell);
         let is_grant = self.kind == Kind::Value && role == Role::Grant;
         self.has_true_grant |= is_grant && truth == Some(true);
@@ -225,17 +241,12 @@ impl<'t> Column<'t> {
         let is_unclear_holder =
             self.kind == Kind::Holder && role.is_of_lock() && NIL_WORDS.contains(&cell);
         if is_unclear_holder || self.nil_words.contains(cell) && self.data_words.contains(cell) {
-            return Err(format!(
-                "`{}` has {cell}, which may be a text or mean nothing. Leave cells without a value empty, or write the \
-                 history as JSON",
-                self.name
-            ));
+            return Err(UnclearCell::TextOrNil);
         }
         Ok(())
     }
 
-    fn examine_number(&mut self, cell: &str) -> Result<(), String> {
-        let name = self.name;
+    fn examine_number(&mut self, cell: &str) -> Result<(), UnclearCell> {
         let Some(number) = Value::number(cell) else {
             return Ok(());
         };
@@ -254,10 +265,9 @@ impl<'t> Column<'t> {
                 _ => first != cell && whole(first) == whole(cell),
             };
             if is_unclear {
-                return Err(format!(
-                    "`{name}` has {cell}, and {first} in an earlier row. If they are the same, write them in the same way. If \
-                     they differ, write the history as JSON, with strings"
-                ));
+                return Err(UnclearCell::OtherSpelling {
+                    first: first.clone(),
+                });
             }
         }
         Ok(())
@@ -269,7 +279,7 @@ impl<'t> Column<'t> {
         if self.is_nil(cell, role) {
             return Value::Nil;
         }
-        match json::read_value(cell) {
+        match json_value::read_value(cell) {
             Ok(Value::Integer(_) | Value::Decimal(_)) if self.is_text => Value::text(cell),
             Ok(Value::Bool(_)) | Err(_) if is_name => Value::text(cell),
             Ok(value) => value,

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use itertools::Itertools;
 
-use super::fields::Recorded;
 use super::names::strip_colon;
+use super::recorded::Recorded;
 use crate::lock_operation::{LOCK_NAMES, LockFunction, find_field};
 use crate::transactions::FUNCTION;
 use crate::transactions::steps::{Action, Step};

@@ -1,22 +1,30 @@
 //! Reads CSV as spreadsheets write it: a header with the names of the fields, then one row for each event.
 
 use super::cells::{Column, Role};
-use super::fields::{self, Recorded};
+use super::fields;
+use super::recorded::Recorded;
 use crate::value::is_same_name;
 use crate::{Malformed, Value};
 
 pub(super) const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
 /// As many as spreadsheets allow.
 const MOST_COLUMNS: usize = 16_384;
+/// Names are compared in every row, so a very long name would take a long time.
+const MAX_NAME_BYTES: usize = 1_024;
 
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
     // Excel may name the delimiter in an extra first line: `sep=;`.
-    if let Some((first, rest)) = text.split_once('\n')
+    let (mut table, mut skipped_lines) = (text, 0);
+    while let Some((first, rest)) = table.split_once('\n')
         && first.starts_with("sep=")
     {
-        let read = read(rest);
-        return read.map_err(|error| Malformed::new(error.line + 1, error.problem));
+        table = rest;
+        skipped_lines += 1;
     }
+    read_table(table).map_err(|error| Malformed::new(error.line + skipped_lines, error.problem))
+}
+
+fn read_table(text: &str) -> Result<Vec<Recorded>, Malformed> {
     let header = text.lines().next().unwrap_or_default();
     let count = |delimiter: &u8| header.bytes().filter(|byte| byte == delimiter).count();
     let delimiter = DELIMITERS.into_iter().max_by_key(count).unwrap_or(b',');
@@ -34,9 +42,16 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
         let problem = format!("the header has more than {MOST_COLUMNS} columns");
         return Err(Malformed::new(1, problem));
     }
+    if let Some(at) = names.iter().position(|name| name.len() > MAX_NAME_BYTES) {
+        let problem = format!(
+            "the name of column {} is longer than {MAX_NAME_BYTES} bytes",
+            at + 1
+        );
+        return Err(Malformed::new(1, problem));
+    }
     let find = |field| names.iter().position(|name| is_same_name(name, field));
     let (kind, function) = (find("type"), find("f"));
-    let mut columns: Vec<Column<'_>> = names.iter().map(Column::new).collect();
+    let mut columns: Vec<Column> = names.iter().map(Column::new).collect();
     let mut rows = Vec::new();
     for row in table.records() {
         let row = row.map_err(malformed)?;
@@ -62,7 +77,7 @@ pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {
             .iter()
             .zip(&row)
             .filter(|(_, cell)| !cell.is_empty())
-            .map(|(column, cell)| (Value::text(column.name), column.value(cell, role)));
+            .map(|(column, cell)| (Value::Text(column.name.clone()), column.value(cell, role)));
         let fields = Value::unique_map(fields.collect())
             .map_err(|name| Malformed::new(line, format!("two columns are called {name}")))?;
         fields::event(&fields, line)

@@ -3,7 +3,8 @@
 
 use std::io::{self, Write};
 
-use super::fields::{self, Recorded};
+use super::fields;
+use super::recorded::Recorded;
 use crate::{History, Malformed, Value};
 
 /// The limit protects the stack, because the reader is recursive. Real histories nest only a few levels deep.

@@ -2,7 +2,7 @@
 //! `INFO  jepsen.util - PROCESS  :TYPE  :F  VALUE`. In a completion, `VALUE` may be an error such as `:timed-out`.
 
 use super::edn;
-use super::fields::Recorded;
+use super::recorded::Recorded;
 use crate::{Event, EventKind, Malformed, Process, Value};
 
 pub(super) fn read(text: &str) -> Result<Vec<Recorded>, Malformed> {

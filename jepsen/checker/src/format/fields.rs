@@ -4,20 +4,13 @@ use std::sync::Arc;
 
 use super::lock_events;
 use super::names::{self, strip_colon};
+use super::recorded::Recorded;
 use super::unread::find_unread;
 use crate::lock_operation::LockFunction;
 use crate::transactions::steps::is_transaction;
 use crate::transactions::{ASK_ELLE, FUNCTION};
 use crate::value::is_same_name;
-use crate::{Event, EventKind, Malformed, Process, Value};
-
-pub(super) struct Recorded {
-    pub(super) event: Event,
-    /// The time as the input has it. Its unit is not known yet.
-    pub(super) time: Value,
-    /// The fields that the checker does not understand, but that may affect the verdict.
-    pub(super) unread: Vec<(Arc<str>, Value)>,
-}
+use crate::{Event, EventKind, Malformed, Position, Process, Value};
 
 /// The functions that the models know. They are recognised in upper and lower case.
 const FUNCTIONS: [&str; 15] = [
@@ -129,7 +122,7 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         };
         optional(name).map(words).transpose()
     };
-    let position = words("position")?.map(|words| words.parse().map_err(malformed));
+    let position = words("position")?.map(|words| words.parse::<Position>());
     let mut key = optional("key").cloned();
     let mut value = optional("value").cloned().unwrap_or_default();
     let mut refusal = None;
@@ -170,7 +163,9 @@ pub(super) fn event(fields: &Value, line: u64) -> Result<Recorded, Malformed> {
         // A `node` that is not a string is no error: other programs may use this field for something else.
         node: optional("node").and_then(Value::as_str).map(Arc::from),
         request: words("request")?,
-        position: position.transpose()?,
+        position: position
+            .transpose()
+            .map_err(|error| malformed(error.to_string()))?,
         recorded_index: number("index")?,
         line,
         refusal,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{json, names};
+use super::{json_value, names};
 use crate::lock_operation::{
     LOCK_NAMES, LockFunction, OTHER_NAMES, find_field, find_no, read_flag,
 };
@@ -147,7 +147,9 @@ fn read_nested(name: &Value, field: &Value) -> Option<Value> {
         !is_same_name(name, "value") && !is_lock && (names::is_known(name) || is_known(name));
     let map = match field {
         _ if is_whole => return None,
-        Value::Text(text) if text.trim_start().starts_with('{') => json::read_value(text).ok()?,
+        Value::Text(text) if text.trim_start().starts_with('{') => {
+            json_value::read_value(text).ok()?
+        }
         Value::List(rows) if rows.len() == 1 => rows[0].clone(),
         other => other.clone(),
     };

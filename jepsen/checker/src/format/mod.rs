@@ -27,8 +27,10 @@ mod edn;
 mod etcd;
 mod fields;
 mod json;
+mod json_value;
 mod lock_events;
 mod names;
+mod recorded;
 mod times;
 mod unread;
 
@@ -40,15 +42,13 @@ use crate::{Event, FailMeaning, History, Malformed};
 #[cfg(test)]
 pub(crate) use edn::value as edn_value;
 pub use edn::write as write_edn;
-pub use json::{
-    read_value as read_json_value, write as write_json_lines, write_event as write_json_event,
-    write_value as write_json_value,
-};
-pub use times::TimeUnit;
+pub use json::{write as write_json_lines, write_event as write_json_event};
+pub use json_value::{InvalidJson, read_value as read_json_value, write_value as write_json_value};
+pub use times::{TimeUnit, UnknownTimeUnit};
 pub use unread::{Doubt, UnclearField};
 
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq, VariantArray)]
-#[strum(serialize_all = "lowercase", parse_err_ty = String, parse_err_fn = unknown_format)]
+#[strum(serialize_all = "lowercase", parse_err_ty = UnknownFormat, parse_err_fn = unknown_format)]
 pub enum Format {
     Edn,
     /// One JSON object on each line, or one array of objects.
@@ -187,7 +187,10 @@ impl Format {
     }
 }
 
-fn unknown_format(name: &str) -> String {
-    let names = Format::VARIANTS.iter().join(", ");
-    format!("there is no format {name:?}; use one of {names}")
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("there is no format {0:?}; use one of {names}", names = Format::VARIANTS.iter().join(", "))]
+pub struct UnknownFormat(String);
+
+fn unknown_format(name: &str) -> UnknownFormat {
+    UnknownFormat(name.to_owned())
 }

@@ -26,8 +26,7 @@ pub(super) fn find_misspelled<'f>(
         let of = |name: &&str| {
             let lower = name.to_ascii_lowercase();
             let is_known = KNOWN.contains(name);
-            !is_known
-                && (others.contains(&&*lower) || strsim::damerau_levenshtein(&lower, wanted) < 2)
+            !is_known && (others.contains(&&*lower) || is_close(&lower, wanted))
         };
         names().filter(of).min_by_key(|name| Reverse(name.len()))
     };
@@ -53,6 +52,12 @@ pub(super) fn find_misspelled<'f>(
         let found = (!may_lack).then(|| closest(name, &[])).flatten()?;
         Some((name, Some(found)))
     })
+}
+
+/// Whether two names differ by at most one typing mistake.
+fn is_close(name: &str, wanted: &str) -> bool {
+    // Comparing takes long for a long name, and one mistake adds at most one character.
+    name.chars().nth(wanted.len() + 1).is_none() && strsim::damerau_levenshtein(name, wanted) < 2
 }
 
 const KNOWN: [&str; 11] = [
@@ -86,7 +91,7 @@ pub(super) fn find_other_name<'f>(fields: &'f Value, wanted: &str) -> Option<&'f
     let others = others.map_or("", |(_, others)| others);
     let is_it = |name: &&str| {
         let lower = name.to_ascii_lowercase();
-        let is_typo = wanted.len() > 2 && strsim::damerau_levenshtein(&lower, wanted) < 2;
+        let is_typo = wanted.len() > 2 && is_close(&lower, wanted);
         !KNOWN.contains(name) && (is_typo || others.split(' ').any(|other| other == lower))
     };
     fields.field_names().find(is_it)

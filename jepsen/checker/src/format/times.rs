@@ -7,12 +7,12 @@ use std::time::UNIX_EPOCH;
 use itertools::Itertools;
 use strum::{Display, EnumString, VariantArray};
 
-use super::fields::Recorded;
+use super::recorded::Recorded;
 use crate::{EventKind, Malformed, Value};
 
 /// A unit of time. The discriminant is the length of the unit in nanoseconds.
 #[derive(Clone, Copy, Debug, Display, EnumString, PartialEq, Eq, Hash, VariantArray)]
-#[strum(parse_err_ty = String, parse_err_fn = unknown_unit)]
+#[strum(parse_err_ty = UnknownTimeUnit, parse_err_fn = unknown_unit)]
 pub enum TimeUnit {
     #[strum(to_string = "s")]
     Seconds = 1_000_000_000,
@@ -25,8 +25,12 @@ pub enum TimeUnit {
     Nanoseconds = 1,
 }
 
-fn unknown_unit(name: &str) -> String {
-    format!("there is no unit {name:?} of time; use s, ms, us or ns")
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("there is no unit {0:?} of time; use s, ms, us or ns")]
+pub struct UnknownTimeUnit(String);
+
+fn unknown_unit(name: &str) -> UnknownTimeUnit {
+    UnknownTimeUnit(name.to_owned())
 }
 
 /// The range in which the median duration of an operation is plausible.
@@ -66,7 +70,8 @@ fn split_offset(date: &str) -> Option<(&str, i64)> {
     let digits = offset[1..].replace(':', "");
     let (hours, minutes) = digits.split_at_checked(2)?;
     let minutes = if minutes.is_empty() { "0" } else { minutes };
-    let seconds = hours.parse::<i64>().ok()? * 3_600 + minutes.parse::<i64>().ok()? * 60;
+    let seconds =
+        i64::from(hours.parse::<u8>().ok()?) * 3_600 + i64::from(minutes.parse::<u8>().ok()?) * 60;
     let is_behind = offset.starts_with('-');
     Some((date.trim_end(), if is_behind { -seconds } else { seconds }))
 }

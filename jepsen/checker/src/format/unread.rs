@@ -7,7 +7,7 @@ use std::sync::Arc;
 use indexmap::IndexMap;
 use itertools::Itertools;
 
-use super::fields::Recorded;
+use super::recorded::Recorded;
 use super::{lock_events, names, times};
 use crate::lock_operation::{LockFunction, find_no, is_nothing, read_flag};
 use crate::value::is_same_name;
@@ -52,12 +52,14 @@ pub(super) fn find_unread(fields: &Value, function: &str) -> Vec<(Arc<str>, Valu
     let entries = fields.entries().iter();
     let entries = entries.chain(value.map_or(&[][..], Value::entries));
     let unread = entries.filter_map(|(name, value)| {
-        let name = name.as_str()?;
+        let (Value::Text(name) | Value::Keyword(name)) = name else {
+            return None;
+        };
         let is_irrelevant = || IRRELEVANT.split(' ').any(|other| is_same_name(other, name));
         let is_of_lock =
             || lock_events::is_known(name) || lock_events::read_lifetime(name, value).is_some();
         let is_read = names::is_known(name) || is_lock && is_of_lock();
-        (!is_read && !is_irrelevant()).then(|| (name.into(), value.clone()))
+        (!is_read && !is_irrelevant()).then(|| (name.clone(), value.clone()))
     });
     unread.collect()
 }

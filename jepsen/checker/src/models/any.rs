@@ -51,21 +51,23 @@ impl AnyModel {
     }
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "there is no model {0:?}; use one of {names}. semaphore:N has N permits; register:V and cas-register:V initially \
+     hold the number V",
+    names = AnyModel::all().map(|model| model.name()).join(", ")
+)]
+pub struct UnknownModel(String);
+
 impl std::str::FromStr for AnyModel {
-    type Err = String;
+    type Err = UnknownModel;
 
     /// Parses a model name. `semaphore:N` has N permits. `register:V` and `cas-register:V` start with V, a whole number
     /// or `nil`.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, UnknownModel> {
         let (name, argument) = text.split_once(':').unzip();
         let name = name.unwrap_or(text);
-        let unknown = || {
-            let names = AnyModel::all().map(|model| model.name()).join(", ");
-            format!(
-                "there is no model {text:?}; use one of {names}. semaphore:N has N permits; register:V \
-                 and cas-register:V initially hold the number V"
-            )
-        };
+        let unknown = || UnknownModel(text.to_owned());
         let model = AnyModel::all()
             .find(|model| model.name() == name)
             .ok_or_else(unknown)?;

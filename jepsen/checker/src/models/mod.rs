@@ -23,6 +23,6 @@ mod intern;
 mod locks;
 mod operation;
 
-pub use any::AnyModel;
+pub use any::{AnyModel, UnknownModel};
 pub use data::{Data, DataType};
 pub use locks::Locks;

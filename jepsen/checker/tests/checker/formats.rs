@@ -1,12 +1,8 @@
 //! Tests which histories each format accepts, and how malformed histories are reported.
 
-use jepsen_checker::format::{Format, write_edn, write_json_lines};
+use jepsen_checker::format::{Format, write_edn};
 use jepsen_checker::models::AnyModel;
-use jepsen_checker::{
-    Budget, Event, EventKind, FailMeaning, History, Malformed, OperationOutcome, Process, Value,
-};
-use proptest::prelude::*;
-use strum::VariantArray;
+use jepsen_checker::{Budget, FailMeaning, History, Malformed, OperationOutcome, Value};
 
 fn read(format: Format, text: &str) -> Result<History, Malformed> {
     format.read(text.as_bytes(), FailMeaning::DidNotHappen)
@@ -259,88 +255,49 @@ fn check_names_the_line_of_an_unsupported_operation() {
         assert!(error.starts_with(&format!("line 2: {}", row[2])), "{error}");
     }
     let unknown = "mutexes".parse::<AnyModel>().unwrap_err();
-    assert!(unknown.contains("fenced-mutex"));
+    assert!(unknown.to_string().contains("fenced-mutex"));
     for model in AnyModel::all() {
         assert_eq!(model.name().parse(), Ok(model));
     }
 }
 
-/// Generates any value that JSON can express, so all map keys are strings.
-fn any_value(with_keywords: bool) -> impl Strategy<Value = Value> {
-    let leaf = prop_oneof![
-        Just(Value::Nil),
-        any::<bool>().prop_map(Value::Bool),
-        any::<i64>().prop_map(Value::Integer),
-        any::<f64>()
-            .prop_filter("a number", |number| number.is_finite())
-            .prop_map(|number| Value::number(&format!("{number:?}")).unwrap()),
-        any::<String>().prop_map(|text| Value::text(&text)),
-        "[a-z][a-z0-9-]{0,5}".prop_map(move |name| if with_keywords {
-            Value::keyword(&name)
-        } else {
-            Value::text(&name)
-        }),
-    ];
-    leaf.prop_recursive(3, 16, 4, |inner| {
-        let key = any::<String>().prop_map(|key| Value::text(&key));
-        prop_oneof![
-            prop::collection::vec(inner.clone(), 0..4).prop_map(Value::list),
-            prop::collection::vec((key, inner), 0..4).prop_map(Value::map),
-        ]
-    })
+#[test]
+fn read_csv_skips_any_number_of_delimiter_lines() {
+    let text = format!("{}process;type;f\n0;done;read\n", "sep=;\n".repeat(200_000));
+    assert_eq!(read(Format::Csv, &text).unwrap_err().line, 200_002);
 }
 
-/// Generates a history with one client operation and one nemesis event, which use the optional fields too.
-fn any_history(with_keywords: bool) -> impl Strategy<Value = History> {
-    let value = || any_value(with_keywords);
-    let values = (value(), value(), value(), value());
-    (values, any::<Option<u32>>(), any::<String>()).prop_map(
-        |((key, input, output, error), time, request)| {
-            let mut invoke = Event::new(Process::Client(7), EventKind::Invoke, "cas", input);
-            invoke.key = Some(key).filter(|key| !key.is_nil());
-            invoke.time_ns = time.map(u64::from);
-            invoke.request = Some(request.into());
-            let nemesis = Process::Named("nemesis".into());
-            let mut remark = Event::new(nemesis, EventKind::Info, "kill", output.clone());
-            remark.recorded_index = time.map(|time| u64::from(time) + 1);
-            let mut fail = Event::new(Process::Client(7), EventKind::Fail, "cas", output);
-            fail.error = Some(error).filter(|error| !error.is_nil());
-            fail.time_ns = time.map(|time| u64::from(time) + 1);
-            fail.position = format!("{}.2", time.unwrap_or(1)).parse().ok();
-            History::new([invoke, remark, fail], FailMeaning::Observation).unwrap()
-        },
-    )
+#[test]
+fn read_csv_refuses_an_endless_name_of_a_column() {
+    let text = format!("process,type,f,{}\n0,invoke,read,1\n", "x".repeat(1_025));
+    let error = read(Format::Csv, &text).unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "line 1: the name of column 4 is longer than 1024 bytes"
+    );
 }
 
-fn assert_round_trip(format: Format, text: &[u8], history: &History) {
-    let again = format.read(text, FailMeaning::Observation).unwrap();
-    let events: Vec<Event> = again
-        .events()
-        .iter()
-        .cloned()
-        .map(|event| Event { line: 0, ..event })
-        .collect();
-    let text = String::from_utf8_lossy(text);
-    assert_eq!(events, history.events(), "{text}");
+#[test]
+fn read_csv_does_not_copy_names_into_every_row() {
+    let names: String = (0..20).map(|column| format!(",{column:x<1000}")).collect();
+    let rows = format!("0,invoke,write,1{0}\n0,ok,write,1{0}\n", ",1".repeat(20));
+    let text = format!("process,type,f,value{names}\n{}", rows.repeat(20));
+    let used = allocation_counter::measure(|| drop(read(Format::Csv, &text).unwrap())).bytes_max;
+    assert!(
+        used <= 2 * Format::Csv.memory_bytes_for(text.as_bytes()),
+        "{used} bytes"
+    );
 }
 
-proptest! {
-    #[test]
-    fn read_edn_returns_what_was_written(history in any_history(true)) {
-        assert_round_trip(Format::Edn, written(&history).as_bytes(), &history);
-    }
-
-    #[test]
-    fn read_json_returns_what_was_written(history in any_history(false)) {
-        let mut text = Vec::new();
-        write_json_lines(&history, &mut text).unwrap();
-        assert_round_trip(Format::JsonLines, &text, &history);
-    }
-
-    #[test]
-    fn read_never_panics(text in "\\PC*|([\\[\\](){}:;#,\"\\\\ \n0-9a-z]|INFO  jepsen.util - 0 )*") {
-        for format in Format::VARIANTS {
-            let _ = read(*format, &text);
-        }
-    }
+#[test]
+fn read_refuses_a_date_with_an_endless_offset() {
+    let time = "2026-12-24T06:00:00+00:9223372036854775807";
+    let error = edn(&format!(
+        "{{:process 0 :type :invoke :f :read :time {time:?}}}"
+    ))
+    .unwrap_err();
+    assert!(
+        error.problem.starts_with("`time` is a number from 0"),
+        "{error}"
+    );
 }

@@ -7,7 +7,9 @@
 
 mod brute_force;
 mod differential;
+mod format_properties;
 mod formats;
+mod fuzzing;
 mod large_histories;
 mod models;
 mod recorded_histories;

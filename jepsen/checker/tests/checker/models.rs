@@ -2,7 +2,7 @@
 
 use jepsen_checker::format::Format;
 use jepsen_checker::models::AnyModel;
-use jepsen_checker::{Budget, FailMeaning, History, UnknownReason, Verdict};
+use jepsen_checker::{Budget, FailMeaning, History, LeadsTo, UnknownReason, Verdict};
 
 /// Builds a history from events that `/` or line breaks separate. `MS@PROCESS TYPE F VALUE | MORE` is one event, where
 /// `MS@`, `VALUE` and `| MORE` are optional. `MS@PROCESS F VALUE -> ANSWER` is a call that is answered 1 ms later.
@@ -168,7 +168,10 @@ fn models_accept_and_refuse_examples() {
             .partial_linearizations
             .iter()
             .flat_map(|partial| &partial.alternatives)
-            .filter_map(|alternative| alternative.leads_to.as_ref().err())
+            .filter_map(|alternative| match &alternative.leads_to {
+                LeadsTo::Refusal(reason) => Some(reason),
+                LeadsTo::State(_) => None,
+            })
             .collect();
         let is_given = reasons.iter().any(|given| *given == reason.trim());
         assert!(is_given, "{model}: {line}: {reasons:?}");
@@ -188,7 +191,10 @@ fn check_explains_the_shortest_illegal_prefix() {
     };
     let stuck = &partial.alternatives[0];
     let reason = format!("the register holds {}, not 3", partial.state);
-    assert_eq!((&*stuck.call, &stuck.leads_to), ("read -> 3", &Err(reason)));
+    assert_eq!(
+        (&*stuck.call, &stuck.leads_to),
+        ("read -> 3", &LeadsTo::Refusal(reason))
+    );
     assert_eq!(partial.calls.last().unwrap().state, partial.state);
 }
 

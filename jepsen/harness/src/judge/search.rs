@@ -5,7 +5,8 @@ use std::time::Instant;
 use jepsen_checker::explain::{operation_words, report_text};
 use jepsen_checker::models::AnyModel;
 use jepsen_checker::{
-    Budget, EventIndex, History, Malformed, Mistake, Operation, OperationId, Verdict, cause, html,
+    Budget, EventIndex, History, LeadsTo, Malformed, Mistake, Operation, OperationId, Verdict,
+    cause, html,
 };
 
 use super::{new_finding, new_result};
@@ -46,7 +47,9 @@ pub(super) fn search(
         .iter()
         .flat_map(|partial| &partial.alternatives)
         .find_map(|alternative| match &alternative.leads_to {
-            Err(reason) if alternative.origin.operation() == stuck => Some(format!(": {reason}")),
+            LeadsTo::Refusal(reason) if alternative.origin.operation() == stuck => {
+                Some(format!(": {reason}"))
+            }
             _ => None,
         });
     let mut operation = operation_words(history, stuck);

@@ -203,7 +203,7 @@ pub(crate) fn read_answer(
         let shown: String = line.chars().take(MAX_QUOTED_CHARS).collect();
         format!("the client answered `{shown}` to `{function}`: {problem}")
     };
-    let answer = read_json_value(line).map_err(|problem| wrong(&problem))?;
+    let answer = read_json_value(line).map_err(|error| wrong(&error.to_string()))?;
     let mut doubt = None;
     if answer.field("type").and_then(Value::as_str) == Some("ok") {
         let as_written: Json = serde_json::from_str(line).unwrap_or_default();

@@ -4,11 +4,13 @@
 mod access_tokens;
 mod commands;
 mod encoding;
+mod fuzzing;
 mod judged;
 mod queue;
 mod random_logs;
 mod reads;
 mod scripts;
+mod snapshots;
 mod version_1;
 mod workload;
 

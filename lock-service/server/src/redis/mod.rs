@@ -9,6 +9,8 @@
 //! script runs on the locks that this node has read. Its changes are committed only if these locks are still unchanged.
 
 mod commands;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod late_commands;
 mod operation;
 mod protocol;

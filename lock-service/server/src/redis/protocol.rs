@@ -28,6 +28,11 @@ impl CommandLimits {
         bytes: 16 * 1_024,
         exceeded: "the command is too long for a client that has not authenticated",
     };
+
+    /// The limit for a command as it is sent. It leaves each string enough bytes for its length and line breaks.
+    fn sent_bytes(self) -> usize {
+        self.bytes + 16 * self.strings
+    }
 }
 
 /// The limit for one line. A line is either the length of an array or string, or an inline command.
@@ -62,6 +67,7 @@ fn parse_command(
     rest: &mut &[u8],
     limits: CommandLimits,
 ) -> Result<Option<Vec<Vec<u8>>>, ProtocolError> {
+    let available = rest.len();
     let Some(line) = take_line(rest)? else {
         return Ok(None);
     };
@@ -83,6 +89,10 @@ fn parse_command(
         let expected = ProtocolError("expected the length of a string, `$` and digits");
         let bytes = parse_length(bytes.ok_or(expected)?, room, limits.exceeded)?;
         room -= bytes;
+        // Zeros or spaces can make each length as long as a line.
+        if available - rest.len() + bytes > limits.sent_bytes() {
+            return Err(ProtocolError(limits.exceeded));
+        }
         let Some((string, after)) = rest.split_at_checked(bytes + 2) else {
             return Ok(None);
         };

@@ -25,6 +25,8 @@
 //!   to openraft, which stops the node.
 //! - No RocksDB call runs on an async worker.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzzing;
 mod keys;
 mod recovery;
 mod synced_mark;

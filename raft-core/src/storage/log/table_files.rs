@@ -23,7 +23,7 @@ use crate::storage::durable_fs::files;
 /// The newest table format that all supported versions of RocksDB (6.6 and later) can read.
 const FORMAT_VERSION: u8 = 5;
 const MAGIC: [u8; 8] = 0x88e2_41b7_85f4_cff7_u64.to_le_bytes();
-const FOOTER_BYTES: usize = 53;
+pub(super) const FOOTER_BYTES: usize = 53;
 /// The bytes after each block: its compression type and its checksum.
 const TRAILER_BYTES: usize = 5;
 const CRC32C: u8 = 1;
@@ -44,7 +44,7 @@ pub(super) fn check(database: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn check_table(file: &File) -> io::Result<()> {
+pub(super) fn check_table(file: &File) -> io::Result<()> {
     let end = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
     // A power cut during the write can leave a table without a footer, and RocksDB deletes such a table. If a complete
     // table has lost its footer, RocksDB reports the damage.
@@ -95,7 +95,7 @@ fn read(file: &File, offset: usize, length: usize) -> io::Result<Vec<u8>> {
 
 /// Reads a varint: seven bits per byte, lowest bits first. If the varint is incomplete or too long, returns
 /// `usize::MAX`, which is outside of every file.
-fn varint(bytes: &mut &[u8]) -> usize {
+pub(super) fn varint(bytes: &mut &[u8]) -> usize {
     let mut number = 0;
     for shift in (0..usize::BITS).step_by(7) {
         let Some((byte, rest)) = bytes.split_first() else {

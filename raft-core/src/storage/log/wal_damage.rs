@@ -82,12 +82,12 @@ fn find_record(log: &[u8], from: usize, stop_at_record: bool) -> Result<Option<u
     Ok(None)
 }
 
-fn next_block(at: usize) -> usize {
+pub(super) fn next_block(at: usize) -> usize {
     (at / BLOCK_BYTES + 1) * BLOCK_BYTES
 }
 
 /// Returns the length from the header of a fragment, or `None` if the fragment would not fit in its block and the log.
-fn length(log: &[u8], at: usize) -> Option<usize> {
+pub(super) fn length(log: &[u8], at: usize) -> Option<usize> {
     let bytes = log.get(at + 4..at + 6)?;
     let length = usize::from(u16::from_le_bytes([bytes[0], bytes[1]]));
     (at + HEADER_BYTES + length <= next_block(at).min(log.len())).then_some(length)

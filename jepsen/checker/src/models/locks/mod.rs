@@ -4,6 +4,7 @@
 mod call;
 mod expiry;
 mod model;
+mod refusal;
 mod specification;
 
 pub use model::Locks;

@@ -5,7 +5,8 @@ use strum::IntoStaticStr;
 
 use super::call::{Action, Grant, LockCall, Returned, TimedLockCall};
 use super::expiry::{deadline_ns, expirations};
-use super::specification::{LockHolder, LockSpecification};
+use super::refusal::LockHolder;
+use super::specification::LockSpecification;
 use crate::lock_operation::{
     Holder, LockAnswer, LockFunction, LockOperation, LockReader, Mode, NamedLock,
 };
@@ -149,7 +150,7 @@ impl Model for Locks {
             let holder = translator.intern_holder(&read);
             let action = translator
                 .translate_action(&read, has_failed, deadline_ns)
-                .map_err(|problem| history.bad_request(operation, problem))?;
+                .map_err(|problem| history.bad_request(operation, problem.to_string()))?;
             if *self == Locks::FencedMutex
                 && read.function == LockFunction::Acquire
                 && read.locks.iter().all(|lock| lock.token.is_none())
@@ -204,6 +205,13 @@ fn find_single_use_leases(calls: &[TimedLockCall]) -> FxHashSet<u32> {
     single_use
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("a {model} has no mode `{mode}`")]
+struct UnsupportedMode {
+    model: &'static str,
+    mode: &'static str,
+}
+
 struct Translator {
     model: Locks,
     specification: LockSpecification,
@@ -218,7 +226,7 @@ impl Translator {
         operation: &LockOperation,
         has_failed: bool,
         deadline_ns: u64,
-    ) -> Result<Option<Action>, String> {
+    ) -> Result<Option<Action>, UnsupportedMode> {
         let (code, reason) = match &operation.answer {
             LockAnswer::Failed { code, reason } => (&**code, reason.as_deref()),
             _ => ("", None),
@@ -290,7 +298,7 @@ impl Translator {
         self.specification.holders.intern(&holder)
     }
 
-    fn translate_grant(&mut self, lock: &NamedLock) -> Result<Grant, String> {
+    fn translate_grant(&mut self, lock: &NamedLock) -> Result<Grant, UnsupportedMode> {
         let (default, most) = match self.model {
             Locks::Semaphore(limit) => {
                 let (permits, limit) = (1, Some(limit));
@@ -300,8 +308,10 @@ impl Translator {
         };
         let mode = lock.mode.unwrap_or(default);
         if !self.model.allows(mode) {
-            let name = mode.into_str();
-            return Err(format!("a {} has no mode `{name}`", self.model.name()));
+            return Err(UnsupportedMode {
+                model: self.model.name(),
+                mode: mode.into_str(),
+            });
         }
         let limit = match mode {
             Mode::Permits { limit, .. } => limit,

@@ -3,14 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use derive_more::Display;
 use itertools::Itertools;
 use rustc_hash::FxHashSet;
 
 use super::call::{Action, Grant, LockCall, Returned};
-use crate::lock_operation::Holder;
+use super::refusal::{LockHolder, LockName, Refusal, WrongToken};
 use crate::models::intern::{Interner, abbreviate};
-use crate::{OperationId, Specification, Value};
+use crate::{Specification, Value};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LockTable {
@@ -86,23 +85,9 @@ pub struct LockSpecification {
     pub(super) holders: Interner<LockHolder>,
 }
 
-#[derive(Clone, Debug, Display, PartialEq, Eq, Hash)]
-pub(super) enum LockHolder {
-    /// The model does not distinguish holders.
-    #[display("somebody")]
-    Anybody,
-    Named(Holder),
-    /// The implicit lease of an acquire that named no lease.
-    #[display("the lease of operation {}", _0.0)]
-    LeaseOf(OperationId),
-}
-
 impl LockSpecification {
-    fn lock(&self, lock: u32) -> String {
-        match self.locks.value(lock) {
-            Value::Nil => "the lock".into(),
-            name => format!("lock {name}"),
-        }
+    fn lock(&self, lock: u32) -> LockName<'_> {
+        LockName(self.locks.value(lock))
     }
 
     fn holder(&self, holder: u32) -> &LockHolder {
@@ -143,14 +128,14 @@ impl LockSpecification {
     }
 
     /// Checks the fencing token of a grant. Returns it, and the smallest fencing token that the next grant may have.
-    fn token(&self, table: &LockTable, grant: &Grant) -> Result<(Option<u64>, u64), String> {
+    fn token(
+        &self,
+        table: &LockTable,
+        grant: &Grant,
+    ) -> Result<(Option<u64>, u64), WrongToken<'_>> {
         let next = table.next_token(grant.lock);
         let sharers = || table.holders(grant.lock).filter(|(_, held)| held.shared);
-        // The error must name the sharers: the log witness compares errors to see whether an expiry helps.
-        let sharers_words = || {
-            let holder = |(sharer, _)| self.holder(sharer);
-            sharers().map(holder).join(", ")
-        };
+        let names = || sharers().map(|(sharer, _)| self.holder(sharer)).collect();
         let joined = sharers()
             .map(|(_, held)| held.token)
             .reduce(Option::or)
@@ -159,25 +144,26 @@ impl LockSpecification {
             // The grant joins no sharers: it is the first shared grant, or it is not shared.
             (None, None) => Ok((None, next.saturating_add(1))),
             (None, Some(token)) if token >= next => Ok((Some(token), token.saturating_add(1))),
-            (None, Some(token)) => Err(format!(
-                "token {token} is not above {}, which the last one reached",
-                next - 1
-            )),
+            (None, Some(token)) => Err(WrongToken::NotAbove {
+                token,
+                last: next - 1,
+            }),
             // A further sharer gets the same fencing token as the earlier sharers.
             (Some(shared), None) => Ok((shared, next)),
             (Some(None), Some(token)) if token.saturating_add(1) >= next => {
                 Ok((Some(token), token.saturating_add(1)))
             }
             (Some(Some(shared)), Some(token)) if token == shared => Ok((Some(token), next)),
-            (Some(Some(shared)), Some(token)) => Err(format!(
-                "token {token} is not {shared}, which the other sharers have: {}",
-                sharers_words()
-            )),
-            (Some(None), Some(token)) => Err(format!(
-                "token {token} is below {}, which the last one reached, and this is shared by {}",
-                next - 1,
-                sharers_words()
-            )),
+            (Some(Some(shared)), Some(token)) => Err(WrongToken::NotShared {
+                token,
+                shared,
+                sharers: names(),
+            }),
+            (Some(None), Some(token)) => Err(WrongToken::Below {
+                token,
+                last: next - 1,
+                sharers: names(),
+            }),
         }
     }
 
@@ -187,18 +173,20 @@ impl LockSpecification {
         holder: u32,
         grants: &[Grant],
         deadline_ns: u64,
-    ) -> Result<LockTable, String> {
+    ) -> Result<LockTable, Refusal<'_>> {
         self.check_not_ended(table, holder)?;
         let mut after = table.clone();
         for grant in grants {
-            let describe = |why: String| format!("{}: {why}", self.lock(grant.lock));
+            let lock = self.lock(grant.lock);
             if let Some(obstacle) = self.obstacle(table, holder, grant) {
-                return Err(describe(obstacle));
+                return Err(Refusal::Taken { lock, obstacle });
             }
             let mut token = None;
             if self.fenced {
                 let next;
-                (token, next) = self.token(table, grant).map_err(describe)?;
+                (token, next) = self
+                    .token(table, grant)
+                    .map_err(|wrong| Refusal::GrantedToken { lock, wrong })?;
                 after.next_tokens.insert(grant.lock, next);
             }
             if grant.shared {
@@ -233,25 +221,31 @@ impl LockSpecification {
         holder: u32,
         (lock, token): (u32, Option<u64>),
         permits: Option<u64>,
-    ) -> Result<LockTable, String> {
-        let not_held = || format!("{} does not hold {}", self.holder(holder), self.lock(lock));
+    ) -> Result<LockTable, Refusal<'_>> {
+        let not_held = || Refusal::NotHeld {
+            holder: self.holder(holder),
+            lock: self.lock(lock),
+        };
         let held = *table.held.get(&(lock, holder)).ok_or_else(not_held)?;
         let mut after = table.clone();
         let next = table.next_token(lock);
         match (held.token, token) {
             (Some(granted), Some(presented)) if granted != presented => {
-                let token = with_token(held.token);
-                let (holder, lock) = (self.holder(holder), self.lock(lock));
-                return Err(format!("{holder} holds {lock}{token}, not this"));
+                return Err(Refusal::OtherToken {
+                    holder: self.holder(holder),
+                    lock: self.lock(lock),
+                    granted,
+                });
             }
             (None, Some(presented)) if held.permits.is_none() => {
                 // The grant's answer was lost. The release reveals the fencing token, which is the newest of this lock.
                 if presented.saturating_add(1) < next {
-                    let (holder, lock) = (self.holder(holder), self.lock(lock));
-                    return Err(format!(
-                        "{holder} holds {lock} with a token from {} on, not {presented}",
-                        next - 1
-                    ));
+                    return Err(Refusal::OldToken {
+                        holder: self.holder(holder),
+                        lock: self.lock(lock),
+                        lowest: next - 1,
+                        presented,
+                    });
                 }
                 after.next_tokens.insert(lock, presented.saturating_add(1));
                 after.set_token(lock, Some(presented));
@@ -265,16 +259,16 @@ impl LockSpecification {
             }
             (Some(had), Some(back)) if back > had => {
                 let holder = self.holder(holder);
-                return Err(format!("{holder} has {had} permits, not {back}"));
+                return Err(Refusal::TooManyPermits { holder, had, back });
             }
             _ => drop(after.held.remove(&(lock, holder))),
         }
         Ok(after)
     }
 
-    fn check_not_ended(&self, table: &LockTable, holder: u32) -> Result<(), String> {
+    fn check_not_ended(&self, table: &LockTable, holder: u32) -> Result<(), Refusal<'_>> {
         if table.has_ended(holder) {
-            Err(format!("{} has ended", self.holder(holder)))
+            Err(Refusal::Ended(self.holder(holder)))
         } else {
             Ok(())
         }
@@ -285,7 +279,7 @@ impl LockSpecification {
         table: &LockTable,
         holder: u32,
         returned: &Returned,
-    ) -> Result<LockTable, String> {
+    ) -> Result<LockTable, Refusal<'_>> {
         returned
             .locks
             .iter()
@@ -302,7 +296,7 @@ impl LockSpecification {
         table
     }
 
-    fn apply(&self, table: &LockTable, call: &LockCall) -> Result<LockTable, String> {
+    fn apply(&self, table: &LockTable, call: &LockCall) -> Result<LockTable, Refusal<'_>> {
         let holder = call.holder;
         let name = self.holder(holder);
         match &call.action {
@@ -317,25 +311,25 @@ impl LockSpecification {
             Action::FindHeld(grants) => {
                 let is_free = |grant: &Grant| self.obstacle(table, holder, grant).is_none();
                 if grants.iter().all(is_free) {
-                    return Err("all that it asked for is free".into());
+                    return Err(Refusal::AllFree);
                 }
             }
             Action::FindOwn(grants) => {
                 let has = |grant: &Grant| table.held.contains_key(&(grant.lock, holder));
                 if !grants.iter().any(has) {
-                    return Err(format!("{name} holds nothing of it"));
+                    return Err(Refusal::HoldsNothing(name));
                 }
             }
             Action::FindNotHeld(Returned { locks, permits }) => {
                 let holds = |&lock| self.release(table, holder, lock, *permits).is_ok();
                 if locks.iter().all(holds) {
-                    return Err(format!("{name} does hold them"));
+                    return Err(Refusal::HoldsAll(name));
                 }
             }
             // A lease without locks may have ended, although the state does not show it.
             Action::FindEnded => {
                 if table.held.keys().any(|(_, of)| *of == holder) {
-                    return Err(format!("{name} lives, and holds a lock"));
+                    return Err(Refusal::Lives(name));
                 }
             }
             Action::Renew { deadline_ns } => {
@@ -347,9 +341,9 @@ impl LockSpecification {
             Action::Expire { deadline_ns } => {
                 self.check_not_ended(table, holder)?;
                 match table.leases.get(&holder) {
-                    None => return Err(format!("{name} does not exist yet")),
+                    None => return Err(Refusal::NotBegun(name)),
                     Some(state) if *state != LeaseState::Live(*deadline_ns) => {
-                        return Err(format!("{name} was renewed since"));
+                        return Err(Refusal::Renewed(name));
                     }
                     Some(_) => {
                         let after = table.remove_lease(holder);
@@ -443,7 +437,9 @@ impl Specification for LockSpecification {
             grants.iter().map(describe).join(" and ")
         };
         let presented = |returned: &Returned| {
-            let lock = |(lock, token): &(u32, Option<u64>)| self.lock(*lock) + &with_token(*token);
+            let lock = |(lock, token): &(u32, Option<u64>)| {
+                format!("{}{}", self.lock(*lock), with_token(*token))
+            };
             returned.locks.iter().map(lock).join(" and ")
         };
         let what = match &call.action {
@@ -465,8 +461,9 @@ impl Specification for LockSpecification {
     }
 
     fn refusal(&self, state: &LockTable, call: &LockCall) -> String {
-        self.apply(state, call)
-            .err()
-            .unwrap_or_else(|| "nothing is against it".into())
+        self.apply(state, call).err().map_or_else(
+            || "nothing is against it".into(),
+            |refusal| refusal.to_string(),
+        )
     }
 }

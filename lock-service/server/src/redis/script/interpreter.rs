@@ -75,11 +75,14 @@ impl Interpreter<'_> {
     fn count_memory(&mut self, value: &Value) -> Result<(), ScriptError> {
         match value {
             Value::Text(text) => self.count_steps(text.len() / BYTES_PER_STEP),
+            Value::Status(text) | Value::Error(text) => {
+                self.count_steps(text.len() / BYTES_PER_STEP)
+            }
             Value::List(items) => {
                 self.count_steps(items.len())?;
                 items.iter().try_for_each(|item| self.count_memory(item))
             }
-            _ => Ok(()),
+            Value::Nil | Value::Bool(_) | Value::Number(_) => Ok(()),
         }
     }
 
