@@ -80,11 +80,7 @@ fn list_of_events(value: &Value) -> Option<&[Value]> {
         let first = value.as_list().and_then(<[Value]>::first);
         first.is_some_and(|first| first.field_in_any_spelling("process").is_some())
     };
-    let (_, list) = value
-        .entries()
-        .iter()
-        .filter(|(_, list)| has_events(list))
-        .next()?;
+    let (_, list) = value.entries().iter().find(|(_, list)| has_events(list))?;
     list.as_list()
 }
 

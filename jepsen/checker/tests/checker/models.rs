@@ -12,9 +12,11 @@ fn history(events: &str, fail: FailMeaning) -> History {
     let mut event = |ms: u64, process: &str, kind: &str, function: &str, value: &str| {
         let (value, more) = value.split_once(" | ").unwrap_or((value, ""));
         let value = if value.is_empty() { "nil" } else { value };
-        let time = has_times
-            .then(|| format!(", :time {}", ms * 1_000_000))
-            .unwrap_or_default();
+        let time = if has_times {
+            format!(", :time {}", ms * 1_000_000)
+        } else {
+            String::new()
+        };
         text.push_str(&format!(
             "{{:process {process}, :type :{kind}, :f :{function}, :value {value}{time}{more}}}\n"
         ));

@@ -264,8 +264,8 @@ fn choose_isolation(
     offered: &[String],
     wanted: Option<Isolation>,
 ) -> Result<Option<Isolation>, String> {
-    let known: Result<Vec<Isolation>, String> = offered.iter().map(|name| name.parse()).collect();
-    let known = known?;
+    let known: Result<Vec<Isolation>, _> = offered.iter().map(|name| name.parse()).collect();
+    let known = known.map_err(|error| error.to_string())?;
     match wanted {
         Some(wanted) if !known.contains(&wanted) => Err(format!(
             "the adapter does not offer the isolation {wanted}, but {offered:?}"
