@@ -3,7 +3,7 @@
 
 NODES ?= 3
 DATA ?= ./palisade-data
-# Of `make soak`.
+# Of `make soak`, and of each target of `make fuzz`.
 SECONDS ?= 600
 SEED ?=
 # Of `make test-upgrade`.
@@ -50,6 +50,7 @@ help:
 	@echo '  make find-bugs        lets the simulation search for bugs of earlier builds; BUG=NAME for one'
 	@echo '  make jepsen           hours of real clusters under real faults'
 	@echo '  make find-old-bugs    shows that the harness finds the bugs of a released build, and none in this one'
+	@echo '  make fuzz             searches for input that breaks one of our parsers, $(SECONDS) s for each'
 	@echo '  make attack           what attackers can do to a cluster on this machine, beside a healthy client'
 	@echo '  make bench-peers      compares Palisade with etcd on this machine, and writes docs/performance.md'
 	@echo 'Record what must keep working:'
@@ -186,6 +187,11 @@ bench-peers: set-up-bench
 attack: set-up-tests
 	cargo build --release --workspace --bins --examples --locked
 	'$(target_dir)/release/examples/attack'
+
+.PHONY: fuzz
+fuzz:
+	@scripts/set-up fuzz
+	tests/fuzz/run $(SECONDS)
 
 .PHONY: test-upgrade
 test-upgrade: set-up-tests

@@ -40,12 +40,13 @@ pub fn old_bin_dir() -> PathBuf {
         .into()
 }
 
-/// Returns a command for `palisaded`. It inherits no `PALISADE_` variable except `PALISADE_LOG`.
+/// Returns a command for `palisaded`. It inherits no `PALISADE_` or `OTEL_` variable except `PALISADE_LOG`.
 pub fn palisaded() -> Command {
     let mut command = Command::new(bin_dir().join("palisaded"));
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
-        if name.starts_with("PALISADE_") && name != "PALISADE_LOG" {
+        let is_setting = name.starts_with("PALISADE_") || name.starts_with("OTEL_");
+        if is_setting && name != "PALISADE_LOG" {
             command.env_remove(&*name);
         }
     }

@@ -370,7 +370,7 @@ impl Client {
                 operations.push(Operation {
                     id,
                     client: number,
-                    function: function.clone(),
+                    function: event.function.clone(),
                     key: event.key.clone(),
                     input: event.value.clone(),
                     outcome: OperationOutcome::Info,

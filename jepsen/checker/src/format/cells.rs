@@ -2,6 +2,7 @@
 //! all cells of a column are examined first, and only then are they read.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use super::cell_words::{
     NIL, NIL_MARKS, NIL_WORDS, count_digits_of_short_form, is_error, may_be_nil, read_truth,
@@ -87,8 +88,9 @@ enum UnclearCell {
     OtherSpelling { first: String },
 }
 
-pub(super) struct Column<'t> {
-    pub(super) name: &'t str,
+pub(super) struct Column {
+    /// All rows share the name.
+    pub(super) name: Arc<str>,
     kind: Kind,
     /// Whether the name is that of a field of events or of lock operations.
     is_known: bool,
@@ -114,8 +116,8 @@ pub(super) struct Column<'t> {
     has_full_time: bool,
 }
 
-impl<'t> Column<'t> {
-    pub(super) fn new(name: &'t str) -> Self {
+impl Column {
+    pub(super) fn new(name: &str) -> Self {
         let is_one_of = |fields: &[&str]| {
             let aliases = OTHER_NAMES
                 .iter()
@@ -144,7 +146,7 @@ impl<'t> Column<'t> {
             Kind::Other
         };
         Column {
-            name,
+            name: name.into(),
             kind,
             is_known: names::is_known(name) || lock_events::is_known(name),
             is_text: kind == Kind::Text,

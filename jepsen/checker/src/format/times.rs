@@ -70,7 +70,8 @@ fn split_offset(date: &str) -> Option<(&str, i64)> {
     let digits = offset[1..].replace(':', "");
     let (hours, minutes) = digits.split_at_checked(2)?;
     let minutes = if minutes.is_empty() { "0" } else { minutes };
-    let seconds = hours.parse::<i64>().ok()? * 3_600 + minutes.parse::<i64>().ok()? * 60;
+    let seconds =
+        i64::from(hours.parse::<u8>().ok()?) * 3_600 + i64::from(minutes.parse::<u8>().ok()?) * 60;
     let is_behind = offset.starts_with('-');
     Some((date.trim_end(), if is_behind { -seconds } else { seconds }))
 }

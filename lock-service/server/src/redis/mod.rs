@@ -10,6 +10,8 @@
 
 mod command_error;
 mod commands;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod late_commands;
 mod operation;
 mod protocol;

@@ -437,7 +437,9 @@ impl Specification for LockSpecification {
             grants.iter().map(describe).join(" and ")
         };
         let presented = |returned: &Returned| {
-            let lock = |(lock, token): &(u32, Option<u64>)| self.lock(*lock) + &with_token(*token);
+            let lock = |(lock, token): &(u32, Option<u64>)| {
+                format!("{}{}", self.lock(*lock), with_token(*token))
+            };
             returned.locks.iter().map(lock).join(" and ")
         };
         let what = match &call.action {
