@@ -271,9 +271,10 @@ async fn palisade_lock_passes_on_the_trace_that_its_environment_names() {
     let collector = Collector::start().await;
     let arguments = ["--otlp-endpoint", &collector.url, "--trace-ratio", "0"];
     let cluster = Cluster::builder(1).arguments(arguments).init().await;
-    let mut palisade = cluster.palisade("lock a -- sh -c");
-    let palisade = palisade.arg("echo $TRACEPARENT");
-    let palisade = palisade.env("TRACEPARENT", trace_parent("01"));
+    let mut command = cluster.palisade("lock a -- sh -c");
+    let palisade = command
+        .arg("echo $TRACEPARENT")
+        .env("TRACEPARENT", trace_parent("01"));
     let (printed, _) = run_to_end(palisade, 0).await;
     assert_eq!(printed.trim(), trace_parent("01"));
     for request in ["POST /v1/acquire", "POST /v1/release"] {

@@ -57,8 +57,8 @@ impl Failure {
     }
 
     pub(crate) fn with_advice(error: &Error, advice: &str) -> Self {
-        let text = error.to_string();
-        let text = text.trim_end_matches('.');
+        let sentence = error.to_string();
+        let text = sentence.trim_end_matches('.');
         Self::new(status_of(error), format_args!("{text}.{advice}"))
     }
 
@@ -100,8 +100,10 @@ pub(crate) fn outside_limits(
     given: Duration,
     setting: &str,
 ) -> String {
-    let detail = problem.detail.split_once("`: ");
-    let detail = detail.map_or(problem.detail.as_str(), |(_, detail)| detail);
+    let detail = problem
+        .detail
+        .split_once("`: ")
+        .map_or(problem.detail.as_str(), |(_, detail)| detail);
     // The API gives durations in milliseconds. Show them with units.
     let detail = detail
         .split(' ')

@@ -20,8 +20,8 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
     let first = endpoints
         .first()
         .ok_or_else(|| Failure::usage(Error::NoEndpoints))?;
-    let host = first.as_str().split("://").last().unwrap_or_default();
-    let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
+    let authority = first.as_str().split("://").last().unwrap_or_default();
+    let host = authority.rsplit_once(':').map_or(host, |(host, _)| host);
     let name = arguments.name.clone().unwrap_or_else(|| host.to_owned());
     let mut connection = Connection::from_arguments(common, endpoints).map_err(Failure::usage)?;
     if connection.token.is_none() {
@@ -61,8 +61,8 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
         stored.current = Some(name.clone());
         stored.save()
     });
-    let path = stored.map_err(Failure::usage)?;
-    let path = path.display();
+    let file = stored.map_err(Failure::usage)?;
+    let path = file.display();
     say(format_args!(
         "`{name}` is now your cluster, stored in {path}"
     ));

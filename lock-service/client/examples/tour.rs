@@ -19,8 +19,8 @@ type Step = Result<(), Box<dyn StdError>>;
 async fn main() -> Step {
     let mut arguments = std::env::args().skip(1);
     let part = arguments.next().unwrap_or_default();
-    let endpoints = arguments.next();
-    let endpoints = endpoints.as_deref().unwrap_or(DEFAULT_ENDPOINTS);
+    let given = arguments.next();
+    let endpoints = given.as_deref().unwrap_or(DEFAULT_ENDPOINTS);
     let client = Client::connect(endpoints.split(',')).await?;
     match part.as_str() {
         "billing" => billing(&client).await,

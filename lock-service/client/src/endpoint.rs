@@ -99,12 +99,12 @@ impl FromStr for Endpoint {
             .rsplit(']')
             .next()
             .is_some_and(|end| end.contains(':'));
-        let authority = if has_port {
+        let with_port = if has_port {
             authority.to_owned()
         } else {
             format!("{authority}:{default_port}")
         };
-        let authority: Authority = authority
+        let authority: Authority = with_port
             .parse()
             .map_err(|_| invalid("the host has invalid characters"))?;
         match (authority.host(), authority.port_u16()) {

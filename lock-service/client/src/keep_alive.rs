@@ -343,8 +343,9 @@ impl Renewer {
 
     /// Renews a new lease whose local deadline is not known yet.
     async fn renew_once(&mut self, ttl: Duration) -> Result<(), Error> {
-        let client = &self.client;
-        let client = client.with_timeout(client.request_timeout.min(ttl));
+        let client = self
+            .client
+            .with_timeout(self.client.request_timeout.min(ttl));
         match self.send_renewal(&client).await {
             Ok(renewed) => self.confirm(&renewed).map_err(Error::LostBeforeUse),
             Err(Error::Refused { problem }) if has_ended(&problem) => {

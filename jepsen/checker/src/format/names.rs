@@ -87,8 +87,10 @@ const OTHER_NAMES: [(&str, &str); 3] = [
 
 /// Finds the field that probably is the required field `wanted` under another name.
 pub(super) fn find_other_name<'f>(fields: &'f Value, wanted: &str) -> Option<&'f str> {
-    let others = OTHER_NAMES.iter().find(|(name, _)| *name == wanted);
-    let others = others.map_or("", |(_, others)| others);
+    let others = OTHER_NAMES
+        .iter()
+        .find(|(name, _)| *name == wanted)
+        .map_or("", |(_, others)| others);
     let is_it = |name: &&str| {
         let lower = name.to_ascii_lowercase();
         let is_typo = wanted.len() > 2 && is_close(&lower, wanted);

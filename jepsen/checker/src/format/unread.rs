@@ -49,8 +49,10 @@ pub enum Doubt {
 pub(super) fn find_unread(fields: &Value, function: &str) -> Vec<(Arc<str>, Value)> {
     let is_lock = function.parse::<LockFunction>().is_ok();
     let value = fields.field_in_any_spelling("value").filter(|_| is_lock);
-    let entries = fields.entries().iter();
-    let entries = entries.chain(value.map_or(&[][..], Value::entries));
+    let entries = fields
+        .entries()
+        .iter()
+        .chain(value.map_or(&[][..], Value::entries));
     let unread = entries.filter_map(|(name, value)| {
         let (Value::Text(name) | Value::Keyword(name)) = name else {
             return None;

@@ -82,8 +82,9 @@ pub(crate) fn history(lines: &str) -> History {
 pub(crate) fn judge_cases(cases: &str, judges: &[&dyn Fn(&str) -> CheckReport]) {
     for case in cases.split("# ").skip(1) {
         let (title, lines) = case.split_once('\n').unwrap();
-        let expected = title.split_once(" => ");
-        let expected = expected.map_or("pass", |(_, expected)| expected);
+        let expected = title
+            .split_once(" => ")
+            .map_or("pass", |(_, expected)| expected);
         for (judge, expected) in judges.iter().zip(expected.split(" / ").cycle()) {
             let report = judge(lines);
             let is_right = match &report.conclusion {

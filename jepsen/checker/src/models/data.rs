@@ -413,8 +413,8 @@ impl Known {
         // Every state gets a description, so avoid going through all elements of a long collection.
         if count > 2 * SHOWN_AT_EACH_END {
             let first = elements.by_ref().take(SHOWN_AT_EACH_END).join(" ");
-            let last: Vec<&Value> = elements.rev().take(SHOWN_AT_EACH_END).collect();
-            let last = last.iter().rev().join(" ");
+            let backwards: Vec<&Value> = elements.rev().take(SHOWN_AT_EACH_END).collect();
+            let last = backwards.iter().rev().join(" ");
             let more = count - 2 * SHOWN_AT_EACH_END;
             return abbreviate(&format!("[{first} … ({more} more) … {last}]"));
         }
@@ -615,8 +615,10 @@ impl Specification for DataSpecification {
         let seen = match *call {
             DataCall::Read(seen) | DataCall::CompareAndSet { from: seen, .. } => seen,
             DataCall::Remove(Some(answer)) => {
-                let first = known.collections.first(*state);
-                let first = first.map_or("nil".to_owned(), |first| known.describe_value(first));
+                let first = known
+                    .collections
+                    .first(*state)
+                    .map_or("nil".to_owned(), |first| known.describe_value(first));
                 let answer = known.describe_value(answer);
                 return format!("the first element is {first}, not {answer}");
             }

@@ -32,8 +32,9 @@ fn assert_verdict(
     model: &impl Model,
     is_linearizable: bool,
 ) -> Report {
-    let history = format.read(&fs::read(path).unwrap(), format.fail_meaning());
-    let history = history.unwrap_or_else(|error| panic!("{path:?}: {error}"));
+    let history = format
+        .read(&fs::read(path).unwrap(), format.fail_meaning())
+        .unwrap_or_else(|error| panic!("{path:?}: {error}"));
     let judge = |history: &History| check(model, history, &Budget::GENEROUS).unwrap();
     let report = judge(&history);
     assert_eq!(report.verdict.is_valid(), is_linearizable, "{path:?}");

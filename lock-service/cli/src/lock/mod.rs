@@ -73,7 +73,7 @@ fn grace(ttl: Duration, asked: Option<Duration>) -> anyhow::Result<Duration> {
     if fits(ttl, grace + KILL_ALLOWANCE) {
         return Ok(grace);
     }
-    let smallest = match asked {
+    let long_enough = match asked {
         Some(grace) => smallest_ttl(grace + KILL_ALLOWANCE),
         // The default grace period grows with the TTL, so search for the smallest TTL that is long enough.
         None => (1..)
@@ -81,7 +81,7 @@ fn grace(ttl: Duration, asked: Option<Duration>) -> anyhow::Result<Duration> {
             .find(|ttl| fits(*ttl, default(*ttl) + KILL_ALLOWANCE))
             .unwrap_or(Duration::MAX),
     };
-    let smallest = smallest.max(DEFAULT_MIN_TTL);
+    let smallest = long_enough.max(DEFAULT_MIN_TTL);
     let hint = if asked.is_some() {
         ", or give a shorter --grace"
     } else {

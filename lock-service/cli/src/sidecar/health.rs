@@ -4,6 +4,7 @@ use std::error::Error;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use anyhow::{Context, bail};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::Uri;
@@ -46,18 +47,14 @@ pub(super) struct Health {
 
 impl Health {
     /// Must be called inside a tokio runtime.
-    pub(super) fn start(arguments: &SidecarArguments) -> Result<Self, String> {
+    pub(super) fn start(arguments: &SidecarArguments) -> anyhow::Result<Self> {
         let (sender, state) = watch::channel(HealthState::Healthy);
         let mut tasks = JoinSet::new();
         match (&arguments.health_url, arguments.pid) {
             (Some(url), _) => {
-                let uri: Uri = url
-                    .parse()
-                    .map_err(|error| format!("--health-url {url}: {error}"))?;
+                let uri: Uri = url.parse().with_context(|| format!("--health-url {url}"))?;
                 if uri.scheme_str() != Some("http") || uri.host().is_none() {
-                    return Err(format!(
-                        "--health-url {url}: expected http://HOST:PORT/PATH"
-                    ));
+                    bail!("--health-url {url}: expected http://HOST:PORT/PATH");
                 }
                 sender.send_replace(HealthState::Unhealthy);
                 let interval = arguments.health_interval.unwrap_or(INTERVAL);
@@ -68,8 +65,7 @@ impl Health {
                 tasks.spawn(check.run(interval.max(shortest), sender));
             }
             (None, Some(number)) => {
-                let process =
-                    open_pidfd(number).map_err(|error| format!("--pid {number}: {error}"))?;
+                let process = open_pidfd(number).with_context(|| format!("--pid {number}"))?;
                 tasks.spawn(async move {
                     // The descriptor becomes readable when the process ends.
                     sender.send_replace(match process.readable().await {

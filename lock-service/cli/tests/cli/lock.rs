@@ -260,8 +260,8 @@ impl ServiceManager {
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("systemd");
         std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
-        let mut shell = Command::new(program);
-        let shell = shell.args([
+        let mut builder = Command::new(program);
+        let shell = builder.args([
             "-c",
             "while read pids; do kill -TERM $pids 2>/dev/null; done",
         ]);
@@ -359,8 +359,8 @@ fn lock_ignores_the_same_signals_as_its_command() {
         "trap '' HUP; exec {} lock a -- sh -c 'kill -HUP $$; echo survived'",
         env!("CARGO_BIN_EXE_palisade")
     );
-    let mut shell = Command::new("sh");
-    let shell = shell.args(["-c", &script]);
+    let mut builder = Command::new("sh");
+    let shell = builder.args(["-c", &script]);
     let output = shell.env("PALISADE_ENDPOINTS", &server.endpoint).output();
     assert_eq!(stdout(&output.unwrap()), "survived\n");
 }

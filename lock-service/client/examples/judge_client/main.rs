@@ -141,8 +141,8 @@ impl User {
                 None => Err(usage("there is no lock")),
             },
             "unlock" => {
-                let held = self.held.lock().take();
-                let held = held.ok_or_else(|| usage("there is no lock"))?;
+                let taken = self.held.lock().take();
+                let held = taken.ok_or_else(|| usage("there is no lock"))?;
                 held.reporter.abort();
                 let released = held.guard.release().await;
                 released.map_err(|error| failed(&error))?;

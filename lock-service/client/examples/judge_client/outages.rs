@@ -116,8 +116,9 @@ pub async fn run_tasks(client: Client, tasks: Tasks) -> Value {
 /// Acquires locks concurrently. Returns the guards, and the answer for the test.
 pub async fn take(client: &Client, take: &Take) -> (Vec<LockGuard>, Value) {
     let requests = (0..take.count).map(|number| {
-        let request = client.lock(format!("{}{number}", take.prefix));
-        let request = request.ttl(Duration::from_millis(take.ttl_ms));
+        let request = client
+            .lock(format!("{}{number}", take.prefix))
+            .ttl(Duration::from_millis(take.ttl_ms));
         timed(request.wait(NO_TIMEOUT).acquire())
     });
     let mut calls = Calls::default();

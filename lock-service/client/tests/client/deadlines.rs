@@ -87,8 +87,10 @@ async fn hold_repeatedly(
     loop {
         sleep(Duration::from_millis(random.random_range(0..800))).await;
         let ttl = Duration::from_millis(random.random_range(2_000..6_000));
-        let request = client.lock("l").ttl(ttl);
-        let request = request.stop_time(Duration::from_millis(random.random_range(0..300)));
+        let request = client
+            .lock("l")
+            .ttl(ttl)
+            .stop_time(Duration::from_millis(random.random_range(0..300)));
         let wait = Duration::from_millis(random.random_range(0..8_000));
         let Ok(guard) = request.wait(wait).acquire().await else {
             continue;

@@ -195,8 +195,13 @@ async fn acquire_takes_several_locks_at_once() {
         }
         other => panic!("nobody should ask for {other}"),
     });
-    let request = client(&[&server]).lock("a").shared().and("b").and("c");
-    let request = request.permits(2, 5).lock_delay(Duration::from_millis(700));
+    let request = client(&[&server])
+        .lock("a")
+        .shared()
+        .and("b")
+        .and("c")
+        .permits(2, 5)
+        .lock_delay(Duration::from_millis(700));
     let guard = request.acquire().await.unwrap();
     assert_eq!(guard.token(), Ok(FencingToken(1)));
     let b = "b".parse().unwrap();

@@ -48,19 +48,20 @@ pub async fn locks(call: Call<LocksQuery>) -> Reply<Locks> {
         let has_few = table.holders_and_waiters(&name) <= MAX_INLINE_ENTRIES;
         let build = move |table: &LockTable| {
             let position = table.last_position();
-            let lock = table.lock(&name, MAX_SHOWN_ENTRIES);
-            let lock = lock.map(|lock| view_lock(lock, table, &caller));
-            let lock = lock.unwrap_or(LockView {
-                lock: name,
-                limit: None,
-                holders: Vec::new(),
-                holder_count: 0,
-                queue: Vec::new(),
-                queue_length: 0,
-                blocked_by: None,
-                first_waits_for: None,
-                delay: None,
-            });
+            let lock = table
+                .lock(&name, MAX_SHOWN_ENTRIES)
+                .map(|lock| view_lock(lock, table, &caller))
+                .unwrap_or(LockView {
+                    lock: name,
+                    limit: None,
+                    holders: Vec::new(),
+                    holder_count: 0,
+                    queue: Vec::new(),
+                    queue_length: 0,
+                    blocked_by: None,
+                    first_waits_for: None,
+                    delay: None,
+                });
             let response = LockResponse {
                 lock,
                 position,

@@ -300,8 +300,8 @@ mod tests {
 
     #[test]
     fn check_names_busy_ports_and_foreign_addresses() {
-        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let taken = taken.local_addr().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let taken = listener.local_addr().unwrap();
         // An address for documentation, which no machine has.
         let settings = format!("listen_http = '{taken}'\nlisten_peer = '127.0.0.1:0'");
         let config = config(&[&settings, "advertise_peer = '192.0.2.1:7201'"]);

@@ -270,8 +270,8 @@ fn login_command(out: &Path, cluster: &Cluster) -> String {
         .into_iter()
         .map(|it| format!("https://{it}"))
         .collect();
-    let operator = out.join(OPERATOR);
-    let operator = operator.display();
+    let operator_path = out.join(OPERATOR);
+    let operator = operator_path.display();
     format!(
         "palisade login {} --ca {operator}/http-ca.crt < {operator}/{ADMIN_TOKEN}",
         endpoints.join(",")

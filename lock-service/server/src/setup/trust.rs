@@ -18,8 +18,8 @@ pub fn check_nodes_accept(
     issued: &Path,
 ) -> anyhow::Result<String> {
     let ours = PeerCertificate::read(issued)?;
-    let file = operator.join("peer-ca.crt");
-    let file = file.display();
+    let path = operator.join("peer-ca.crt");
+    let file = path.display();
     let mut unchecked = String::new();
     for (name, host) in cluster.first_hosts() {
         match peer_certificate(host, &ca.roots, &ours) {
@@ -44,8 +44,8 @@ pub fn check_nodes_accept(
 
 /// Says what to do if `node` uses a certificate that is not from the CA in the operator's folder.
 pub fn other_ca_error(operator: &Path, node: &str, purpose: Purpose) -> anyhow::Error {
-    let ca = operator.join(format!("{purpose}-ca"));
-    let ca = ca.display();
+    let ca_path = operator.join(format!("{purpose}-ca"));
+    let ca = ca_path.display();
     anyhow!(
         "the {purpose}.crt that `{node}` uses is not from the CA in {ca}.crt, so new certificates from this CA would be \
          rejected. If you have replaced the CA by hand, copy the certificate and the key of the new CA to {ca}.crt and \

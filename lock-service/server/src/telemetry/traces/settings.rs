@@ -62,8 +62,8 @@ pub struct InvalidCollector;
 /// Parses a collector's address, with or without `http://` and `/v1/traces`. Returns the full URL for traces.
 pub fn parse_collector(text: &str) -> Result<Uri, InvalidCollector> {
     let scheme = if text.contains("://") { "" } else { "http://" };
-    let base = text.trim_end_matches('/');
-    let base = base.strip_suffix(PATH).unwrap_or(base);
+    let trimmed = text.trim_end_matches('/');
+    let base = trimmed.strip_suffix(PATH).unwrap_or(base);
     let url = parse_url(&format!("{scheme}{}{PATH}", base.trim_end_matches('/')))?;
     // If the address has a query or a fragment, the appended path becomes part of it and is lost.
     if url.path().ends_with(PATH) {
