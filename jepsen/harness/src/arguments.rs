@@ -359,10 +359,9 @@ impl FromStr for Model {
             ("transactions" | "list-append", None) => {
                 Ok(Model::Transactions(Isolation::StrictSerializable))
             }
-            ("transactions" | "list-append", Some(level)) => level
-                .parse()
-                .map(Model::Transactions)
-                .map_err(|error| error.to_string()),
+            ("transactions" | "list-append", Some(level)) => {
+                Ok(Model::Transactions(level.parse()?))
+            }
             ("bank", total) => total
                 .map(str::parse)
                 .transpose()

@@ -21,7 +21,9 @@ pub(crate) async fn login(arguments: &LoginArguments, common: &ConnectionArgumen
         .first()
         .ok_or_else(|| Failure::usage(Error::NoEndpoints))?;
     let authority = first.as_str().split("://").last().unwrap_or_default();
-    let host = authority.rsplit_once(':').map_or(host, |(host, _)| host);
+    let host = authority
+        .rsplit_once(':')
+        .map_or(authority, |(host, _)| host);
     let name = arguments.name.clone().unwrap_or_else(|| host.to_owned());
     let mut connection = Connection::from_arguments(common, endpoints).map_err(Failure::usage)?;
     if connection.token.is_none() {

@@ -63,7 +63,7 @@ pub struct InvalidCollector;
 pub fn parse_collector(text: &str) -> Result<Uri, InvalidCollector> {
     let scheme = if text.contains("://") { "" } else { "http://" };
     let trimmed = text.trim_end_matches('/');
-    let base = trimmed.strip_suffix(PATH).unwrap_or(base);
+    let base = trimmed.strip_suffix(PATH).unwrap_or(trimmed);
     let url = parse_url(&format!("{scheme}{}{PATH}", base.trim_end_matches('/')))?;
     // If the address has a query or a fragment, the appended path becomes part of it and is lost.
     if url.path().ends_with(PATH) {
