@@ -83,7 +83,7 @@ pub use trace::{TraceContext, TracedStep, Tracer};
 pub use types::{ClusterId, Member, NodeId, ParseIdError, StateHash};
 
 /// Checks of the parsers, for `cargo fuzz`. Each panics if its parser misbehaves on the input.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(all(test, feature = "repository-tests"), fuzzing))]
 pub mod fuzzing {
     pub use crate::cluster::backup::fuzzing::check_backup;
     pub use crate::network::fuzzing::check_peer_frames;

@@ -90,14 +90,14 @@ fn raft_core_shares_only_files_without_imports() {
     assert!(!read("raft-core")["shared"].contains("crate::"));
 }
 
-/// Without this feature, the tests of the log under power cuts would silently be left out.
+/// Without this feature, the tests of power cuts and of the parsers would silently be left out.
 #[test]
-fn tests_turn_on_the_power_cuts_of_raft_core() {
+fn tests_turn_on_all_tests_of_raft_core() {
     let manifest = read_to_string("Cargo.toml").unwrap();
     let line = manifest
         .lines()
         .find(|line| line.starts_with("raft-core ="));
-    assert!(line.unwrap().contains("\"power-cut-tests\""));
+    assert!(line.unwrap().contains("\"repository-tests\""));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn programs_are_built_without_test_support() {
         for feature in [
             "\"test-util\"",
             "\"simulation\"",
-            "\"power-cut-tests\"",
+            "\"repository-tests\"",
             "\"testing\"",
         ] {
             assert!(

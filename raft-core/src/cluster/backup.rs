@@ -148,7 +148,7 @@ fn write_directory(
     })
 }
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(all(test, feature = "repository-tests"), fuzzing))]
 pub(crate) mod fuzzing;
 #[cfg(test)]
 mod tests;

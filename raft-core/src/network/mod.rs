@@ -13,7 +13,7 @@ mod channel;
 mod connection;
 mod detours;
 mod frame;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(all(test, feature = "repository-tests"), fuzzing))]
 pub(crate) mod fuzzing;
 mod log_throttle;
 mod lost_entries;

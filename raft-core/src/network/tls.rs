@@ -19,8 +19,8 @@ use rustls::version::TLS13;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ServerConfig};
 use tokio::time::sleep;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use x509_cert::certificate::{CertificateInner, Raw};
-use x509_cert::der::Decode;
+use x509_cert::der::{AnyRef, Decode};
+use x509_cert::time::Validity;
 
 use super::certificate_files::{certificates, certificates_with_key, read_certificate_file};
 use super::log_throttle::LogThrottle;
@@ -173,8 +173,12 @@ fn load(
 
 /// Returns the period in which a DER certificate is valid, in Unix time. `None` if the certificate is malformed.
 pub fn certificate_validity(certificate: &[u8]) -> Option<Range<Duration>> {
-    let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
-    let validity = certificate.tbs_certificate().validity();
+    // Decode only the dates. The parser refuses some fields that rustls accepts, such as an extension named by a UUID.
+    let parts = Vec::<AnyRef>::from_der(certificate).ok()?;
+    let signed_fields: Vec<AnyRef> = parts.first()?.decode_as().ok()?;
+    let validity: Validity = signed_fields
+        .iter()
+        .find_map(|field| field.decode_as().ok())?;
     Some(validity.not_before.to_unix_duration()..validity.not_after.to_unix_duration())
 }
 
@@ -299,7 +303,9 @@ pub(super) fn with_explanation(error: io::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+    use rcgen::{
+        BasicConstraints, CertificateParams, CustomExtension, IsCa, KeyPair, date_time_ymd,
+    };
 
     use super::*;
 
@@ -315,11 +321,17 @@ mod tests {
 
     #[test]
     fn certificate_validity_reads_both_dates() {
-        let changes: [fn(&mut CertificateParams); 3] = [
+        let changes: [fn(&mut CertificateParams); 4] = [
             |_| (),
             |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained),
             // RFC 5280 allows 20 bytes, but rustls accepts more.
             |params| params.serial_number = Some(vec![1; 32].into()),
+            |params| {
+                params.custom_extensions = vec![CustomExtension::from_oid_content(
+                    &[2, 25, u64::MAX],
+                    vec![5, 0],
+                )]
+            },
         ];
         // Dates from 2050 on have another encoding.
         for (years, start, end) in [

@@ -512,18 +512,25 @@ fn trace_config(
         .filter(|endpoint| !endpoint.is_empty())
         .map(|endpoint| parse_collector(&endpoint).context("--otlp-endpoint"))
         .transpose()?;
+    let ratio = match ratio {
+        Some(ratio) if !(0.0..=1.0).contains(&ratio) => {
+            if collector.is_some() {
+                bail!("--trace-ratio {ratio} is not between 0 and 1");
+            }
+            // A collector that the platform names must not keep a node from starting.
+            tracing::warn!("--trace-ratio {ratio} is ignored, because it is not between 0 and 1");
+            None
+        }
+        ratio => ratio,
+    };
     let flags = TraceFlags {
         collector,
         service_name,
         ratio,
     };
-    let config = TraceConfig::resolve(flags, &|name| std::env::var(name).ok());
-    match ratio {
-        Some(ratio) if config.is_some() && !(0.0..=1.0).contains(&ratio) => {
-            bail!("--trace-ratio {ratio} is not between 0 and 1")
-        }
-        _ => Ok(config),
-    }
+    Ok(TraceConfig::resolve(flags, &|name| {
+        std::env::var(name).ok()
+    }))
 }
 
 fn peer_security(settings: &ServeArgs) -> anyhow::Result<PeerSecurity> {

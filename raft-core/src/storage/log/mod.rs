@@ -25,7 +25,7 @@
 //!   to openraft, which stops the node.
 //! - No RocksDB call runs on an async worker.
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(all(test, feature = "repository-tests"), fuzzing))]
 pub(crate) mod fuzzing;
 mod keys;
 mod recovery;
@@ -391,7 +391,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-#[cfg(feature = "power-cut-tests")]
+#[cfg(feature = "repository-tests")]
 #[cfg(test)]
 mod power_cuts;
 #[cfg(test)]
