@@ -150,7 +150,8 @@ check: set-up
 	    { echo 'cargo-deny is missing: cargo install cargo-deny --locked' >&2; exit 1; }
 	cargo deny --locked check --hide-inclusion-graph bans licenses sources
 	cargo clippy --release --workspace --all-targets --locked -- -D warnings
-	RUSTDOCFLAGS='-D warnings' cargo doc --release --workspace --lib --no-deps --locked --quiet
+	RUSTDOCFLAGS='-D warnings' cargo doc --release --workspace --lib --no-deps --locked --quiet \
+	    --features raft-core/simulation
 
 .PHONY: soak
 soak: set-up-tests
