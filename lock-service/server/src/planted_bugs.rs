@@ -35,6 +35,7 @@ pub(crate) enum ServiceBug {
     /// With the attempts at a lost node, the leader also reports those at the other followers as lost.
     BrokenQueue,
     /// A Redis command runs although its client has closed the connection.
+    #[cfg(test)]
     LateRedisCommand,
 }
 
