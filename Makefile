@@ -18,7 +18,10 @@ BUG ?=
 # rustup installs cargo there, and a shell that was open before does not know yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
 # scripts/set-up installs there what Debian does not have.
-export PATH := $(PATH):$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/palisade-tools/bin
+tools := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/palisade-tools
+export PATH := $(PATH):$(tools)/bin
+# Of `make bench-peers`.
+ETCD ?= $(tools)/etcd/usr/bin/etcd
 
 # Where cargo puts what it builds; asked only when a recipe needs it.
 target_dir = $(shell cargo metadata --format-version 1 --no-deps --locked \
@@ -32,7 +35,7 @@ help:
 	@echo '  make release          what one would publish, from a checkout without changes; nothing is uploaded'
 	@echo '  make set-up           install what building needs; the other targets do this themselves'
 	@echo 'Check (tests/README.md lists the folders, and .ci/run what a change must pass):'
-	@echo '  make check            formatting, lints and licences; make fix repairs what it can'
+	@echo '  make check            formatting, versions, lints and licences; make fix repairs what it can'
 	@echo '  make lint             ruff and shellcheck, for scripts'
 	@echo '  make test             the Rust tests, the installed clients, the console and the interfaces'
 	@echo '  make test-clients     the clients of all languages, which it installs'
@@ -146,6 +149,7 @@ lint: set-up-tests
 .PHONY: check
 check: set-up
 	cargo fmt --all --check
+	scripts/version --check
 	@cargo deny --version >/dev/null 2>&1 || \
 	    { echo 'cargo-deny is missing: cargo install cargo-deny --locked' >&2; exit 1; }
 	cargo deny --locked check --hide-inclusion-graph bans licenses sources
@@ -181,7 +185,7 @@ bench-peers: set-up-bench
 	scripts/build-dist '$(target_dir)'
 	cargo build --release --locked --package tests --example bench
 	mkdir -p '$(target_dir)/tmp'
-	PALISADE_BIN_DIR='$(target_dir)/dist' TMPDIR='$(target_dir)/tmp' '$(target_dir)/release/examples/bench' peers
+	PALISADE_BIN_DIR='$(target_dir)/dist' TMPDIR='$(target_dir)/tmp' '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)'
 
 # Fails if a lease is lost or a leader deposed.
 .PHONY: attack

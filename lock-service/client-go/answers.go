@@ -19,6 +19,7 @@ type subject struct {
 	// The secret of the lease, and the id of an acquire request.
 	lease, requestID string
 	locks            []*lockOrder
+	isOneOf          bool
 	// The lock and the fencing token of a read.
 	lock  string
 	token int64
@@ -45,7 +46,7 @@ func (r *request) isAnsweredBy(a *reply) bool {
 	}
 	switch route {
 	case "/v1/acquire":
-		return a.Granted != nil && a.LeaseID != "" && a.RequestID != "" && namesExactly(a.Locks, s.locks)
+		return a.Granted != nil && a.LeaseID != "" && a.RequestID != "" && s.isGrantedBy(a.Locks)
 	case "/v1/leases":
 		return a.LeaseID != "" && a.Lease != ""
 	case "/v1/renew":
@@ -72,15 +73,18 @@ func leaseID(secret string) string {
 // asSent returns a name as the cluster sees it. JSON replaces bytes that are not valid UTF-8.
 func asSent(name string) string { return string([]rune(name)) }
 
-// namesExactly reports whether holds names these locks and no others.
-func namesExactly(holds []hold, locks []*lockOrder) bool {
-	tokens := tokensOf(holds)
-	for _, lock := range locks {
-		if _, found := tokens[asSent(lock.Name)]; !found {
-			return false
+// isGrantedBy reports whether holds names all locks of the request, or one if it wants only one, and no others.
+func (s *subject) isGrantedBy(holds []hold) bool {
+	tokens, named, needed := tokensOf(holds), 0, len(s.locks)
+	if s.isOneOf {
+		needed = 1
+	}
+	for _, lock := range s.locks {
+		if _, found := tokens[asSent(lock.Name)]; found {
+			named++
 		}
 	}
-	return len(holds) == len(locks)
+	return named == needed && len(holds) == needed
 }
 
 // hasAll reports whether holds names each of the locks with its fencing token.

@@ -61,6 +61,15 @@ func TestLockRepeatsAfterAForeignAnswer(t *testing.T) {
 	}
 }
 
+func TestOrBelievesOnlyOneLockOfItsList(t *testing.T) {
+	for _, locks := range []string{`{"lock":"c","token":7}`, `{"lock":"a","token":7},{"lock":"b","token":8}`, ``} {
+		s := inTurn(t, with(grantJSON, `"locks":[`+locks+`]`), takenJSON)
+		if _, err := patientClient(t, s).TryLock(background, "a", palisade.Or("b")); !errors.Is(err, palisade.ErrHeld) {
+			t.Error(locks, err)
+		}
+	}
+}
+
 func TestUnlockRepeatsAfterAForeignAnswer(t *testing.T) {
 	s := inTurn(t, grantJSON, with(leaseJSON, `"lease_id":`+otherID), leaseJSON)
 	unlock(t, take(t, patientClient(t, s), "a"))

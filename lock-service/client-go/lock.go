@@ -21,7 +21,8 @@ const (
 
 // order describes which locks to acquire, and with which options. Its exported fields are the body of the HTTP request.
 type order struct {
-	Locks         []*lockOrder `json:"locks"`
+	Locks         []*lockOrder `json:"locks,omitempty"`
+	OneOf         []string     `json:"one_of,omitempty"`
 	Value         *string      `json:"value,omitempty"`
 	MinimumHoldMS int64        `json:"minimum_hold_ms,omitempty"`
 	Owner         string       `json:"owner"`
@@ -32,7 +33,9 @@ type order struct {
 
 	ttl, stopTime, wait, maximumHold time.Duration
 	throughOutages                   bool
-	onLeader                         func(*Holder)
+	// Whether the options Or and And were used. With Or, only one of Locks is wanted, and only it is left after the grant.
+	hasOr, hasAnd bool
+	onLeader      func(*Holder)
 	// Set by Lead if the program uses OnLeader. Otherwise it is nil.
 	follower *follower
 }
@@ -46,12 +49,37 @@ type lockOrder struct {
 
 func (o *order) last() *lockOrder { return o.Locks[len(o.Locks)-1] }
 
-func (o *order) names() string {
+func (o *order) lockNames() []string {
 	var names []string
 	for _, lock := range o.Locks {
 		names = append(names, lock.Name)
 	}
-	return strings.Join(names, ", ")
+	return names
+}
+
+func (o *order) names() string {
+	if o.hasOr && len(o.Locks) > 1 {
+		return fmt.Sprintf("one of %d locks (%s, ...)", len(o.Locks), o.Locks[0].Name)
+	}
+	return strings.Join(o.lockNames(), ", ")
+}
+
+// body returns the body of the HTTP request.
+func (o order) body() order {
+	if o.hasOr {
+		o.Locks, o.OneOf = nil, o.lockNames()
+	}
+	return o
+}
+
+// checkOr returns an error if Or is combined with an option that does not fit it.
+func (o *order) checkOr() error {
+	for _, lock := range o.Locks {
+		if o.hasOr && (o.hasAnd || lock.Mode != "") {
+			return errors.New("the option Or does not work with And, Shared or Permits")
+		}
+	}
+	return nil
 }
 
 // Option says how to acquire a lock.
@@ -87,7 +115,18 @@ func Value(text string) Option { return func(o *order) { o.Value = &text } }
 
 // And adds another lock to the request. The client acquires all locks at once, or none of them.
 func And(name string) Option {
-	return func(o *order) { o.Locks = append(o.Locks, &lockOrder{Name: name}) }
+	return func(o *order) { o.Locks, o.hasAnd = append(o.Locks, &lockOrder{Name: name}), true }
+}
+
+// Or adds alternatives to the request, which may name up to 1,024 locks. The client acquires exactly one of them: the
+// first that is free, or else the first that becomes free. [Lock.Name] tells which.
+func Or(names ...string) Option {
+	return func(o *order) {
+		o.hasOr = true
+		for _, name := range names {
+			o.Locks = append(o.Locks, &lockOrder{Name: name})
+		}
+	}
 }
 
 // Shared acquires a lock in shared mode, so other clients that use Shared can hold it at the same time. It applies to
@@ -117,6 +156,9 @@ func ThroughOutages() Option { return func(o *order) { o.throughOutages = true }
 // from [Lock.Context] of the same lock, because the call would wait for itself forever.
 func (c *Client) Lock(ctx context.Context, name string, options ...Option) (*Lock, error) {
 	o := c.newOrder(name, options)
+	if err := o.checkOr(); err != nil {
+		return nil, err
+	}
 	if o.stopTime < 0 || o.maximumHold < 0 {
 		return nil, errors.New("the StopTime or the MaximumHold is negative")
 	}
@@ -236,7 +278,8 @@ func (c *Client) acquire(
 			lease.revokeInBackground(undecidedID)
 		}
 	}()
-	call := request{path: "/v1/acquire", about: subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks}}
+	about := subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks, isOneOf: o.hasOr}
+	call := request{path: "/v1/acquire", about: about}
 	if queue {
 		body := map[string]any{"lease": o.Lease, "ttl_ms": o.TTLMS, "owner": o.Owner}
 		answer, err := c.call(ctx, request{path: "/v1/leases", body: body, about: subject{lease: o.Lease}})
@@ -251,13 +294,19 @@ func (c *Client) acquire(
 		// soon.
 		call.wait = minTime(wait, minTime(o.ttl/2, longestPoll))
 	}
-	call.body = o
+	call.body = o.body()
 	var answer *reply
 	for answer == nil || answer.Granted == nil || !*answer.Granted {
 		undecidedID = o.RequestID
 		if answer, err = c.call(ctx, call); err != nil {
 			return nil, err
 		}
+	}
+	if o.hasOr {
+		// The lease shares o, and may be renewing.
+		lease.mutex.Lock()
+		o.Locks = []*lockOrder{{Name: answer.Locks[0].Lock}}
+		lease.mutex.Unlock()
 	}
 	held, endContext := withCause(parent)
 	if err := lease.markHeld(ctx, answer, endContext); err != nil {
@@ -319,6 +368,9 @@ func (l *Lock) Context() context.Context { return l.ctx }
 // process was paused until now.
 func (l *Lock) Check() error { return l.handle.lease.check() }
 
+// Name returns the name of the first lock that was acquired. With [Or], this is the lock that you got.
+func (l *Lock) Name() string { return l.first }
+
 // Token returns the fencing token. Pass it to the resource that the lock protects. If you acquired several locks, Token
 // returns the fencing token of the first lock. If the lock is lost, Token returns -1. This is smaller than every
 // fencing token, so the resource refuses it.
@@ -375,28 +427,40 @@ func (c *lockContext) Value(key any) any {
 // checkSelfDeadlock returns an error if ctx is derived from locks that block the locks in o. Such a wait could never
 // succeed, because releasing the blocking locks also ends ctx.
 func (c *Client) checkSelfDeadlock(ctx context.Context, o *order) error {
+	var blocked []string
 	for _, wanted := range o.Locks {
-		permits := 0
-		for own := innermostLockContext(ctx); own != nil; own = innermostLockContext(own.Context) {
-			lease := own.handle.lease
-			if lease.client != c || lease.check() != nil {
+		if c.isBlockedByContext(ctx, wanted) {
+			blocked = append(blocked, wanted.Name)
+		}
+	}
+	if len(blocked) == 0 || o.hasOr && len(blocked) < len(o.Locks) {
+		return nil
+	}
+	return &Error{kind: ErrRefused, Code: "already_held", detail: blocked[0] + ": this context already holds the lock"}
+}
+
+// isBlockedByContext reports whether ctx is derived from locks that leave no room for wanted.
+func (c *Client) isBlockedByContext(ctx context.Context, wanted *lockOrder) bool {
+	permits := 0
+	for own := innermostLockContext(ctx); own != nil; own = innermostLockContext(own.Context) {
+		lease := own.handle.lease
+		if lease.client != c || lease.check() != nil {
+			continue
+		}
+		for _, held := range lease.order.Locks {
+			if held.Name != wanted.Name {
 				continue
 			}
-			for _, held := range lease.order.Locks {
-				if held.Name != wanted.Name {
-					continue
-				}
-				if held.Limit != nil && wanted.Limit != nil {
-					// Count only the permits of ctx, because other holders may release theirs.
-					permits += *held.Permits
-				}
-				if held.Limit == nil || wanted.Limit == nil || permits+*wanted.Permits > *wanted.Limit {
-					return &Error{kind: ErrRefused, Code: "already_held", detail: held.Name + ": this context already holds the lock"}
-				}
+			if held.Limit != nil && wanted.Limit != nil {
+				// Count only the permits of ctx, because other holders may release theirs.
+				permits += *held.Permits
+			}
+			if held.Limit == nil || wanted.Limit == nil || permits+*wanted.Permits > *wanted.Limit {
+				return true
 			}
 		}
 	}
-	return nil
+	return false
 }
 
 // innermostLockContext returns the nearest lockContext from which ctx is derived, or nil.

@@ -20,7 +20,8 @@ const (
 // Observation is what Config.Observer learns about a wait or a hold.
 type Observation struct {
 	Kind Kind
-	// Locks are the names of the locks that were asked for together.
+	// Locks are the names of the locks that were asked for together. With Or, only the granted lock is left from
+	// Acquired on.
 	Locks []string
 	// Token is the fencing token of the first lock. It is 0 for Waiting and Failed.
 	Token int64
@@ -55,9 +56,7 @@ func (r *report) observe(kind Kind, at time.Duration, err error) {
 	observation := Observation{
 		Kind: kind, Token: r.token, Time: time.Now().Add(at - now()), Duration: at - r.began, Err: err,
 	}
-	for _, lock := range r.order.Locks {
-		observation.Locks = append(observation.Locks, lock.Name)
-	}
+	observation.Locks = r.order.lockNames()
 	r.began = at
 	r.client.observer(r.ctx, observation)
 }
@@ -76,6 +75,7 @@ func (c *Client) observeWait(ctx context.Context, o *order, wait func(context.Co
 	}
 	r.token = lock.tokens[asSent(lock.first)]
 	lease := lock.handle.lease
+	r.order = lease.order
 	r.observe(Acquired, lease.heldAt, nil)
 
 	// Only now may the end be reported. The lock may have been lost while the observer ran.

@@ -146,7 +146,7 @@ async fn version_names_program_api_and_commit() {
     assert_eq!(version["program"], "palisaded");
     assert_eq!(version["api_version"], 1);
     assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
-    let commit = version["commit"].as_str().unwrap_or("unreleased");
+    let commit = version["commit"].as_str().unwrap_or("built from source");
     for program in ["palisaded", "palisade", "palisade-jepsen"] {
         let mut command = Command::new(tests::bin_dir().join(program));
         let output = command.arg("--version").output().unwrap();

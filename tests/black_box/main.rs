@@ -22,6 +22,7 @@ mod locks;
 mod make_secrets;
 mod membership;
 mod metrics;
+mod one_of;
 mod one_way;
 mod overload;
 mod peer_tls;

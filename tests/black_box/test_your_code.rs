@@ -102,6 +102,29 @@ async fn held_lock_is_refused_until_it_is_free() {
 }
 
 #[tokio::test]
+async fn lock_one_of_gets_one_lock_of_a_pool() {
+    for mut world in World::both().await {
+        let (client, _) = world.client();
+        let any = || client.lock_one_of(["c", "b", "a"]);
+        world.hold("c").await;
+        let first = any().acquire().await.unwrap();
+        let second = any().acquire().await.unwrap();
+        assert_eq!(
+            (first.name(), second.name(), second.holds().len()),
+            ("b", "a", 1)
+        );
+        let refused = any().acquire().await.unwrap_err();
+        assert_eq!(refused.code(), Some(&ErrorCode::LockHeld));
+        for wrong in [any().shared(), any().and("d")] {
+            let refused = wrong.acquire().await.unwrap_err();
+            assert_eq!(refused.code(), Some(&ErrorCode::InvalidRequest));
+        }
+        let (third, ()) = tokio::join!(any().wait(PATIENCE).acquire(), world.free("c"));
+        assert_eq!(third.unwrap().name(), "c");
+    }
+}
+
+#[tokio::test]
 async fn lost_lock_fails_and_the_next_token_is_larger() {
     for world in World::both().await {
         let (client, seen) = world.client();

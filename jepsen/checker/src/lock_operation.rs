@@ -5,6 +5,7 @@
 //! |---|---|---|---|
 //! | `acquire` | the lock | `{:mode, :permits, :limit, :lease, :owner, :ttl_ms}`, all optional | the fencing token, or `{:token, :lease, :ttl_ms}`; `{:granted false}` while the request waits |
 //! | `acquire` | none | `{:locks}`, and as above | `{:locks}` |
+//! | `acquire` | none | `{:locks, :one_of true}`, and as above: wants only one of the locks | `{:locks}` with that lock |
 //! | `renew` | | `{:lease}` | `{:ttl_ms}` |
 //! | `release` | the lock, or none with `:locks` | the fencing token, or `{:lease, :owner, :token, :permits, :locks}` | `{:was_held}` |
 //! | `cancel` | the lock, optional | `{:lease, :request_id}` | `{:was_held}` |
@@ -178,6 +179,9 @@ impl<'h> LockReader<'h> {
         if is_acquire {
             let granted = named_locks(answer, false).map_err(in_answer)?;
             let only = token(answer).map_err(in_answer)?;
+            if is_one_of(operation) && !granted.is_empty() {
+                locks.clone_from(&granted);
+            }
             let is_one = locks.len() == 1;
             for lock in &mut locks {
                 let same = granted.iter().find(|granted| granted.name == lock.name);
@@ -270,6 +274,11 @@ impl<'h> LockReader<'h> {
         }
         holder
     }
+}
+
+/// Whether the operation is an acquire that wants only one of its locks.
+pub fn is_one_of(operation: &Operation) -> bool {
+    operation.input.field("one_of") == Some(&Value::Bool(true))
 }
 
 /// The fields that may name a lock, either in the event itself or inside its argument.

@@ -15,7 +15,7 @@ use jepsen_checker::transactions::{ASK_ELLE, Isolation};
 
 /// The version of this build, and its commit if it is a release.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let commit = option_env!("PALISADE_COMMIT").unwrap_or("unreleased");
+    let commit = option_env!("PALISADE_COMMIT").unwrap_or("built from source");
     format!("{} ({commit})", env!("CARGO_PKG_VERSION"))
 });
 

@@ -159,6 +159,7 @@ workloads! {
     events_are_valid: "events" under "snapshot,kill", seed 69;
     failovers_are_valid: "failover" under "late,tokens", seed 70;
     fence_checks_are_valid: "fence-checks" under "late-replies,stall", seed 71;
+    one_of_a_pool_is_valid: "one-of" under "kill,partition", seed 72;
 }
 
 #[test]

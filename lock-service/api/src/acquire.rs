@@ -70,7 +70,7 @@ impl LockRequest {
     }
 }
 
-/// Body of `POST /v1/acquire`: exactly one of `lock` and `locks`.
+/// Body of `POST /v1/acquire`: exactly one of `lock`, `locks` and `one_of`.
 ///
 /// Send your own `lease` and `request_id`. Then you can repeat the request on any node if the response or the
 /// connection is lost. A repeated request has no second effect, and continues to wait in the queue. It must have the
@@ -92,6 +92,9 @@ pub struct AcquireRequest {
     pub limit: Option<u32>,
     /// The locks to acquire, in any order. Their modes can differ. Either all locks are granted at once, or none.
     pub locks: Option<Vec<LockRequest>>,
+    /// Up to 1,024 locks, of which the request gets exactly one, exclusively: the first in this list that is free, or
+    /// else the first that becomes free.
+    pub one_of: Option<Vec<LockName>>,
     /// Secret of the lease that will hold the locks. The lease is created if it does not exist. If this field is
     /// absent, the node chooses a new secret.
     pub lease: Option<LeaseSecret>,
@@ -130,50 +133,73 @@ impl AcquireRequest {
         }
     }
 
-    /// Returns the requested locks with their modes, from the field `lock` or `locks`.
+    /// Returns the requested locks with their modes, from the field `lock`, `locks` or `one_of`.
     ///
     /// # Errors
     /// [`InvalidRequest`] names the field:
-    /// - unless exactly one of `lock` and `locks` is present, with 1 to
-    ///   [`MAX_BATCH`](crate::MAX_BATCH) locks and no name twice;
-    /// - if `mode`, `permits` or `limit` stand beside `locks`;
+    /// - unless exactly one of these fields is present, with 1 to [`MAX_BATCH`](crate::MAX_BATCH) locks and no name
+    ///   twice;
+    /// - if `mode`, `permits` or `limit` stand beside `locks` or `one_of`;
     /// - if `permits` and `limit` do not fit the mode or each other.
     pub fn targets(&self) -> Result<Vec<(LockName, Mode)>, InvalidRequest> {
         let invalid = |field: &str, why: &str| Err(InvalidRequest::field(field, why));
-        let locks = match (&self.lock, &self.locks) {
-            (None, None) => return invalid("lock", "missing; send `lock` or `locks`"),
-            (Some(_), Some(_)) => return invalid("locks", "send either `lock` or `locks`"),
-            (Some(name), None) => {
+        match (&self.lock, &self.locks, &self.one_of) {
+            (None, None, None) => invalid("lock", "missing; send `lock`, `locks` or `one_of`"),
+            (Some(_), Some(_), None) => invalid("locks", "send either `lock` or `locks`"),
+            (Some(name), None, None) => {
                 let request = LockRequest {
                     name: name.clone(),
                     mode: self.mode.clone(),
                     permits: self.permits,
                     limit: self.limit,
                 };
-                return Ok(vec![(name.clone(), request.checked_mode()?)]);
+                Ok(vec![(name.clone(), request.checked_mode()?)])
             }
-            (None, Some(locks)) => locks,
-        };
-        let lock_fields = [
+            (None, Some(locks), None) => {
+                self.check_no_mode("belongs in the entries of `locks`")?;
+                check_names("locks", locks.iter().map(|lock| &lock.name))?;
+                locks
+                    .iter()
+                    .map(|lock| Ok((lock.name.clone(), lock.checked_mode()?)))
+                    .collect()
+            }
+            (None, None, Some(names)) => {
+                self.check_no_mode("not allowed with `one_of`, which is always exclusive")?;
+                check_names("one_of", names.iter())?;
+                let exclusive = |name: &LockName| (name.clone(), Mode::Exclusive);
+                Ok(names.iter().map(exclusive).collect())
+            }
+            (_, _, Some(_)) => invalid("one_of", "not allowed with `lock` or `locks`"),
+        }
+    }
+
+    fn check_no_mode(&self, why: &str) -> Result<(), InvalidRequest> {
+        let fields = [
             ("mode", self.mode.is_some()),
             ("permits", self.permits.is_some()),
             ("limit", self.limit.is_some()),
         ];
-        if let Some((field, _)) = lock_fields.iter().find(|(_, is_present)| *is_present) {
-            return invalid(field, "belongs in the entries of `locks`");
+        match fields.iter().find(|(_, is_present)| *is_present) {
+            Some((field, _)) => Err(InvalidRequest::field(field, why)),
+            None => Ok(()),
         }
-        if !(1..=crate::MAX_BATCH).contains(&locks.len()) {
-            let max = crate::MAX_BATCH;
-            return invalid("locks", &format!("expected 1 to {max} locks"));
-        }
-        let mut names = BTreeSet::new();
-        if let Some(duplicate) = locks.iter().find(|lock| !names.insert(&lock.name)) {
-            return invalid("locks", &format!("names {} twice", duplicate.name));
-        }
-        locks
-            .iter()
-            .map(|lock| Ok((lock.name.clone(), lock.checked_mode()?)))
-            .collect()
+    }
+}
+
+/// Checks the number of names in a list, and that no name is there twice.
+fn check_names<'a>(
+    field: &str,
+    mut names: impl ExactSizeIterator<Item = &'a LockName>,
+) -> Result<(), InvalidRequest> {
+    let invalid = |why: &str| Err(InvalidRequest::field(field, why));
+    let max = crate::MAX_BATCH;
+    if !(1..=max).contains(&names.len()) {
+        return invalid(&format!("expected 1 to {max} locks"));
+    }
+    let mut seen = BTreeSet::new();
+    match names.find(|name| !seen.insert(*name)) {
+        Some(duplicate) => invalid(&format!("names {duplicate} twice")),
+        None => Ok(()),
     }
 }
 
@@ -183,7 +209,7 @@ impl AcquireRequest {
 pub struct GrantedResponse {
     /// Always `true`.
     pub granted: bool,
-    /// The lock, if the request has the field `lock`.
+    /// The lock, if the request has the field `lock` or `one_of`.
     pub lock: Option<LockName>,
     /// The fencing token of `lock`. Send it to the protected resource with every request.
     pub token: Option<FencingToken>,

@@ -76,11 +76,11 @@ pub struct EventsQuery {
 open_enum! {
     /// What happened. Also the name of the server-sent event.
     pub enum EventType {
-        /// A request was queued.
+        /// A request was queued. A request with `one_of` has this event and `wait_ended` only for its first lock by name.
         Queued = "queued",
         /// A request was granted its lock.
         Granted = "granted",
-        /// A request left the queue without a grant; `reason` says why.
+        /// A request left the queue without a grant of this lock; `reason` says why.
         WaitEnded = "wait_ended",
         /// A lock was released by its holder; `reason` says which kind of request released it.
         Released = "released",
@@ -118,6 +118,8 @@ open_enum! {
         LeaseRevokedById = "lease_revoked_by_id",
         /// The cluster was restored from a backup.
         Restored = "restored",
+        /// A request with `one_of` has got another lock of its list.
+        GotOtherLock = "got_other_lock",
     }
 }
 

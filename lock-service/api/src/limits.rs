@@ -21,7 +21,7 @@ pub const MAX_HTTP_WAIT_MS: u64 = 55_000;
 /// Largest request body, in bytes. A larger body is rejected with `too_large`.
 pub const MAX_BODY_BYTES: usize = 64 * 1024;
 /// Largest number of locks, leases, fencing tokens or fence checks in one request. The setting `locks_per_lease_max` (1,000
-/// by default) limits locks too.
+/// by default) limits locks too, except in `one_of`.
 pub const MAX_BATCH: usize = 1_024;
 /// Largest (and default) number of entries in one page of a listing.
 pub const MAX_PAGE_SIZE: u64 = 1_000;

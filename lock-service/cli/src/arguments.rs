@@ -22,7 +22,7 @@ const GATEWAY: &str = "Proxies and gateways";
 
 /// The version of this build, and its commit if it is a release.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let commit = option_env!("PALISADE_COMMIT").unwrap_or("unreleased");
+    let commit = option_env!("PALISADE_COMMIT").unwrap_or("built from source");
     format!("{} ({commit})", env!("CARGO_PKG_VERSION"))
 });
 
@@ -240,11 +240,23 @@ If you stop the command with Ctrl-Z, palisade stops too and no longer renews the
 expires, the command is killed. Palisade never stops daemons, which leave the session (setsid).")]
 pub(crate) struct LockArguments {
     /// Name of the lock. Quote it if it contains spaces
-    pub(crate) name: LockName,
+    #[arg(required_unless_present = "one_of")]
+    pub(crate) name: Option<LockName>,
 
     /// Another lock to take at the same time: all of them or none. Can be repeated
     #[arg(long = "and", value_name = "NAME")]
     pub(crate) others: Vec<LockName>,
+
+    /// Instead of NAME: take the first of these locks that is free. Separate up to 1024 names with commas.
+    /// PALISADE_LOCK tells the command which lock it has
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        value_parser = |name: &str| LockName::new(name.trim()),
+        conflicts_with_all = ["name", "others", "shared", "permits", "limit"]
+    )]
+    pub(crate) one_of: Vec<LockName>,
 
     /// Share the locks with other shared holders
     #[arg(long, short, conflicts_with_all = ["permits", "limit"])]
@@ -324,7 +336,7 @@ pub(crate) struct LockArguments {
 impl LockArguments {
     /// The names of all locks, in the order of the command line.
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
-        std::iter::once(&self.name).chain(&self.others)
+        self.name.iter().chain(&self.others).chain(&self.one_of)
     }
 }
 

@@ -119,6 +119,32 @@ func TestHoldKeepsTheProgramOutUntilFree(t *testing.T) {
 	})
 }
 
+func TestOrGetsOneLockOfAPool(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
+		c.Hold("c")
+		first := take(t, client, "c", palisade.Or("b", "a"))
+		second := take(t, client, "c", palisade.Or("b", "a"))
+		if first.Name() != "b" || second.Name() != "a" || second.Token() <= first.Token() || first.TokenOf("c") != -1 {
+			t.Fatal(first.Name(), second.Name())
+		}
+		_, err := client.TryLock(ctx, "c", palisade.Or("b", "a"))
+		expect(t, err, palisade.ErrHeld)
+		_, err = client.Lock(first.Context(), "b", palisade.Or())
+		expect(t, err, palisade.ErrRefused)
+		if _, err = client.TryLock(ctx, "d", palisade.Or("e"), palisade.Shared()); err == nil {
+			t.Fatal("Or was accepted with Shared")
+		}
+		// The context holds one of the three, and may wait for another.
+		time.AfterFunc(300*time.Millisecond, func() { _ = second.Unlock(ctx) })
+		third, err := client.Lock(first.Context(), "c", palisade.Or("b", "a"))
+		if err != nil || third.Name() != "a" {
+			t.Fatal(third, err)
+		}
+		expect(t, third.Unlock(ctx), nil)
+		expect(t, first.Unlock(ctx), nil)
+	})
+}
+
 func TestLockLeavesTheQueueWhenItsContextEnds(t *testing.T) {
 	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
 		c.Hold("a")

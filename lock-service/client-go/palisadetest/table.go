@@ -15,8 +15,10 @@ type claim struct {
 	// It is empty for the claims of FakeCluster.Hold.
 	secret string
 	names  []string
-	owner  string
-	value  *string
+	// Whether the claim wants only one of names. After the grant, names has only that one.
+	isOneOf bool
+	owner   string
+	value   *string
 	// When the wait ends.
 	until time.Time
 	// The fencing token of each name. They are set before granted is closed.
@@ -63,6 +65,14 @@ func (t *table) grantWaiting() {
 	var waiting []*claim
 	wanted := make(map[string]bool)
 	for _, c := range t.queue {
+		if c.isOneOf {
+			for _, name := range c.names {
+				if t.holders[name] == nil && !wanted[name] {
+					c.names = []string{name}
+					break
+				}
+			}
+		}
 		isFree := true
 		for _, name := range c.names {
 			isFree = isFree && t.holders[name] == nil && !wanted[name]
@@ -105,6 +115,19 @@ func (t *table) find(secret string) *claim {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
 	return t.bySecret[secret]
+}
+
+// holdsOf returns the locks that the claim holds, as in the HTTP API.
+func (t *table) holdsOf(c *claim) []object {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	holds := []object{}
+	for i, name := range c.names {
+		if t.holders[name] == c {
+			holds = append(holds, object{"lock": name, "token": c.tokens[i]})
+		}
+	}
+	return holds
 }
 
 func (t *table) holderOf(name string) *claim {

@@ -28,6 +28,7 @@ type request struct {
 	Lease         string
 	RequestID     string `json:"request_id"`
 	Locks         []struct{ Name, Mode string }
+	OneOf         []string `json:"one_of"`
 	Owner         string
 	Value         *string
 	WaitMS        int64 `json:"wait_ms"`
@@ -99,6 +100,9 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 	if body.MinimumHoldMS != 0 {
 		return notImitated("MinimumHold"), nil
 	}
+	for _, name := range body.OneOf {
+		body.Locks = append(body.Locks, struct{ Name, Mode string }{Name: name})
+	}
 	var names []string
 	isNamed := make(map[string]bool)
 	for _, lock := range body.Locks {
@@ -111,7 +115,9 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 		names, isNamed[lock.Name] = append(names, lock.Name), true
 	}
 	until := time.Now().Add(time.Duration(body.WaitMS) * time.Millisecond)
-	c := t.table.add(&claim{secret: body.Lease, names: names, owner: body.Owner, value: body.Value, until: until})
+	c := t.table.add(&claim{
+		secret: body.Lease, names: names, isOneOf: body.OneOf != nil, owner: body.Owner, value: body.Value, until: until,
+	})
 
 	// If the request times out first, the client repeats it, and the claim keeps its place.
 	timer := time.NewTimer(time.Until(c.until))
@@ -122,7 +128,7 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 	case <-r.Context().Done():
 		return nil, r.Context().Err()
 	}
-	if t.table.holderOf(names[0]) == c {
+	if len(t.table.holdsOf(c)) > 0 {
 		grant := t.lease(body.Lease)
 		grant["granted"], grant["request_id"], grant["locks"] = true, body.RequestID, grant["holds"]
 		return grant, nil
@@ -138,11 +144,7 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 func (t transport) lease(secret string) object {
 	holds := []object{}
 	if c := t.table.find(secret); c != nil {
-		for i, name := range c.names {
-			if t.table.holderOf(name) == c {
-				holds = append(holds, object{"lock": name, "token": c.tokens[i]})
-			}
-		}
+		holds = t.table.holdsOf(c)
 	}
 	return object{
 		"lease": secret, "lease_id": leaseID(secret), "holds": holds,

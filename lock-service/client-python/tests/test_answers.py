@@ -49,6 +49,12 @@ class Answers(unittest.TestCase):
                 self.assertEqual(first, second)
                 self.assertGreaterEqual(nodes.connections, 2)
 
+    def test_one_of_believes_only_one_lock_of_its_list(self) -> None:
+        for names in ("c", "ab", ""):
+            grant = {**GRANT, "locks": [{"lock": name, "token": 7} for name in names]}
+            with self.subTest(names), self.assertRaises(palisade.LockHeld):
+                self.client(self.in_turn((200, grant), TAKEN)).lock(one_of=["a", "b"], timeout=0).acquire()
+
     def test_release_repeats_after_a_foreign_answer(self) -> None:
         nodes = self.in_turn((200, GRANT), (200, {**LEASE, "lease_id": OTHER}), (200, LEASE))
         self.client(nodes).lock("a").acquire().release()

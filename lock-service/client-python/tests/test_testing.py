@@ -79,6 +79,32 @@ class Agreement:
         self.assertEqual(verdicts, ["superseded", "current", "unknown"])
         self.assertEqual(self.kinds(6), ["waiting", "acquired", "released"] * 2)
 
+    def test_lock_gets_one_of_a_pool(self):
+        pool = [f"{self.name}/{number}" for number in (2, 1, 0)]
+        self.cluster.hold(pool[0])
+        with self.client.lock(one_of=pool) as first, self.client.lock(one_of=iter(pool)) as second:
+            self.assertEqual([first.name, *second.tokens], pool[1:])
+            with self.assertRaises(palisade.LockHeld):
+                self.client.lock(one_of=pool, timeout=0).acquire()
+            with self.assertRaisesRegex(palisade.LockHeld, "already holds"):
+                self.client.lock(one_of=pool[1:]).acquire()
+            # This thread holds two of the three, and may wait for the third.
+            freeing = threading.Timer(0.3, self.cluster.free, [pool[0]])
+            freeing.start()
+            with self.client.lock(one_of=pool) as third:
+                self.assertEqual(third.name, pool[0])
+                self.assertGreater(third.token, second.token)
+            freeing.join()
+        self.kinds(2)
+        self.assertEqual([seen.locks for seen in self.seen[:2]], [tuple(pool), (pool[1],)])
+        work = self.client.with_lock(one_of=iter(pool))(lambda lock: lock.name)
+        self.assertEqual([work(), work()], [pool[0]] * 2)
+
+    def test_lock_rejects_a_wrong_one_of(self):
+        for wrong in ({"one_of": "ab"}, {"one_of": []}, {"one_of": [1]}, {"one_of": ["a"], "shared": True}):
+            with self.subTest(wrong), self.assertRaisesRegex((TypeError, ValueError), "one_of"):
+                self.client.lock(**wrong)
+
     def test_lock_fails_while_somebody_else_holds_it(self):
         self.cluster.hold(self.name)
         for timeout in (0, 0.3):

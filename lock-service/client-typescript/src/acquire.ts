@@ -30,6 +30,8 @@ export interface AcquireOptions extends LeaseOptions {
   /** The fields of the HTTP request that describe the locks. `leaseRequest` has the fields that describe the lease. */
   readonly request: Json;
   readonly leaseRequest: Json;
+  /** Whether only one of the locks is wanted. */
+  readonly isOneOf: boolean;
   readonly timeout: number;
   readonly throughOutages: boolean;
   readonly signal: AbortSignal | undefined;
@@ -133,18 +135,20 @@ async function requestLocks(
   } while (reply["granted"] !== true);
   await lease.hold(sent, reply);
   const tokens = tokensOf(reply["locks"]);
-  return new Lock(lease, new Map(wanted.names.map((name) => [name, tokens.get(name) as number])));
+  const names = wanted.names.filter((name) => tokens.has(name));
+  return new Lock(lease, new Map(names.map((name) => [name, tokens.get(name) as number])));
 }
 
 /** Throws if the caller would wait for a lock that it holds itself. Nobody else would release that lock. */
-function throwIfCallerHoldsLock(cluster: Cluster, { locks }: AcquireOptions): void {
+function throwIfCallerHoldsLock(cluster: Cluster, { locks, isOneOf }: AcquireOptions): void {
   const held = heldByCaller.getStore() ?? [];
-  const taken = locks.find(({ name, permits = 1, limit = 0 }) => {
+  const blocked = locks.filter(({ name, permits = 1, limit = 0 }) => {
     // Other holders may release their permits. The caller cannot do so while it waits.
     const own = held.reduce((sum, lock) => sum + lock.permitsOf(cluster, name), 0);
     return own > 0 && own + permits > limit;
   });
-  if (taken === undefined) return;
+  const [taken] = blocked;
+  if (taken === undefined || (isOneOf && blocked.length < locks.length)) return;
   const detail = `the work under this lock already holds ${taken.name}; use that lock, or take the new one after it`;
   throw new LockHeldError({ code: "already_held", detail });
 }
@@ -158,7 +162,9 @@ function toClientError(error: RefusedError, wanted: AcquireOptions): RefusedErro
   let reason = problem.detail?.split(";")[0] ?? code;
   if (WAIT_ENDED_CODES.includes(code)) {
     const why = "reason" in problem || "lease_end" in problem ? reason.split(": ").slice(1).join(": ") : "";
-    reason = `${wanted.names.join(", ")} did not become free within ${wanted.timeout} ms${why && `: ${why}`}`;
+    const { names, isOneOf } = wanted;
+    const what = isOneOf && names.length > 1 ? `one of ${names.length} locks (${names[0]}, ...)` : names.join(", ");
+    reason = `${what} did not become free within ${wanted.timeout} ms${why && `: ${why}`}`;
   } else if (!LOCK_HELD_CODES.includes(code)) {
     return error;
   }

@@ -66,8 +66,11 @@ export type LockRequest =
   | { readonly name: string; readonly mode?: "exclusive" | "shared" }
   | { readonly name: string; readonly mode: "permits"; readonly permits?: number; readonly limit: number };
 
-/** One lock, or several locks. The client acquires all of them together, or none. */
-export type LockNames = string | readonly (string | LockRequest)[];
+/**
+ * One lock, or several locks. The client acquires all of them together, or none. Of up to 1,024 locks in `oneOf`, it
+ * acquires exactly one: the first that is free, or else the first that becomes free. `Lock.name` tells which.
+ */
+export type LockNames = string | readonly (string | LockRequest)[] | { readonly oneOf: readonly string[] };
 
 /** All times are in milliseconds. */
 export interface LeadOptions extends LockOptions {
@@ -83,6 +86,17 @@ const LOCK_OPTIONS = [
   ...["timeout", "signal", "ttl", "shared", "permits", "limit", "minimumHold", "maximumHold", "value", "stopTime"],
   ...["throughOutages", "traceparent"],
 ];
+
+/** Returns a copy of the list `oneOf`, if `names` has one. */
+function checkOneOf(names: unknown, hasMode: boolean): string[] | undefined {
+  if (typeof names !== "object" || names === null || !("oneOf" in names)) return undefined;
+  const { oneOf } = names;
+  if (!Array.isArray(oneOf) || !oneOf.every((name) => typeof name === "string")) {
+    throw new TypeError("`oneOf` must be a list of names");
+  }
+  if (hasMode) throw new TypeError("`oneOf` is always exclusive: leave out `shared`, `permits` and `limit`");
+  return [...oneOf];
+}
 
 /** A client of one cluster. Make one for the whole process. */
 export class Client {
@@ -171,7 +185,8 @@ export class Client {
       throw new TypeError("a lock is either shared or has permits: leave out `shared`, or `permits` and `limit`");
     }
     const mode = shared ? { mode: "shared" } : hasPermits ? { mode: "permits", permits: permits ?? 1, limit } : {};
-    const locks = [names]
+    const oneOf = checkOneOf(names, "mode" in mode);
+    const locks = [oneOf ?? (names as Exclude<LockNames, { oneOf: unknown }>)]
       .flat()
       .map((each: string | LockRequest) => (typeof each === "string" ? { name: each, ...mode } : each));
     if (locks.length === 0) throw new TypeError("no locks: name at least one");
@@ -182,10 +197,12 @@ export class Client {
     if (maximumHold === 0) throw new RangeError("`maximumHold` must be more than 0 ms");
     // `traceparent` becomes an HTTP header, so it must contain only printable ASCII.
     if (/[^ -~]/.test(traceparent ?? "")) throw new TypeError("`traceparent` must be a W3C trace context");
+    const minimum_hold_ms = Math.ceil(checkDuration("minimumHold", minimumHold)) || undefined;
     const wanted = {
       locks,
+      isOneOf: oneOf !== undefined,
       names: locks.map(({ name }) => name),
-      request: { locks, value, minimum_hold_ms: Math.ceil(checkDuration("minimumHold", minimumHold)) || undefined },
+      request: { ...(oneOf ? { one_of: oneOf } : { locks }), value, minimum_hold_ms },
       leaseRequest: { ttl_ms: Math.ceil(ttl), owner: this.owner },
       ...{ ttl, stopTime, ownLeaseIds, signal, throughOutages },
       maximumHold: maximumHold === Infinity ? maximumHold : checkDuration("maximumHold", maximumHold),

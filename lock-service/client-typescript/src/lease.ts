@@ -83,7 +83,7 @@ export class Lease {
    * the lease did not ask for this lock.
    */
   permitsOf(name: string): number {
-    const lock = this.options.locks.find((each) => each.name === name);
+    const lock = this.options.locks.find((each) => each.name === name && this.granted?.has(name));
     return lock ? (lock.limit === undefined ? Infinity : (lock.permits ?? 1)) : 0;
   }
 
@@ -101,6 +101,11 @@ export class Lease {
       this.markLost(wasTooLong ? maximum : `no node confirmed a renewal in time${this.failure}`);
     }
     return left;
+  }
+
+  /** The locks that were granted, or else those that were asked for. */
+  private get names(): readonly string[] {
+    return this.options.names.filter((name) => this.granted?.has(name) ?? true);
   }
 
   /** Marks the locks as held. `grant` is the reply to a request that was sent at `sent`. Throws if it may have ended. */
@@ -158,7 +163,7 @@ export class Lease {
     timers().clearTimeout(this.timer);
     if (await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) return;
     const rest = this.releaseOnCluster(undecidedRequest, now() + this.options.ttl).then((isFree) => {
-      const names = this.options.names.join(", ");
+      const names = this.names.join(", ");
       if (!isFree) warn(`${names} could not be released, and becomes free after ${this.options.ttl} ms${this.failure}`);
     });
     this.cluster.freeInBackground([], rest);
@@ -170,7 +175,7 @@ export class Lease {
    */
   reportForgotten(): void {
     if (this.isEnded || this.loss) return;
-    const names = this.options.names.join(", ");
+    const names = this.names.join(", ");
     warn(`the lock ${names} was forgotten without a release, and stays taken until this process ends`);
   }
 
@@ -248,7 +253,7 @@ export class Lease {
   }
 
   lostError(reason: string): LockLostError {
-    return new LockLostError(`${this.options.names.join(", ")}: the lock is not held: ${reason}`);
+    return new LockLostError(`${this.names.join(", ")}: the lock is not held: ${reason}`);
   }
 
   private markLost(reason: string): void {

@@ -42,6 +42,16 @@ export class Lock {
     forgotten.register(this, lease, lease);
   }
 
+  /** The name of the first lock that was acquired. With `oneOf`, this is the lock that you got. */
+  get name(): string {
+    return this.names[0] as string;
+  }
+
+  /** @internal The locks that were acquired. */
+  get names(): string[] {
+    return [...this.tokens.keys()];
+  }
+
   /** The fencing token. With several locks, it belongs to the first lock that you named. Throws like `check`. */
   get token(): number {
     this.check();

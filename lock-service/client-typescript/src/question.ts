@@ -54,6 +54,8 @@ export class Question {
     switch (route) {
       case "/v1/acquire": {
         const [granted, locks] = [tokensOf(reply["locks"]), asked["locks"] as { name: string }[]];
+        const oneOf = asked["one_of"] as string[] | undefined;
+        if (oneOf) return granted.size === 1 && oneOf.some((name) => granted.has(name));
         return granted.size === locks.length && locks.every(({ name }) => granted.has(name));
       }
       case "/v1/locks":

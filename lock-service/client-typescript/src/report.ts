@@ -17,7 +17,7 @@ export class Report {
 
   constructor(
     private readonly observer: Observer | undefined,
-    private readonly locks: readonly string[],
+    private locks: readonly string[],
   ) {}
 
   /** Calls `wait` with the trace context for its requests. Reports the wait, and later the end of the hold. */
@@ -33,6 +33,7 @@ export class Report {
       throw error;
     }
     this.token = lock.firstToken;
+    this.locks = lock.names;
     this.observe("acquired", now());
     lock.whenEnded(this.observeEnd.bind(this));
     return lock;

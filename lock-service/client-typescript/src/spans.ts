@@ -38,7 +38,7 @@ export class Spans {
   /** Starts the span of the wait. */
   constructor(
     private readonly api: Api,
-    private readonly locks: readonly string[],
+    private locks: readonly string[],
   ) {
     this.caller = api.context.active();
     this.span = this.start("palisade.wait");
@@ -56,8 +56,9 @@ export class Spans {
   }
 
   /** Ends the running span. After a grant, starts the span of the hold. */
-  record({ kind, token, error }: Observation): void {
-    this.span.setAttributes({ "palisade.outcome": kind, "palisade.fencing_token": token });
+  record({ kind, locks, token, error }: Observation): void {
+    this.locks = locks;
+    this.span.setAttributes({ "palisade.locks": [...locks], "palisade.outcome": kind, "palisade.fencing_token": token });
     // It is no defect if a lock is held, or if the program ends its wait.
     if (error instanceof Error && !(error instanceof LockHeldError) && error.name !== "AbortError") {
       this.span.setStatus({ code: this.api.SpanStatusCode.ERROR, message: error.message });

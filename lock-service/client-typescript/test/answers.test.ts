@@ -34,6 +34,13 @@ void test("lock repeats after a foreign answer", async (t) => {
   }
 });
 
+void test("oneOf believes only one lock of its list", async (t) => {
+  for (const names of [["c"], ["a", "b"], []]) {
+    const [client] = await inTurn(t, { ...GRANT, locks: names.map((lock) => ({ lock, token: 7 })) }, TAKEN);
+    await assert.rejects(client.lock({ oneOf: ["a", "b"] }, { timeout: 0 }), LockHeldError);
+  }
+});
+
 void test("fence ignores the verdict on another token", async (t) => {
   const current = { lock: "a", position: "1.0", token: 8, verdict: "current" };
   const [client] = await inTurn(t, current, { ...current, token: 7, verdict: "superseded" });

@@ -62,6 +62,26 @@ onBoth("hold keeps the program out until free", async (cluster, client) => {
   assert.equal(await waiting, "done");
 });
 
+onBoth("oneOf gets one lock of a pool", async (cluster, client) => {
+  const pool = { oneOf: ["pool/2", "pool/1", "pool/0"] };
+  await cluster.hold("pool/2");
+  const first = await client.lock(pool);
+  await client.withLock(pool, async (second) => {
+    assert.deepEqual([first.name, second.name], ["pool/1", "pool/0"]);
+    assert.throws(() => second.tokenOf("pool/1"), TypeError);
+    await assert.rejects(client.lock(pool, { timeout: 0 }), { code: "lock_held" });
+    await assert.rejects(client.lock({ oneOf: ["pool/0"] }), { code: "already_held" });
+    // The caller holds one of the three, and may wait for another.
+    const waiting = client.withLock(pool, (third) => [third.name, third.token > second.token]);
+    assert.equal(await Promise.race([waiting, sleep(200, "waiting")]), "waiting");
+    await first.release();
+    assert.deepEqual(await waiting, ["pool/1", true]);
+  });
+  await cluster.free("pool/2");
+  await assert.rejects(client.lock(pool, { shared: true }), /`oneOf` is always exclusive/);
+  await assert.rejects(client.lock({ oneOf: [] }), /no locks/);
+});
+
 onBoth("an aborted wait leaves the queue", async (cluster, client) => {
   await cluster.hold("aborted");
   const stopping = new AbortController();

@@ -60,27 +60,50 @@ impl Client {
     /// # }
     /// ```
     pub fn lock(&self, name: impl Into<String>) -> LockRequest {
-        LockRequest::new(name, self.session())
+        LockRequest::new(self.session()).and(name)
+    }
+
+    /// Like [`Client::lock`], but the request gets exactly one of up to 1,024 locks: the first that is free, or else
+    /// the first that becomes free. [`LockGuard::name`] tells which. The cluster refuses such a request if you add
+    /// `and`, `shared` or `permits`.
+    pub fn lock_one_of(&self, names: impl IntoIterator<Item: Into<String>>) -> LockRequest {
+        LockRequest::new(self.session()).one_of(names)
     }
 }
 
 impl Session {
     /// Requests a lock with this session's lease.
     pub fn lock(&self, name: impl Into<String>) -> LockRequest<SessionLease> {
-        LockRequest::new(name, SessionLease(Arc::clone(&self.keep_alive)))
+        LockRequest::new(SessionLease(Arc::clone(&self.keep_alive))).and(name)
+    }
+
+    /// Like [`Client::lock_one_of`], with this session's lease. The session must not hold or wait for any of the locks.
+    pub fn lock_one_of(
+        &self,
+        names: impl IntoIterator<Item: Into<String>>,
+    ) -> LockRequest<SessionLease> {
+        LockRequest::new(SessionLease(Arc::clone(&self.keep_alive))).one_of(names)
     }
 }
 
 impl<L> LockRequest<L> {
-    fn new(name: impl Into<String>, lease: L) -> Self {
-        let request = Self {
+    fn new(lease: L) -> Self {
+        Self {
             lease,
             locks: Vec::new(),
             invalid_name: None,
             body: AcquireRequest::default(),
             maximum_hold: None,
-        };
-        request.and(name)
+        }
+    }
+
+    fn one_of(mut self, names: impl IntoIterator<Item: Into<String>>) -> Self {
+        let names = names.into_iter().map(|name| LockName::new(name.into()));
+        match names.collect() {
+            Ok(names) => self.body.one_of = Some(names),
+            Err(error) => self.invalid_name = Some(error),
+        }
+        self
     }
 
     /// Adds another lock to the request, which gets all its locks at once or none of them. The added lock is exclusive
@@ -109,6 +132,8 @@ impl<L> LockRequest<L> {
     fn in_mode(mut self, mode: LockMode, permits: Option<u32>, limit: Option<u32>) -> Self {
         if let Some(last) = self.locks.last_mut() {
             (last.mode, last.permits, last.limit) = (Some(mode), permits, limit);
+        } else {
+            self.body.mode = Some(mode);
         }
         self
     }
@@ -147,10 +172,9 @@ impl<L> LockRequest<L> {
     }
 
     fn begin_wait(&self, client: &Client) -> Wait {
-        Wait::begin(
-            client,
-            self.locks.iter().map(|lock| lock.name.clone()).collect(),
-        )
+        let names = self.locks.iter().map(|lock| &lock.name);
+        let choices = self.body.one_of.iter().flatten();
+        Wait::begin(client, names.chain(choices).cloned().collect())
     }
 
     /// Builds the body of the request, still without lease and ids.
@@ -160,6 +184,7 @@ impl<L> LockRequest<L> {
         }
         let mut body = self.body.clone();
         match self.locks.as_slice() {
+            [] => {}
             [one] => {
                 body.lock = Some(one.name.clone());
                 (body.mode, body.permits, body.limit) = (one.mode.clone(), one.permits, one.limit);
@@ -417,8 +442,14 @@ fn granted_holds(request: &AcquireRequest, granted: &GrantedResponse) -> Option<
         .iter()
         .flatten()
         .map(|lock| (&lock.name, &lock.mode));
+    let is_granted = |name: &&LockName| granted.locks.iter().any(|hold| hold.lock == **name);
+    let chosen = match &request.one_of {
+        Some(names) => Some((names.iter().find(is_granted)?, &None)),
+        None => None,
+    };
     let holds: Vec<LeaseHold> = single
         .chain(several)
+        .chain(chosen)
         .map(|(name, mode)| {
             let mode = mode.clone().unwrap_or(LockMode::Exclusive);
             granted

@@ -76,7 +76,7 @@ impl LockGuard {
     }
 
     pub(crate) fn begin_hold(&mut self, wait: Wait) {
-        self.observed = wait.succeed(self.token_unchecked(), &self.view);
+        self.observed = wait.succeed(&self.holds, self.token_unchecked(), &self.view);
     }
 
     /// Tells the observers that the hold is over. Call this before the guard marks itself as released, which looks like
@@ -137,6 +137,12 @@ impl LockGuard {
         self.check()?;
         let hold = self.holds.iter().find(|hold| hold.lock == *lock);
         Ok(hold.map(|hold| hold.token))
+    }
+
+    /// The name of the request's first lock. After [`Client::lock_one_of`](crate::Client::lock_one_of), this is the lock
+    /// that was granted.
+    pub fn name(&self) -> &str {
+        self.holds.first().map_or("", |hold| hold.lock.as_str())
     }
 
     /// The locks that are held, in the order of the request.

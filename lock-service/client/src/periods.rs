@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use lock_api::{FencingToken, LockName};
+use lock_api::{FencingToken, LeaseHold, LockName};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tracing::field::Empty;
@@ -89,8 +89,14 @@ impl Wait {
     }
 
     /// Ends the wait, and begins the hold. Returns `None` if nobody is interested in the hold.
-    pub(crate) fn succeed(mut self, token: FencingToken, view: &View) -> Option<Hold> {
+    pub(crate) fn succeed(
+        mut self,
+        holds: &[LeaseHold],
+        token: FencingToken,
+        view: &View,
+    ) -> Option<Hold> {
         self.has_ended = true;
+        self.period.locks = holds.iter().map(|hold| hold.lock.clone()).collect();
         self.period.token = Some(token);
         self.period.end(ObservationKind::Acquired, None);
         let Period { client, locks, .. } = &self.period;

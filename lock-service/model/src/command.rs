@@ -39,7 +39,7 @@ pub enum ModelVersion {
     /// A waiting request is passed over (skipped in its queues) while its client is away (not connected).
     V7 = 7,
     /// Attempts have a node, a node can withdraw a request without cancelling a known grant, the state remembers what
-    /// a restore needs, and a new leader raises the fencing tokens.
+    /// a restore needs, and a new leader raises the fencing tokens. Adds [`Command::AcquireOneOf`].
     V8 = 8,
 }
 
@@ -88,6 +88,9 @@ pub struct LockRequest {
     pub mode: Mode,
 }
 
+/// How many locks [`Command::AcquireOneOf`] may name. This is a rule of model version 8, so it must not change.
+pub const ONE_OF_MAX: u64 = 1_024;
+
 /// A request to acquire locks, at once or after waiting.
 ///
 /// A repeat (the same `lease` and `request`) has no second effect. While the lease holds the locks, a repeat gets the
@@ -99,8 +102,8 @@ pub struct Acquire {
     /// The client's id for this request, unique within its lease.
     pub request: RequestId,
     pub body: BodyHash,
-    /// The locks, which are granted together or not at all. Each lock may appear once, in any order. The setting
-    /// `locks_per_lease_max` limits their number.
+    /// The locks, each only once. Except in [`Command::AcquireOneOf`], they are granted together or not at all, their
+    /// order does not matter, and the setting `locks_per_lease_max` limits their number.
     pub locks: Vec<LockRequest>,
     /// The TTL of the lease, in milliseconds. With `None`, an existing lease keeps its TTL, and a new lease gets the
     /// setting `ttl_default_ms`. The TTL of an existing lease cannot be changed.
@@ -341,6 +344,14 @@ pub enum Command {
     RaiseTokens {
         floor: Token,
     },
+    /// Like [`Command::AcquireAt`], but grants exactly one of the locks: the first free one in the order of the request,
+    /// or else the first that becomes free. The request may name up to [`ONE_OF_MAX`] locks. Since model version 8.
+    AcquireOneOf {
+        node: NodeNumber,
+        acquire: Acquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+    },
 }
 
 impl Command {
@@ -355,6 +366,7 @@ impl Command {
                 ..
             }
             | Self::AcquireAt { .. }
+            | Self::AcquireOneOf { .. }
             | Self::SetTokenLead { .. }
             | Self::RaiseTokens { .. } => ModelVersion::V8,
             Self::ReportAttempts { .. } => ModelVersion::V7,
@@ -367,7 +379,8 @@ impl Command {
         match self {
             Self::Acquire(acquire)
             | Self::AcquireFor { acquire, .. }
-            | Self::AcquireAt { acquire, .. } => Some(acquire),
+            | Self::AcquireAt { acquire, .. }
+            | Self::AcquireOneOf { acquire, .. } => Some(acquire),
             _ => None,
         }
     }
@@ -377,6 +390,7 @@ impl Command {
         match self {
             Self::AcquireFor { principal, .. }
             | Self::AcquireAt { principal, .. }
+            | Self::AcquireOneOf { principal, .. }
             | Self::CompareAndChange { principal, .. } => principal.as_ref(),
             Self::OpenLeaseFor { principal, .. } | Self::CancelFor { principal, .. } => {
                 Some(principal)

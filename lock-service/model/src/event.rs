@@ -38,7 +38,7 @@ pub enum EventKind {
         ttl_ms: u64,
         remaining_ms: u64,
     },
-    /// A request left the queue without a grant.
+    /// A request left the queue without a grant of this lock.
     WaitEnded {
         lock: LockName,
         lease: LeaseId,
@@ -105,7 +105,11 @@ impl EventKind {
 pub enum WaitEnd {
     TimedOut,
     Cancelled,
-    LeaseEnded { how: LeaseEnd },
+    LeaseEnded {
+        how: LeaseEnd,
+    },
+    /// A request for one of several locks has got another of them. This event follows that grant.
+    GotOtherLock,
 }
 
 /// The command by which a holder released its lock.

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::state::{Due, Lease, Lock, LockTable, Origin, WaitingRequest, change_lock};
-use crate::{LeaseId, LockName, Mode, Token};
+use crate::state::{Due, Lease, Lock, LockTable, Needs, Origin, WaitingRequest, change_lock};
+use crate::{LeaseId, LockName, LockRequest, Mode, Token};
 
 /// The state breaks an invariant. The message says which, for the person who looks for the bug.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -221,8 +221,13 @@ impl LockTable {
     fn check_grants(&self) -> Result<(), Contradiction> {
         let tokens_left = Token::MAX.0.saturating_sub(self.token_counter.0);
         self.waits.iter().try_for_each(|(place, wait)| {
-            let has_tokens = wait.locks.len() as u64 <= tokens_left;
-            ensure(!(has_tokens && self.is_grantable(*place, wait)), || {
+            let has_tokens = wait.needs.count(wait.locks.len()) as u64 <= tokens_left;
+            let can_get = |it: &LockRequest| self.grantable_locks(*place, wait, &it.lock).is_some();
+            let is_grantable = match wait.needs {
+                Needs::All => wait.locks.first().is_some_and(can_get),
+                Needs::One => wait.locks.iter().any(can_get),
+            };
+            ensure(!(has_tokens && is_grantable), || {
                 format!("the request at {place} could be granted")
             })
         })?;

@@ -116,7 +116,7 @@ pub use access_tokens::{AccessToken, AccessTokens, Role, TokenChange, TokenRefus
 pub use apply::WAIT_WITHOUT_CLIENT_MS;
 pub use command::{
     Acquire, Attempt, AttemptState, BodyHash, Command, ComparedLock, Entry, LockChange,
-    LockRequest, ModelVersion, NodeNumber, SeenHolder, UnknownModelVersion,
+    LockRequest, ModelVersion, NodeNumber, ONE_OF_MAX, SeenHolder, UnknownModelVersion,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};
 pub use invariants::Contradiction;

@@ -112,7 +112,8 @@ pub struct Granted {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queued {
-    /// How many requests are ahead of this request. With several locks, the largest number of all their queues.
+    /// How many requests are ahead of this request. With several locks, the largest number of all their queues. For
+    /// one of several locks, the smallest.
     pub ahead: u64,
     pub queued_position: Position,
     pub deadline: Timestamp,

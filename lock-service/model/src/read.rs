@@ -487,7 +487,7 @@ impl LockTable {
         let waiter = |queued_position: Position| {
             let wait = self.live_wait(queued_position)?;
             let lease = self.live_lease(wait.lease)?;
-            let request = wait.locks.iter().find(|request| request.lock == *name)?;
+            let request = wait.request_for(name)?;
             Some(WaiterView {
                 lease: wait.lease,
                 owner: lease.owner.clone(),
@@ -510,7 +510,7 @@ impl LockTable {
             .take(most)
             .collect();
         let first = queue.first().filter(|first| !first.is_client_away);
-        let first_waits_for = first.and_then(|first| self.obstacle_of(first));
+        let first_waits_for = first.and_then(|first| self.obstacle_of(first, name));
         let delay = self.live_delay(lock);
         let exists = !holders.is_empty() || !queue.is_empty() || delay.is_some();
         exists.then(|| LockView {
@@ -530,9 +530,10 @@ impl LockTable {
         lock.delay.filter(|delay| !self.is_past(delay.until))
     }
 
-    fn obstacle_of(&self, waiter: &WaiterView) -> Option<ObstacleView> {
+    /// What keeps a request in the queue of `lock` from getting this lock.
+    fn obstacle_of(&self, waiter: &WaiterView, lock: &LockName) -> Option<ObstacleView> {
         let wait = self.live_wait(waiter.queued_position)?;
-        let locks = wait.locks.iter().map(|it| (&it.lock, it.mode));
+        let locks = wait.locks_with(lock)?.iter().map(|it| (&it.lock, it.mode));
         self.obstacle_at(locks, Some(waiter.queued_position))
     }
 

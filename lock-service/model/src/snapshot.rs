@@ -3,7 +3,7 @@
 //! ```text
 //! magic "PALISADE" · format version (u32, little-endian)
 //! header · leases · waits · lock delays · tombstones · events · additions ·
-//! quota of locks · access tokens · attempts · needs of a restore · connections · end mark
+//! quota of locks · access tokens · attempts · needs of a restore · connections · waits for one of several locks · end mark
 //! ```
 //!
 //! The header contains the number of leases, waits and so on. Everything is written in records. A record is a length
@@ -16,6 +16,7 @@
 //! - Format 5, access tokens: their number, then each access token with its name.
 //! - Format 6, attempts: the numbers of waits and of leases that have attempts, then these attempts.
 //! - Format 7: what a restore needs, the number of waits that have connections, then these connections.
+//!   The number of waits that need only one of their locks, then their positions.
 //!
 //! Damaged bytes are safe to read: the reader allocates no more than it has read, and rejects a state that contradicts
 //! itself. The reader does not detect every flipped bit, so the caller must keep a checksum.
@@ -29,7 +30,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::Attempts;
-use crate::state::{Cluster, Lease, Lock, LockTable, Tombstone, Wait, WaitAdditions};
+use crate::state::{Cluster, Lease, Lock, LockTable, Needs, Tombstone, Wait, WaitAdditions};
 use crate::{
     AccessToken, ClusterId, Event, EventKind, LeaseId, ModelVersion, Position, Principal, Quota,
     Settings, Timestamp, Token, UnknownModelVersion, version_1,
@@ -200,6 +201,9 @@ impl Frozen {
             };
             writer.record(&(table.restore_needs, connections().count() as u64))?;
             writer.records(connections())?;
+            let one_of = || table.waits.iter().filter(|(_, it)| it.needs == Needs::One);
+            writer.record(&(one_of().count() as u64))?;
+            writer.records(one_of().map(|(place, _)| place))?;
         }
         writer.record(&END)
     }
@@ -389,6 +393,11 @@ impl Reader<'_> {
             self.read_pairs("connections", waits, |place: Position, connections| {
                 let wait = table.waits.get_mut(&place).map(Arc::make_mut);
                 wait.map(|wait| wait.connections = connections).is_some()
+            })?;
+            let waits = self.record("number of waits for one lock")?;
+            self.read_pairs("wait for one lock", waits, |place: Position, ()| {
+                let wait = table.waits.get_mut(&place).map(Arc::make_mut);
+                wait.map(|wait| wait.needs = Needs::One).is_some()
             })?;
         }
         if self.record::<u32>("end mark")? != END {

@@ -162,6 +162,32 @@ pub(crate) struct Wait {
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) additions: WaitAdditions,
+    /// Snapshots store this field separately, because older formats do not have it.
+    #[serde(skip)]
+    pub(crate) needs: Needs,
+}
+
+/// How many of its locks a request needs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Needs {
+    #[default]
+    All,
+    One,
+}
+
+impl Needs {
+    /// How many locks a request gets that names `named` locks.
+    pub(crate) fn count(self, named: usize) -> usize {
+        match self {
+            Self::All => named,
+            Self::One => 1,
+        }
+    }
+
+    /// The locks that have events for a waiting request. Otherwise one long list would push out all other events.
+    pub(crate) fn announced(self, locks: &[LockRequest]) -> impl Iterator<Item = &LockRequest> {
+        locks.iter().take(self.count(locks.len()))
+    }
 }
 
 /// Fields that were added to waiting requests after the encoding of `Wait` could no longer change.
@@ -366,8 +392,17 @@ impl Wait {
         self.attempts.is_last_over() && self.connections.is_empty()
     }
 
-    pub(crate) fn is_for(&self, lock: &LockName) -> bool {
-        self.locks.binary_search_by(|it| it.lock.cmp(lock)).is_ok()
+    pub(crate) fn request_for(&self, lock: &LockName) -> Option<&LockRequest> {
+        let found = self.locks.binary_search_by(|it| it.lock.cmp(lock));
+        self.locks.get(found.ok()?)
+    }
+
+    /// The locks that the request gets if it gets `lock`.
+    pub(crate) fn locks_with(&self, lock: &LockName) -> Option<&[LockRequest]> {
+        match self.needs {
+            Needs::All => Some(&self.locks),
+            Needs::One => self.request_for(lock).map(std::slice::from_ref),
+        }
     }
 }
 
@@ -629,15 +664,20 @@ impl LockTable {
         self.deadlines.extend(until.map(due));
     }
 
-    /// Whether the request that waits at `place` can be granted now.
-    pub(crate) fn is_grantable(&self, place: Position, wait: &Wait) -> bool {
+    /// The locks that the request at `place` can be granted now. Of a request that needs one lock, only `lock` is tried.
+    pub(crate) fn grantable_locks<'w>(
+        &self,
+        place: Position,
+        wait: &'w Wait,
+        lock: &LockName,
+    ) -> Option<&'w [LockRequest]> {
+        let locks = wait.locks_with(lock)?;
         let can_be_granted = |request: &LockRequest| {
             let lock = self.locks.get(&request.lock);
             lock.is_some_and(|lock| lock.head() == Some(place) && lock.is_grantable(request.mode))
         };
-        !self.is_past(wait.deadline)
-            && self.live_lease(wait.lease).is_some()
-            && wait.locks.iter().all(can_be_granted)
+        let is_live = !self.is_past(wait.deadline) && self.live_lease(wait.lease).is_some();
+        (is_live && locks.iter().all(can_be_granted)).then_some(locks)
     }
 
     pub(crate) fn lease_mut(&mut self, id: LeaseId) -> Option<&mut Lease> {

@@ -39,7 +39,7 @@ const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10)
 
 /// The version of this build, and its commit if it is a release.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let commit = COMMIT.unwrap_or("unreleased");
+    let commit = COMMIT.unwrap_or("built from source");
     let version = env!("CARGO_PKG_VERSION");
     format!("{version} ({commit}){}", planted_bugs::WARNING)
 });

@@ -17,7 +17,7 @@ impl Specification {
     ) -> Answer {
         // Check everything first, because a refused request must change nothing.
         let names: Vec<_> = locks.iter().map(|compared| &compared.lock).collect();
-        self.check_names(&names)?;
+        Self::check_names(&names, self.settings.locks_per_lease_max)?;
         let is_as_seen = |compared: &ComparedLock| {
             let mut holders = self
                 .holders(&compared.lock)

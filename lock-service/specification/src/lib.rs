@@ -39,7 +39,7 @@ pub use attempts::Attempts;
 /// The types of commands and responses.
 pub use lock_model::{
     Cancelled, Command, Entry, EntryOutcome, Event, EventKind, LeaseId, LockName, Position,
-    RequestId, Response, Timestamp,
+    RequestId, Response, Timestamp, WaitEnd,
 };
 pub use record::{AppliedCommand, AppliedLog, difference};
 pub use state::{Decided, Delay, Hold, Lease, Specification, Tombstone, Wait};
@@ -144,13 +144,22 @@ impl Specification {
                 minimum_hold_ms: hold_ms,
                 ..
             } => {
-                let response = self.acquire(acquire, *hold_ms, position)?;
+                let response = self.acquire(acquire, false, *hold_ms, position)?;
                 if matches!(command, Command::AcquireAt { .. }) {
                     self.connect(acquire, position);
                 }
                 Ok(response)
             }
-            Command::Acquire(acquire) => self.acquire(acquire, 0, position),
+            Command::Acquire(acquire) => self.acquire(acquire, false, 0, position),
+            Command::AcquireOneOf {
+                acquire,
+                minimum_hold_ms,
+                ..
+            } => {
+                let response = self.acquire(acquire, true, *minimum_hold_ms, position)?;
+                self.connect(acquire, position);
+                Ok(response)
+            }
             Command::SetTokenLead { lead } => {
                 self.token_lead = *lead;
                 Ok(Response::TokenLeadSet)

@@ -7,6 +7,15 @@ use crate::quotas::{check_limit, check_size};
 use crate::state::*;
 use crate::{Answer, Attempts, ensure};
 
+/// The locks that have events for a waiting request: all of them, or only the first if the request wants only one.
+fn announced(acquire: &Acquire, is_one_of: bool) -> &[LockRequest] {
+    if is_one_of {
+        &acquire.locks[..1]
+    } else {
+        &acquire.locks
+    }
+}
+
 impl Specification {
     /// All requests that wait for a lock, oldest first.
     pub(crate) fn waiters(&self, lock: &LockName) -> Vec<&Wait> {
@@ -49,7 +58,8 @@ impl Specification {
         wait.deadline > self.clock && lease.is_some_and(|lease| lease.deadline > self.clock)
     }
 
-    fn is_grantable(&self, wait: &Wait) -> bool {
+    /// The locks that a waiting request can get now: all of them, or the first possible one if it wants only one.
+    fn grantable_locks(&self, wait: &Wait) -> Option<Vec<LockRequest>> {
         let can_have = |request: &LockRequest| {
             self.queue(&request.lock)
                 .first()
@@ -57,11 +67,14 @@ impl Specification {
                 && !self.delays.contains_key(&request.lock)
                 && self.has_room(request)
         };
-        self.is_live(wait)
-            && wait.acquire.locks.iter().all(can_have)
-            && self
-                .check_token_limit(wait.acquire.locks.len() as u64)
-                .is_ok()
+        let mut locks = wait.acquire.locks.clone();
+        if wait.is_one_of {
+            locks = vec![locks.into_iter().find(can_have)?];
+        }
+        let is_grantable = self.is_live(wait)
+            && locks.iter().all(can_have)
+            && self.check_token_limit(locks.len() as u64).is_ok();
+        is_grantable.then_some(locks)
     }
 
     /// Grants every waiting request that can get its locks now, in the order of the lock names.
@@ -70,15 +83,22 @@ impl Specification {
             let next = self
                 .waits
                 .values()
-                .filter(|wait| self.is_grantable(wait))
-                .min_by_key(|wait| &wait.acquire.locks[0].lock);
-            let Some(place) = next.map(|wait| wait.place) else {
+                .filter_map(|wait| Some((wait.place, self.grantable_locks(wait)?)))
+                .min_by_key(|(_, locks)| locks[0].lock.clone());
+            let Some((place, locks)) = next else {
                 return;
             };
             if let Some(wait) = self.waits.remove(&place)
                 && let Some(lease) = self.leases.remove(&wait.acquire.lease)
             {
-                self.grant(lease, &wait.acquire, wait.minimum_hold_ms, place);
+                let granted = Acquire {
+                    locks,
+                    ..wait.acquire.clone()
+                };
+                self.grant(lease, &granted, wait.minimum_hold_ms, place);
+                if granted.locks[0] != wait.acquire.locks[0] {
+                    self.announce_end(&wait, WaitEnd::GotOtherLock);
+                }
                 self.set_attempts(wait.acquire.lease, wait.attempts);
             }
         }
@@ -87,6 +107,7 @@ impl Specification {
     pub(crate) fn acquire(
         &mut self,
         acquire: &Acquire,
+        is_one_of: bool,
         minimum_hold_ms: u64,
         position: Position,
     ) -> Answer {
@@ -99,16 +120,24 @@ impl Specification {
             return Ok(response);
         }
         // Check the request, and whether its lease already holds or waits for one of the locks.
+        let preferred = &acquire.locks;
         let mut acquire = acquire.clone();
         acquire.locks.sort_by(|a, b| a.lock.cmp(&b.lock));
-        self.check_fields(&acquire, minimum_hold_ms)?;
+        self.check_fields(&acquire, is_one_of, minimum_hold_ms)?;
         let ttl_ms = self.check_lease(&acquire)?;
         let mut locks = acquire.locks.iter();
         if let Some(refusal) = locks.find_map(|lock| self.conflict(acquire.lease, lock)) {
             return Err(self.refuse(&acquire, refusal));
         }
-        // Find out whether all locks can be granted now. If not, a request that does not wait is refused.
+        // If the request wants only one of its locks and one is free, it is a request for the first free lock.
         let restore_hold = self.check_restore_hold();
+        if is_one_of
+            && restore_hold.is_ok()
+            && let Some(free) = preferred.iter().find(|lock| self.obstacle(lock).is_none())
+        {
+            acquire.locks = vec![free.clone()];
+        }
+        // Find out whether all locks can be granted now. If not, a request that does not wait is refused.
         let obstacle = acquire.locks.iter().find_map(|lock| self.obstacle(lock));
         let must_wait = restore_hold.is_err() || obstacle.is_some();
         if acquire.wait_ms == 0 {
@@ -117,7 +146,7 @@ impl Specification {
                 return Err(self.refuse(&acquire, refusal));
             }
         }
-        self.check_room(&acquire, must_wait)?;
+        self.check_room(&acquire, is_one_of, must_wait)?;
 
         // Find the lease, or create it.
         let wait_ms = acquire.wait_ms.min(self.settings.wait_max_ms);
@@ -141,6 +170,8 @@ impl Specification {
                 };
                 self.delay(lock, delay);
             }
+        }
+        for LockRequest { lock, mode } in announced(&acquire, is_one_of) {
             self.event(EventKind::Queued {
                 lock: lock.clone(),
                 lease: acquire.lease,
@@ -155,6 +186,7 @@ impl Specification {
         let wait = Wait {
             place: position,
             acquire,
+            is_one_of,
             deadline,
             minimum_hold_ms,
             attempts: self.first_attempt(position),
@@ -182,10 +214,20 @@ impl Specification {
         }
     }
 
-    fn check_fields(&self, acquire: &Acquire, minimum_hold_ms: u64) -> Result<(), Refusal> {
+    fn check_fields(
+        &self,
+        acquire: &Acquire,
+        is_one_of: bool,
+        minimum_hold_ms: u64,
+    ) -> Result<(), Refusal> {
         let settings = &self.settings;
         let names: Vec<_> = acquire.locks.iter().map(|lock| &lock.lock).collect();
-        self.check_names(&names)?;
+        let max = if is_one_of {
+            1_024
+        } else {
+            settings.locks_per_lease_max
+        };
+        Self::check_names(&names, max)?;
         for LockRequest { lock, mode } in &acquire.locks {
             check_size(Field::LockName, lock.bytes(), settings.name_max_bytes)?;
             if let Mode::Permits { permits, limit } = *mode {
@@ -231,11 +273,16 @@ impl Specification {
         }
     }
 
-    fn check_room(&self, acquire: &Acquire, must_wait: bool) -> Result<(), Refusal> {
+    fn check_room(
+        &self,
+        acquire: &Acquire,
+        is_one_of: bool,
+        must_wait: bool,
+    ) -> Result<(), Refusal> {
         let settings = &self.settings;
         let (lease, new) = (self.leases.get(&acquire.lease), acquire.locks.len() as u64);
         let held = lease.map_or(0, |lease| lease.holds.len() as u64);
-        let all = held + self.queue_places_of(acquire.lease) + new;
+        let all = held + self.queue_places_of(acquire.lease) + if is_one_of { 1 } else { new };
         check_limit(Limit::LocksPerLease, all, settings.locks_per_lease_max)?;
         let principal = match lease {
             Some(lease) => lease.principal.as_ref(),
@@ -265,7 +312,8 @@ impl Specification {
                 .filter(|other| other.place < wait.place)
                 .count() as u64
         };
-        let ahead = wait.acquire.locks.iter().map(ahead).max();
+        let all = wait.acquire.locks.iter().map(ahead);
+        let ahead = if wait.is_one_of { all.min() } else { all.max() };
         Response::Queued(Queued {
             ahead: ahead.unwrap_or(0),
             queued_position: wait.place,
@@ -275,25 +323,30 @@ impl Specification {
         })
     }
 
-    /// Ends a wait without a grant.
-    pub(crate) fn end_wait(&mut self, place: Position, reason: WaitEnd) {
-        let Some(Wait { acquire, .. }) = self.waits.remove(&place) else {
-            return;
-        };
-        for request in &acquire.locks {
+    fn announce_end(&mut self, wait: &Wait, reason: WaitEnd) {
+        for request in announced(&wait.acquire, wait.is_one_of) {
             self.event(EventKind::WaitEnded {
                 lock: request.lock.clone(),
-                lease: acquire.lease,
-                request: acquire.request,
-                queued_position: place,
+                lease: wait.acquire.lease,
+                request: wait.acquire.request,
+                queued_position: wait.place,
                 reason,
             });
         }
+    }
+
+    /// Ends a wait without a grant.
+    pub(crate) fn end_wait(&mut self, place: Position, reason: WaitEnd) {
+        let Some(wait) = self.waits.remove(&place) else {
+            return;
+        };
+        self.announce_end(&wait, reason);
+        let acquire = wait.acquire;
         let refusal = match reason {
             WaitEnd::TimedOut => Refusal::WaitTimedOut,
             WaitEnd::Cancelled => Refusal::Cancelled,
             // The lease has ended, so a repeat is answered from its tombstone.
-            WaitEnd::LeaseEnded { .. } => return,
+            WaitEnd::LeaseEnded { .. } | WaitEnd::GotOtherLock => return,
         };
         let decided = Decided::new(&acquire, Vec::new(), refusal);
         self.remember_request(acquire.lease, decided);

@@ -18,7 +18,9 @@ pub(crate) fn principal_of(command: &Command) -> Option<Principal> {
         Command::CancelFor { principal, .. } | Command::OpenLeaseFor { principal, .. } => {
             Some(principal)
         }
-        Command::CompareAndChange { principal, .. } => principal,
+        Command::CompareAndChange { principal, .. } | Command::AcquireOneOf { principal, .. } => {
+            principal
+        }
         Command::AcquireAt { principal, .. } | Command::AcquireFor { principal, .. } => principal,
         _ => None,
     }
@@ -57,8 +59,8 @@ impl Specification {
     }
 
     /// Checks that a request names at least one lock, not too many locks, and no lock twice.
-    pub(crate) fn check_names(&self, names: &[&LockName]) -> Result<(), Refusal> {
-        let (given, max) = (names.len() as u64, self.settings.locks_per_lease_max);
+    pub(crate) fn check_names(names: &[&LockName], max: u64) -> Result<(), Refusal> {
+        let given = names.len() as u64;
         let wrong_count = Refusal::LockCount { given, max };
         ensure((1..=max).contains(&given), wrong_count)?;
         names.iter().enumerate().try_for_each(|(number, name)| {

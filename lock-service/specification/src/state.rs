@@ -89,6 +89,8 @@ pub struct Wait {
     pub place: Position,
     /// The request, with its locks sorted by name.
     pub acquire: Acquire,
+    /// Whether the request wants only one of its locks.
+    pub is_one_of: bool,
     pub deadline: Timestamp,
     pub(crate) minimum_hold_ms: u64,
     pub(crate) attempts: Attempts,

@@ -8,7 +8,7 @@ use crate::{Answer, Specification, ensure};
 fn version_of(command: &Command) -> u32 {
     match command {
         Command::SetTokenLead { .. } | Command::AcquireAt { .. } => 8,
-        Command::RaiseTokens { .. } => 8,
+        Command::RaiseTokens { .. } | Command::AcquireOneOf { .. } => 8,
         Command::ReportAttempts { state, .. } if *state == AttemptState::Withdrawn => 8,
         Command::ReportAttempts { .. } => 7,
         Command::EndRestoreHold | Command::ChangeTokens(_) => 6,

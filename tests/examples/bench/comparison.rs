@@ -46,7 +46,7 @@ pub async fn run(arguments: Arguments) {
 }
 
 /// Acquires and releases a lock until `work` has ended. Describes how long the cycles took.
-async fn cycle_during(http: &Http, work: impl Future<Output = ()>) -> String {
+pub async fn cycle_during(http: &Http, work: impl Future<Output = ()>) -> String {
     let mut times: Vec<Duration> = Vec::new();
     let cycles = async {
         loop {

@@ -7,6 +7,7 @@ mod comparison;
 mod distant;
 mod failover;
 mod load;
+mod one_of;
 mod peers;
 
 use std::process::ExitCode;
@@ -19,6 +20,7 @@ enum Benchmark {
     Comparison(comparison::Arguments),
     Distant(distant::Arguments),
     Failover(failover::Arguments),
+    OneOf(one_of::Arguments),
     Peers(peers::Arguments),
 }
 
@@ -32,6 +34,10 @@ async fn main() -> ExitCode {
         Benchmark::Distant(arguments) => distant::run(&arguments).await,
         Benchmark::Failover(arguments) => {
             failover::run(arguments).await;
+            Ok(())
+        }
+        Benchmark::OneOf(arguments) => {
+            one_of::run(arguments).await;
             Ok(())
         }
         Benchmark::Peers(arguments) => peers::run(&arguments).await,

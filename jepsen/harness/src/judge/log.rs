@@ -14,7 +14,7 @@ use jepsen_checker::{
 };
 use lock_specification::{
     AppliedLog, Cancelled, Command, EntryOutcome, EventKind, LeaseId, LockName, RequestId,
-    Response, Specification, difference,
+    Response, Specification, WaitEnd, difference,
 };
 
 use crate::history::{map, number};
@@ -214,7 +214,12 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
                     } if is_lease(lease) && is_request(request) => {
                         granted.insert(token.0);
                     }
-                    EventKind::WaitEnded { lease, request, .. } => {
+                    EventKind::WaitEnded {
+                        lease,
+                        request,
+                        reason,
+                        ..
+                    } if *reason != WaitEnd::GotOtherLock => {
                         refused |= is_lease(lease) && is_request(request);
                     }
                     _ => {}

@@ -6,6 +6,7 @@ mod data;
 mod fence;
 mod locks;
 mod log;
+mod one_of;
 mod queue_order;
 mod rare_states;
 mod remote;
@@ -239,7 +240,15 @@ fn judge_locks(
     if runs(Workload::FenceChecks) {
         reports.push(fence::check(&record));
     }
-    if has(Feature::Tokens) && (runs(Workload::FencedCounter) || runs(Workload::SeveralLocks)) {
+    if runs(Workload::OneOf) {
+        reports.push(one_of::check(history, is_restored)?);
+    }
+    let with_resources = [
+        Workload::FencedCounter,
+        Workload::SeveralLocks,
+        Workload::OneOf,
+    ];
+    if has(Feature::Tokens) && with_resources.into_iter().any(runs) {
         reports.push(guarded_resource(history)?);
     }
     let paused_clients = run.recorded.faults.iter().any(|fault| {

@@ -78,6 +78,7 @@ features! {
     Update "values that can be changed";
     Events "event streams";
     Fence "checks of fencing tokens";
+    OneOf "requests for one of several locks";
     AccessTokens "access tokens";
     Backups "backups";
     Transfer "leadership transfer";

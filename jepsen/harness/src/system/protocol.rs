@@ -55,10 +55,14 @@ pub(crate) fn held_locks(requested: &[LockRequest], answer: &Value) -> Vec<HeldL
         .unwrap_or_default();
     let held = |request: &LockRequest| {
         let is_it = |of: &&Value| of.field("name").and_then(Value::as_str) == Some(&request.lock);
-        let granted = several.iter().find(is_it).unwrap_or(answer);
-        (request.lock.clone(), read_count(granted, "token"))
+        // A request for one of several locks gets only one.
+        let granted = match several {
+            [] => answer,
+            _ => several.iter().find(is_it)?,
+        };
+        Some((request.lock.clone(), read_count(granted, "token")))
     };
-    requested.iter().map(held).collect()
+    requested.iter().filter_map(held).collect()
 }
 
 fn read_count(value: &Value, name: &str) -> Option<u64> {

@@ -1,7 +1,7 @@
 //! What clients do. A workload is a short sequence of requests, which every client repeats until the run ends.
 //!
 //! [`Workload`] lists the workloads, the features that they need, and how they are judged. `data`, `locks`,
-//! `resources`, `events`, `waiters` and `fence` implement each workload as a function of a [`Client`]. The client sends
+//! `resources`, `one_of`, `events`, `waiters` and `fence` implement each workload as a function of a [`Client`]. The client sends
 //! requests, records them and makes random choices.
 //! All clients use [`Shared`]: the history, the lock names, and the protected [`Resources`].
 
@@ -12,6 +12,7 @@ mod events;
 mod fence;
 mod locks;
 mod newest_tokens;
+mod one_of;
 mod resources;
 mod shared;
 mod waiters;
@@ -75,6 +76,7 @@ workloads! {
     Semaphore [Lock, Permits] ["acquire", "release"] "more clients than a lock has permits";
     Election [Lock, Wait, Read] ["acquire", "read"] "candidates lead, change their value, and resign or crash; others read who leads";
     SeveralLocks [Lock, SeveralLocks, Tokens] ["acquire", "release", "guarded-write"] "read and write two resources that one request locks";
+    OneOf [Lock, OneOf, Tokens] ["acquire", "release", "guarded-write"] "workers with different lists take any free lock of a pool, repeat the request, and use that lock's resource";
     BlindRetries [Lock, RequestIds] ["acquire", "release"] "repeat requests with the same id, after very short timeouts";
     Events [Lock, Events] ["acquire", "release", "watch"] "subscribe to events, fall behind, and continue at other nodes";
     Failover [Lock, RequestIds, Wait, Renew] ["acquire", "release"] "wait for a lock, with or without ids; repeat the request at other nodes; hold the lock for a while";
@@ -123,6 +125,7 @@ impl Workload {
             Workload::Semaphore => locks::semaphore(client).await,
             Workload::Election => locks::election(client).await,
             Workload::SeveralLocks => resources::several_locks(client).await,
+            Workload::OneOf => one_of::use_pool(client).await,
             Workload::BlindRetries => locks::blind_retries(client).await,
             Workload::Events => events::events(client).await,
             Workload::Failover => waiters::failover(client).await,

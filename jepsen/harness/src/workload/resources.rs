@@ -42,15 +42,15 @@ pub(super) async fn several_locks(client: &mut Client) {
     let Some(grant) = client.acquire(&request, &lease, 3_000, None).await else {
         return;
     };
-    use_both(client, &grant).await;
+    use_resources(client, &grant).await;
     if client.has(Feature::Renew) && client.chance(0.2) {
         client.renew(&grant.lease).await;
     }
     client.release(&grant).await;
 }
 
-/// Reads both resources before it writes either.
-async fn use_both(client: &mut Client, grant: &Grant) {
+/// Reads all resources of a grant before it writes any.
+pub(super) async fn use_resources(client: &mut Client, grant: &Grant) {
     let mut contents = Vec::new();
     for (resource, token) in &grant.locks {
         let Ok(content) = client.read_resource(resource, *token).await else {

@@ -21,7 +21,9 @@ use std::time::Duration;
 use anyhow::bail;
 use itertools::Itertools;
 use lock_api::{BlockReason, END_EARLIER, ErrorCode};
-use lock_client::{Client, Error, LeaseId, LockGuard, LockRequest, Owner, fits, smallest_ttl};
+use lock_client::{
+    Client, Error, LeaseId, LockGuard, LockName, LockRequest, Owner, fits, smallest_ttl,
+};
 use tokio::time::Instant;
 
 use crate::arguments::LockArguments;
@@ -115,7 +117,10 @@ async fn acquire(
             (false, Some(permits), Some(limit)) => request.permits(permits, limit),
             _ => request,
         };
-    let mut request = with_mode(client.lock(arguments.name.as_str()));
+    let mut request = match &arguments.name {
+        Some(name) => with_mode(client.lock(name.as_str())),
+        None => client.lock_one_of(arguments.one_of.iter().map(LockName::as_str)),
+    };
     for other in &arguments.others {
         request = with_mode(request.and(other.as_str()));
     }
@@ -199,6 +204,14 @@ async fn acquire_with_retries(request: LockRequest, wait: Duration) -> Result<Lo
 }
 
 fn quote_names(arguments: &LockArguments) -> String {
+    if let [first, .., last] = arguments.one_of.as_slice() {
+        let between = if arguments.one_of.len() > 2 {
+            "..., "
+        } else {
+            ""
+        };
+        return format!("one of \"{first}\", {between}\"{last}\"");
+    }
     arguments
         .names()
         .map(|name| format!("\"{name}\""))
@@ -213,6 +226,9 @@ fn is_held_by_others(error: &Error) -> bool {
 }
 
 async fn why_waiting(client: &Client, arguments: &LockArguments) -> Option<String> {
+    if arguments.one_of.len() > 1 {
+        return None;
+    }
     let lookup = async {
         for name in arguments.names() {
             let view = client.lock_view(name).await.ok()?.lock;
@@ -253,7 +269,16 @@ fn describe_error(error: &Error, arguments: &LockArguments, wait: Duration) -> S
             // After the first semicolon, the detail has advice for users of the HTTP API. Leave that out.
             let detail = || problem.detail.split(';').take(1).collect();
             let reason = reason.unwrap_or_else(detail);
-            if wait.is_zero() {
+            if let (count @ 2.., Some(lock)) = (arguments.one_of.len(), &problem.lock) {
+                let when = if wait.is_zero() {
+                    "is free".to_owned()
+                } else {
+                    format!("was free within {}", duration::show(wait))
+                };
+                format!(
+                    "none of the {count} locks {when}. \"{lock}\": {reason}. Try later, or wait longer."
+                )
+            } else if wait.is_zero() {
                 format!("{name} is not free: {reason}. Try later, or --wait.")
             } else {
                 format!(
@@ -272,6 +297,7 @@ fn describe_error(error: &Error, arguments: &LockArguments, wait: Duration) -> S
             let outside = |flag, value, setting| outside_limits(problem, flag, value, setting);
             match problem.field.as_deref() {
                 Some("ttl_ms") => outside("--ttl", arguments.ttl, "ttl_max_ms"),
+                Some("one_of") => problem.detail.replacen("`one_of`", "--one-of", 1),
                 Some("minimum_hold_ms") => {
                     outside("--at-least", arguments.at_least, "lock_delay_max_ms")
                 }

@@ -125,7 +125,7 @@ impl Supervisor {
         terminal: Option<Terminal>,
     ) -> io::Result<Option<Self>> {
         let environment = vec![
-            ("PALISADE_LOCK", first_lock_name(held)),
+            ("PALISADE_LOCK", held.name().to_owned()),
             ("PALISADE_FENCING_TOKEN", held.token_unchecked().to_string()),
             ("PALISADE_LOCKS", serde_json::to_string(held.holds())?),
             ("PALISADE_ENDPOINTS", client.endpoints().iter().join(",")),
@@ -437,7 +437,7 @@ async fn give_back<T>(
     held: LockGuard,
     how: impl AsyncFnOnce(LockGuard) -> Result<T, Error>,
 ) {
-    let (name, ttl) = (first_lock_name(&held), held.ttl());
+    let (name, ttl) = (held.name().to_owned(), held.ttl());
     let Err(error) = how(held).await else {
         return;
     };
@@ -449,9 +449,4 @@ async fn give_back<T>(
         "cannot release \"{name}\" ({error}); it becomes free within {}",
         crate::duration::show(ttl)
     ));
-}
-
-fn first_lock_name(held: &LockGuard) -> String {
-    let first = held.holds().first();
-    first.map(|hold| hold.lock.to_string()).unwrap_or_default()
 }

@@ -52,7 +52,10 @@ def is_answer_to(path: str, body: Json | None, after: str | None, reply: Json) -
     if any(reply.get(name) is None for name in FIELDS[route]):
         return False
     if route == "/v1/acquire":
-        return {hold["lock"] for hold in reply["locks"]} == {lock["name"] for lock in asked["locks"]}
+        granted = {hold["lock"] for hold in reply["locks"]}
+        if "one_of" in asked:
+            return len(granted) == 1 and granted <= set(asked["one_of"])
+        return granted == {lock["name"] for lock in asked["locks"]}
     if route == "/v1/locks":
         return bool(reply["lock"] == asked.get("name"))
     if route == "/v1/fence":

@@ -9,7 +9,7 @@ import math
 import numbers
 import os
 import socket
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Coroutine, Iterable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Callable, Generic, Optional, Protocol, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode
@@ -131,8 +131,9 @@ class BaseClient(Generic[L]):
 
     def lock(
         self,
-        name: str | Mapping[str, Any],
+        name: str | Mapping[str, Any] | None = None,
         *others: str | Mapping[str, Any],
+        one_of: Iterable[str] | None = None,
         ttl: float = 15.0,
         timeout: float | None = None,
         shared: bool = False,
@@ -151,6 +152,7 @@ class BaseClient(Generic[L]):
 
         If you name several locks, they are acquired together or not at all.
 
+        one_of: instead of `name`, up to 1,024 locks of which you get the first that is free. `Lock.name` says which.
         ttl: how long the lock stays held if this process dies, in seconds.
         timeout: how long to wait for the lock. 0 tries once. None waits without a limit.
         shared: hold the lock together with other clients that also set `shared`.
@@ -170,9 +172,7 @@ class BaseClient(Generic[L]):
 
         To give a lock its own mode, write it as in the HTTP API: `{"name": "stock", "mode": "shared"}`.
         """
-        for each in (name, *others):
-            if not isinstance(each, (str, Mapping)):
-                raise TypeError(f"{each!r} is no lock's name; write lock('a', 'b', ttl=15)")
+        names = _check_names(name, others, one_of)
         _check_seconds(
             ttl=ttl, timeout=timeout, minimum_hold=minimum_hold, maximum_hold=maximum_hold, stop_time=stop_time
         )
@@ -181,7 +181,9 @@ class BaseClient(Generic[L]):
             if shared:
                 raise ValueError("a lock is either shared or has permits: leave out shared=True, or permits and limit")
             mode = {"mode": "permits", "permits": 1 if permits is None else permits, "limit": limit}
-        locks = [{"name": name, **mode} if isinstance(name, str) else dict(name) for name in (name, *others)]
+        if mode and one_of is not None:
+            raise ValueError("one_of is always exclusive: leave out shared, permits and limit")
+        locks = [{"name": each, **mode} if isinstance(each, str) else dict(each) for each in names]
         request: Json = {} if value is None else {"value": value}
         if minimum_hold:
             request["minimum_hold_ms"] = math.ceil(minimum_hold * 1000)
@@ -189,6 +191,7 @@ class BaseClient(Generic[L]):
             raise ValueError(f"maximum_hold must be more than 0 s, not {maximum_hold}")
         options = Options(
             locks=locks,
+            is_one_of=one_of is not None,
             request=request,
             owner=self._owner or f"{HOST}:{os.getpid()}",
             ttl=ttl,
@@ -211,19 +214,19 @@ class Client(BaseClient[Lock]):
     _transport_type = httpx.BaseTransport
 
     def with_lock(
-        self, name: str | Callable[..., str], *, skip: bool = False, **options: Any
+        self, name: str | Callable[..., str] | None = None, *, skip: bool = False, **options: Any
     ) -> Callable[[Callable[..., T]], Callable[..., T]]:
         """A decorator for functions that only one process may run at a time, such as Celery tasks.
 
         name: the name of the lock, or a function that computes the name from the arguments of the decorated function:
-            `lambda customer: f"customers/{customer}"`.
+            `lambda customer: f"customers/{customer}"`. Leave it out if you give `one_of`.
         skip: return None at once if somebody else holds the lock, instead of waiting.
         options: the same options as for `lock`.
 
         If the decorated function has a parameter `lock`, it receives the lock object. Callers do not pass this
         parameter.
         """
-        options = {"timeout": 0, **options} if skip else options
+        options = _decorator_options(name, skip, options)
 
         def decorate(function: Callable[..., T]) -> Callable[..., T]:
             if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
@@ -353,10 +356,10 @@ class AsyncClient(BaseClient[AsyncLock]):
     _transport_type = httpx.AsyncBaseTransport
 
     def with_lock(
-        self, name: str | Callable[..., str], *, skip: bool = False, **options: Any
+        self, name: str | Callable[..., str] | None = None, *, skip: bool = False, **options: Any
     ) -> Callable[[Callable[..., Coroutine[Any, Any, T]]], Callable[..., Coroutine[Any, Any, T]]]:
         """Like `Client.with_lock`, for coroutine functions. Cancels the work when the lock is lost."""
-        options = {"timeout": 0, **options} if skip else options
+        options = _decorator_options(name, skip, options)
 
         def decorate(function: Callable[..., Coroutine[Any, Any, T]]) -> Callable[..., Coroutine[Any, Any, T]]:
             if not inspect.iscoroutinefunction(function):
@@ -435,6 +438,31 @@ async def _holders(cluster: Cluster, sockets: Sockets, name: str) -> list[Holder
 async def _fence(cluster: Cluster, sockets: Sockets, name: str, token: int) -> str:
     reply = await cluster.call(sockets, f"/v1/fence?{urlencode({'lock': name, 'token': token})}")
     return str(reply["verdict"])
+
+
+def _decorator_options(name: object, skip: bool, options: dict[str, Any]) -> dict[str, Any]:
+    """Returns the options of `lock` for each call of a decorated function."""
+    if name is None:
+        # An iterator would be empty at the second call.
+        options = {**options, "one_of": _check_names(None, (), options.get("one_of"))}
+    return {"timeout": 0, **options} if skip else options
+
+
+def _check_names(name: object, others: tuple[object, ...], one_of: Iterable[str] | None) -> list[Any]:
+    """Returns the locks that a call of `lock` names."""
+    if one_of is None:
+        for each in (name, *others):
+            if not isinstance(each, (str, Mapping)):
+                raise TypeError(f"{each!r} is no lock's name; write lock('a', 'b', ttl=15)")
+        return [name, *others]
+    if name is not None or others:
+        raise TypeError("give either the names of locks, or one_of")
+    names = list(one_of)
+    if isinstance(one_of, str) or not all(isinstance(each, str) for each in names):
+        raise TypeError(f"one_of must be a list of names, not {one_of!r}")
+    if not names:
+        raise ValueError("one_of needs at least one name")
+    return names
 
 
 def _check_seconds(**times: object) -> None:

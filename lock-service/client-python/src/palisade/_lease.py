@@ -40,6 +40,7 @@ class Options:
     """The options of a lock, which `BaseClient.lock` explains. Times are in seconds."""
 
     locks: list[Json]
+    is_one_of: bool  # whether only one of `locks` is wanted; after the grant, `locks` has only that one
     request: Json  # further fields of the acquire request, as in the HTTP API
     owner: str
     ttl: float
@@ -53,7 +54,14 @@ class Options:
 
     @property
     def names(self) -> str:
+        if self.is_one_of and len(self.locks) > 1:
+            return f"one of {len(self.locks)} locks ({self.locks[0]['name']}, ...)"
         return ", ".join(lock["name"] for lock in self.locks)
+
+    @property
+    def wanted(self) -> Json:
+        """The field of the acquire request that names the locks."""
+        return {"one_of": [lock["name"] for lock in self.locks]} if self.is_one_of else {"locks": self.locks}
 
 
 class Lease:
@@ -214,7 +222,7 @@ class Lease:
             self._extend_wait(sent, await call("/v1/leases", {**self._lease_fields, "lease": secret}))
         self._undecided = os.urandom(16).hex()
         ids = {"lease": secret, "request_id": self._undecided, "wait_ms": math.ceil(wait * 1000)}
-        body = {**self._lease_fields, **self._options.request, "locks": self._options.locks, **ids}
+        body = {**self._lease_fields, **self._options.request, **self._options.wanted, **ids}
         reply: Json = {}
         while not reply.get("granted"):
             sent = now()
@@ -245,8 +253,9 @@ class Lease:
             await self._renew(sockets)
         if self._grant_end is not None or now() >= self.deadline:
             raise Unavailable(f"the lock was granted, but could not be renewed{self._failure}", maybe_applied=True)
+        self._options.locks = [lock for lock in self._options.locks if lock["name"] in tokens]
         tokens = {lock["name"]: tokens[lock["name"]] for lock in self._options.locks}
-        self.reporter.begin_hold(next(iter(tokens.values())))
+        self.reporter.begin_hold(tuple(tokens), next(iter(tokens.values())))
         self._hold_until = now() + self._options.maximum_hold
         # The background thread treats the lock as held once it has fencing tokens, so set these after `_loss`.
         self._loss, self.tokens, self._undecided = None, tokens, None
@@ -273,6 +282,7 @@ class Lease:
             and (other.caller is self.caller or self.caller in other.work)
             and (other.tokens and other.cluster is self.cluster and other.is_wanted and not other.is_lost)
         ]
+        blocked = []
         for lock in self._options.locks:
             # Count the permits that only this caller can release. Those are the permits held in a `with` statement,
             # because another thread may release any other permits. A lock without permits counts as infinitely many.
@@ -283,9 +293,11 @@ class Lease:
                 if held["name"] == lock["name"]
             )
             if own and own + lock.get("permits", 1) > lock.get("limit", 0):
-                caller = "task" if isinstance(self.caller, asyncio.Task) else "thread"
-                detail = f"this {caller} already holds {lock['name']}; release it first, or use that lock"
-                raise LockHeld({"code": "already_held", "detail": detail}) from None
+                blocked.append(lock["name"])
+        if len(blocked) >= (len(self._options.locks) if self._options.is_one_of else 1):
+            caller = "task" if isinstance(self.caller, asyncio.Task) else "thread"
+            detail = f"this {caller} already holds {blocked[0]}; release it first, or use that lock"
+            raise LockHeld({"code": "already_held", "detail": detail}) from None
 
     def poll(self) -> float:
         """Ends an unwanted lease, reports a lost lock, or starts a renewal that is due.

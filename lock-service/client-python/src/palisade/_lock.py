@@ -75,6 +75,13 @@ class BaseLock:
         return True
 
     @property
+    def name(self) -> str:
+        """The name of the first lock that was acquired. With `one_of`, this is the lock that you got."""
+        if not self._lease.tokens:
+            raise self._lease.loss_error("it has not been acquired")
+        return next(iter(self._lease.tokens))
+
+    @property
     def token(self) -> int:
         """The fencing token. For several locks, it belongs to the first lock. Raises `LockLost` like `check`."""
         return next(iter(self.tokens.values()))

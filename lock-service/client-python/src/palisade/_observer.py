@@ -24,7 +24,7 @@ class Observation:
 
     `acquired` or `failed` follows each `waiting`, and `released` or `lost` follows each `acquired`.
 
-    locks: the names of the locks.
+    locks: the names of the locks. With `one_of`, only the granted lock is left from `acquired` on.
     token: the fencing token of the first lock, once it is acquired.
     duration: how long the program has waited (`acquired`, `failed`) or held the lock (`released`, `lost`), in seconds.
     error: the exception, for `failed` and `lost`.
@@ -72,7 +72,8 @@ class Reporter:
         self._phase.append(_Phase(now(), span, None))
         self._tell(Observation("waiting", self._names))
 
-    def begin_hold(self, token: int) -> None:
+    def begin_hold(self, names: tuple[str, ...], token: int) -> None:
+        self._names = names
         hold = _Phase(now(), start_span("palisade.hold", self._attributes(token)), token)
         wait, self._phase[0] = self._phase[0], hold
         self._end_phase(wait, Observation("acquired", self._names, token, hold.began - wait.began))

@@ -13,7 +13,8 @@ const TTL = 24 * 3600 * 1000;
 interface Body {
   readonly lease: string;
   readonly request_id: string;
-  readonly locks: readonly { readonly name: string; readonly mode?: string }[];
+  readonly one_of?: readonly string[];
+  readonly locks?: readonly { readonly name: string; readonly mode?: string }[];
   readonly wait_ms: number;
   readonly owner?: string;
   readonly value?: string;
@@ -71,15 +72,15 @@ export class FakeTransport implements Transport {
   }
 
   private async acquire(body: Body, signal: AbortSignal): Promise<Json> {
-    const { lease, locks, wait_ms } = body;
-    const names = locks.map(({ name }) => name);
+    const { lease, locks = [], one_of, wait_ms } = body;
+    const names = one_of ?? locks.map(({ name }) => name);
     if (body.minimum_hold_ms) return notImitated("`minimumHold`");
     if (locks.some(({ mode = "exclusive" }) => mode !== "exclusive")) return notImitated("shared locks and permits");
     if (names.includes("") || new Set(names).size < names.length) {
       return { code: "invalid_request", detail: "the name of a lock is empty, or given twice" };
     }
     const claim =
-      this.table.find(lease) ?? this.table.add(new Claim(lease, names, body.owner, body.value, now() + wait_ms));
+      this.table.find(lease) ?? this.table.add(new Claim(lease, names, body.owner, body.value, now() + wait_ms, one_of !== undefined));
     if (wait_ms > 0) await waitForGrant(claim, signal);
     if (claim.isGranted) {
       const grant = this.lease(lease);

@@ -16,6 +16,8 @@ export class Claim {
     readonly value: string | null = null,
     /** When the wait ends. */
     readonly until = 0,
+    /** Whether the claim wants only one of `names`. */
+    readonly isOneOf = false,
   ) {}
 
   get isGranted(): boolean {
@@ -54,10 +56,13 @@ export class Table {
     const wanted = new Set<string>();
     for (const claim of this.claims) {
       if (claim.isGranted) continue;
-      const isFree = claim.names.every((name) => !this.holders.has(name) && !wanted.has(name));
-      for (const name of claim.names) wanted.add(name);
-      if (!isFree) continue;
-      for (const name of claim.names) {
+      const free = claim.names.filter((name) => !this.holders.has(name) && !wanted.has(name));
+      const needed = claim.isOneOf ? 1 : claim.names.length;
+      if (free.length < needed) {
+        for (const name of claim.names) wanted.add(name);
+        continue;
+      }
+      for (const name of free.slice(0, needed)) {
         this.lastToken += 1;
         this.holders.set(name, claim);
         this.newest.set(name, this.lastToken);

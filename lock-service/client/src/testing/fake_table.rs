@@ -72,10 +72,13 @@ impl FakeTable {
         }))
     }
 
-    /// Grants all locks of the request, or refuses it with `lock_held`.
+    /// Grants all locks of the request or the first free lock of `one_of`, or refuses it with `lock_held`.
     pub(super) fn acquire(&mut self, request: &AcquireRequest) -> Answer {
+        if let (Some(_), Err(error)) = (&request.one_of, request.targets()) {
+            return refuse(ErrorCode::InvalidRequest, error.to_string());
+        }
         let several = request.locks.iter().flatten();
-        let (names, modes): (Vec<&LockName>, Vec<_>) = request
+        let (mut names, modes): (Vec<&LockName>, Vec<_>) = request
             .lock
             .iter()
             .map(|name| (name, &request.mode))
@@ -95,6 +98,10 @@ impl FakeTable {
         };
         if let Some(granted) = self.describe(lease) {
             return Ok(granted);
+        }
+        if let Some(choices) = &request.one_of {
+            let is_free = |name: &&LockName| !self.holders.contains_key(name.as_str());
+            names.extend(choices.iter().find(is_free).or(choices.first()));
         }
         if let Some(name) = names
             .iter()

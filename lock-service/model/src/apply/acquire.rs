@@ -11,18 +11,21 @@ use super::grant::Request;
 use super::lease::{check_limit, check_size};
 use crate::attempts::Connections;
 use crate::decided_requests::{Decided, Verdict};
-use crate::state::{Delay, DelayReason, Lease, Lock, Origin, Wait, WaitAdditions, WaitingRequest};
+use crate::state::{
+    Delay, DelayReason, Lease, Lock, Needs, Origin, Wait, WaitAdditions, WaitingRequest,
+};
 use crate::{
     Acquire, BodyHash, EventKind, Field, Grant, Granted, LeaseEnd, LeaseId, Limit, LockRequest,
-    Mode, ModelVersion, Owner, Position, Queued, Refusal, Response, Timestamp,
+    Mode, ModelVersion, ONE_OF_MAX, Owner, Position, Queued, Refusal, Response, Timestamp,
 };
 
 /// How long a request stays in the queue if nobody repeats it or renews its lease. This applies only if an acquire
 /// created the lease and the lease has had no grant yet. Other leases live for their TTL.
 pub const WAIT_WITHOUT_CLIENT_MS: u64 = 30_000;
 
-enum AcquireAction {
-    Grant,
+enum AcquireAction<'r> {
+    /// Grant these locks.
+    Grant(&'r [LockRequest]),
     Queue,
     /// Refuse the request, and remember the refusal.
     Refuse(Refusal),
@@ -32,6 +35,7 @@ impl Transition<'_> {
     pub(super) fn acquire(
         &mut self,
         acquire: &Acquire,
+        needs: Needs,
         minimum_hold_ms: u64,
         position: Position,
     ) -> Result<Response, Refusal> {
@@ -44,13 +48,13 @@ impl Transition<'_> {
             return Ok(answer);
         }
         // The request is new. Decide what to do with it before anything is changed.
-        let locks = self.check_acquire(acquire)?;
+        let locks = self.check_acquire(acquire, needs)?;
         self.check_minimum_hold(&locks, minimum_hold_ms)?;
         let ttl_ms = self.check_lease(acquire, lease)?;
         let is_new = lease.is_none();
-        let must_wait = match self.choose_action(acquire, &locks, lease)? {
-            AcquireAction::Grant => false,
-            AcquireAction::Queue => true,
+        let (must_wait, locks) = match self.choose_action(acquire, &locks, needs, lease)? {
+            AcquireAction::Grant(granted) => (false, granted),
+            AcquireAction::Queue => (true, locks.as_ref()),
             AcquireAction::Refuse(refusal) => return Err(self.refuse(acquire, refusal)),
         };
 
@@ -72,14 +76,14 @@ impl Transition<'_> {
             lease: acquire.lease,
             id: acquire.request,
             body: acquire.body,
-            locks: &locks,
+            locks,
             value: &acquire.value,
             lock_delay_ms: acquire.lock_delay_ms,
             minimum_hold_ms,
             attempts: self.first_attempt(position),
         };
         if must_wait {
-            return Ok(self.queue(&request, wait_deadline, position));
+            return Ok(self.queue(&request, needs, wait_deadline, position));
         }
         let (grants, remaining_ms) = self.grant(&request, position);
         Ok(Response::Granted(Granted {
@@ -162,7 +166,7 @@ impl Transition<'_> {
             return Err(Refusal::RequestMismatch);
         }
         Ok(Some(Response::Queued(Queued {
-            ahead: self.ahead_of(queued_position, &wait.locks),
+            ahead: self.ahead_of(queued_position, &wait.locks, wait.needs),
             queued_position,
             deadline: wait.deadline,
             remaining_ms: self.table.clock.ms_until(wait.deadline),
@@ -193,18 +197,31 @@ impl Transition<'_> {
         }
     }
 
-    fn ahead_of(&self, queued_position: Position, locks: &[LockRequest]) -> u64 {
+    fn ahead_of(&self, queued_position: Position, locks: &[LockRequest], needs: Needs) -> u64 {
         let ahead = |request: &LockRequest| {
             let lock = self.table.locks.get(&request.lock)?;
             Some(lock.queue.ahead_of(queued_position))
         };
-        locks.iter().filter_map(ahead).max().unwrap_or(0) as u64
+        let all = locks.iter().filter_map(ahead);
+        let ahead = match needs {
+            Needs::All => all.max(),
+            Needs::One => all.min(),
+        };
+        ahead.unwrap_or(0) as u64
     }
 
     /// Checks the fields of the request. Returns its locks, sorted by name.
-    fn check_acquire<'r>(&self, acquire: &'r Acquire) -> Result<Cow<'r, [LockRequest]>, Refusal> {
+    fn check_acquire<'r>(
+        &self,
+        acquire: &'r Acquire,
+        needs: Needs,
+    ) -> Result<Cow<'r, [LockRequest]>, Refusal> {
         let settings = &self.table.settings;
-        let (given, max) = (acquire.locks.len() as u64, settings.locks_per_lease_max);
+        let given = acquire.locks.len() as u64;
+        let max = match needs {
+            Needs::All => settings.locks_per_lease_max,
+            Needs::One => ONE_OF_MAX,
+        };
         if given == 0 || given > max {
             return Err(Refusal::LockCount { given, max });
         }
@@ -280,15 +297,17 @@ impl Transition<'_> {
         }
     }
 
-    fn choose_action(
+    /// `sorted` are the locks of the request, sorted by name.
+    fn choose_action<'r>(
         &self,
-        acquire: &Acquire,
-        locks: &[LockRequest],
+        acquire: &'r Acquire,
+        sorted: &'r [LockRequest],
+        needs: Needs,
         lease: Option<&Lease>,
-    ) -> Result<AcquireAction, Refusal> {
+    ) -> Result<AcquireAction<'r>, Refusal> {
         let mut obstacle = None;
         let (mut new_locks, mut longest_queue) = (0, 0);
-        for request in locks {
+        for request in sorted {
             let lock = self.table.locks.get(&request.lock);
             if let Some(refusal) = self.conflict(lease, request, lock) {
                 return Ok(AcquireAction::Refuse(refusal));
@@ -300,7 +319,17 @@ impl Transition<'_> {
             longest_queue = longest_queue.max(lock.waiter_count() as u64);
             obstacle = obstacle.or_else(|| self.refusal_if_held(request, lock));
         }
-        let must_wait = obstacle.is_some() || self.table.restore_hold_until().is_some();
+        let is_restored = self.table.restore_hold_until().is_some();
+        let mut locks = sorted;
+        if needs == Needs::One
+            && !is_restored
+            && let Some(free) = acquire.locks.iter().find(|request| self.is_free(request))
+        {
+            // From here on, this is a request for that lock alone.
+            (locks, obstacle) = (std::slice::from_ref(free), None);
+            new_locks = u64::from(!self.table.locks.contains_key(&free.lock));
+        }
+        let must_wait = obstacle.is_some() || is_restored;
         if acquire.wait_ms == 0 && must_wait {
             self.check_restore_hold()?;
             if let Some(refusal) = obstacle {
@@ -308,7 +337,8 @@ impl Transition<'_> {
             }
         }
         let (settings, wanted) = (&self.table.settings, locks.len() as u64);
-        let all = lease.map_or(0, Lease::lock_count).saturating_add(wanted);
+        let needed = needs.count(locks.len()) as u64;
+        let all = lease.map_or(0, Lease::lock_count).saturating_add(needed);
         check_limit(Limit::LocksPerLease, all, settings.locks_per_lease_max)?;
         let principal = match lease {
             Some(lease) => lease.principal.as_ref(),
@@ -317,7 +347,7 @@ impl Transition<'_> {
         self.check_room_for_locks(new_locks, principal, wanted)?;
         if !must_wait {
             self.check_token_limit(wanted)?;
-            return Ok(AcquireAction::Grant);
+            return Ok(AcquireAction::Grant(locks));
         }
         check_limit(Limit::Queue, longest_queue + 1, settings.queue_max)?;
         if let Some(principal) = principal {
@@ -326,6 +356,12 @@ impl Transition<'_> {
             check_limit(Limit::QueuePlacesOfPrincipal, places, max)?;
         }
         Ok(AcquireAction::Queue)
+    }
+
+    /// Whether a new request can get the lock now.
+    fn is_free(&self, request: &LockRequest) -> bool {
+        let lock = self.table.locks.get(&request.lock);
+        lock.is_none_or(|lock| lock.is_grantable(request.mode) && lock.head().is_none())
     }
 
     /// Returns a refusal if the lease already holds or waits for the lock, or if the mode does not fit the lock.
@@ -342,7 +378,7 @@ impl Transition<'_> {
         }
         let waits_for_it = |waiting: &&WaitingRequest| {
             let wait = self.table.waits.get(&waiting.queued_position);
-            wait.is_some_and(|wait| wait.is_for(name))
+            wait.is_some_and(|wait| wait.request_for(name).is_some())
         };
         let mut waits = lease.into_iter().flat_map(|lease| &lease.waits);
         if let Some(waiting) = waits.find(waits_for_it) {
@@ -372,6 +408,7 @@ impl Transition<'_> {
     fn queue(
         &mut self,
         request: &Request<'_>,
+        needs: Needs,
         deadline: Timestamp,
         position: Position,
     ) -> Response {
@@ -390,18 +427,20 @@ impl Transition<'_> {
                 minimum_hold_ms: request.minimum_hold_ms,
                 queued_at: Some(now),
             },
+            needs,
         };
         self.table.put_wait(position, wait);
         let lease = self.table.leases.get(&request.lease);
         let owner = lease.map_or_else(Owner::default, |lease| lease.owner.clone());
-        let restore_hold_until = self.table.restore_hold_until();
-        for LockRequest { lock, mode } in request.locks {
-            if let Some(until) = restore_hold_until {
+        if let Some(until) = self.table.restore_hold_until() {
+            for LockRequest { lock, mode } in request.locks {
                 // Each lock gets its own delay. Delays end a few at a time, so no single entry has to serve all queues.
                 let reason = DelayReason::HeldBack;
                 let delay = Delay { until, reason };
                 self.table.delay_lock(lock, mode.limit(), delay, None);
             }
+        }
+        for LockRequest { lock, mode } in needs.announced(request.locks) {
             self.event(EventKind::Queued {
                 lock: lock.clone(),
                 lease: request.lease,
@@ -413,7 +452,7 @@ impl Transition<'_> {
             });
         }
         Response::Queued(Queued {
-            ahead: self.ahead_of(position, request.locks),
+            ahead: self.ahead_of(position, request.locks, needs),
             queued_position: position,
             deadline,
             remaining_ms: now.ms_until(deadline),

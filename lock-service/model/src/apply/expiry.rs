@@ -117,7 +117,8 @@ impl Transition<'_> {
             }
             Command::Acquire(acquire)
             | Command::AcquireFor { acquire, .. }
-            | Command::AcquireAt { acquire, .. } => {
+            | Command::AcquireAt { acquire, .. }
+            | Command::AcquireOneOf { acquire, .. } => {
                 self.collect_lease(acquire.lease, &mut overdue);
                 acquire
                     .locks

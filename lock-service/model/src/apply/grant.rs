@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use super::Transition;
 use crate::attempts::Attempts;
 use crate::restore_needs::blocking_ms;
-use crate::state::{Delay, DelayReason, Hold, LastGrant, Origin, Wait, change_lock};
+use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Needs, Origin, Wait, change_lock};
 use crate::{
     BodyHash, EventKind, Grant, LeaseId, LockName, LockRequest, Position, RequestId, Token, Value,
+    WaitEnd,
 };
 
 /// The parts of a request that are needed to grant it.
@@ -24,12 +25,12 @@ pub(super) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn of(wait: &'a Wait) -> Self {
+    fn of(wait: &'a Wait, locks: &'a [LockRequest]) -> Self {
         Self {
             lease: wait.lease,
             id: wait.request,
             body: wait.body,
-            locks: &wait.locks,
+            locks,
             value: &wait.value,
             lock_delay_ms: wait.lock_delay_ms,
             minimum_hold_ms: wait.additions.minimum_hold_ms,
@@ -40,45 +41,55 @@ impl<'a> Request<'a> {
 
 impl Transition<'_> {
     /// Grants requests at the heads of the changed queues, until no more can be granted. The requests are granted in
-    /// the order of the names of their first locks. Each grant changes all queues of its request again.
+    /// the order of the names of the first locks that they get. Each grant changes all queues of its request again.
     pub(super) fn grant_waiters(&mut self) {
         if self.changed_queues.is_empty() {
             return;
         }
         let changed = std::mem::take(&mut self.changed_queues);
-        // A grantable request is at the head of all its queues, so it is enough to look at its first lock.
         let mut candidates: BTreeSet<LockName> = changed
             .iter()
             .filter_map(|lock| self.first_lock_of_head(lock))
             .collect();
         while let Some(lock) = candidates.pop_first() {
-            let Some(queued_position) = self.grantable_head(&lock) else {
+            let Some((queued_position, locks)) = self.grantable_head(&lock) else {
                 continue;
             };
             let Some(wait) = self.table.take_wait(queued_position) else {
                 continue;
             };
-            self.grant(&Request::of(&wait), queued_position);
+            self.grant(&Request::of(&wait, &locks), queued_position);
+            if wait.locks.first() != locks.first() {
+                self.announce_end(&wait, queued_position, WaitEnd::GotOtherLock);
+            }
             let changed = wait.locks.iter();
             candidates.extend(changed.filter_map(|request| self.first_lock_of_head(&request.lock)));
         }
     }
 
-    /// Finds the request at the head of this lock's queue, and returns the first of that request's locks, by name.
-    fn first_lock_of_head(&self, lock: &LockName) -> Option<LockName> {
-        let head = self.table.locks.get(lock)?.head()?;
-        let wait = self.table.waits.get(&head)?;
-        wait.locks.first().map(|request| request.lock.clone())
+    /// Finds the request at the head of this lock's queue, and returns the first lock, by name, that it would get
+    /// with this one. Returns `None` early if the lock has an exclusive holder, as most locks of a long list have.
+    fn first_lock_of_head(&self, name: &LockName) -> Option<LockName> {
+        let lock = self.table.locks.get(name)?;
+        if matches!(lock.held, Held::Exclusive(_)) {
+            return None;
+        }
+        let wait = self.table.waits.get(&lock.head()?)?;
+        match wait.needs {
+            Needs::All => wait.locks.first().map(|request| request.lock.clone()),
+            Needs::One => Some(name.clone()),
+        }
     }
 
-    /// The place of the request at the head of this lock's queue, if the request can be granted. For this, the request
-    /// must be first in all its queues, and its locks must have room for it and no delay. The request and its lease
-    /// must not be overdue. An overdue request blocks its queues until an entry ends it.
-    fn grantable_head(&self, lock: &LockName) -> Option<Position> {
+    /// The place of the request at the head of this lock's queue and the locks for it, if it can be granted. For this,
+    /// the request must be first in the queues of these locks, which must have room for it and no delay. The request
+    /// and its lease must not be overdue. An overdue request blocks its queues until an entry ends it.
+    fn grantable_head(&self, lock: &LockName) -> Option<(Position, Vec<LockRequest>)> {
         let head = self.table.locks.get(lock)?.head()?;
         let wait = self.table.waits.get(&head)?;
-        let is_grantable = self.table.is_grantable(head, wait);
-        (is_grantable && self.check_token_limit(wait.locks.len() as u64).is_ok()).then_some(head)
+        let locks = self.table.grantable_locks(head, wait, lock)?;
+        let has_tokens = self.check_token_limit(locks.len() as u64).is_ok();
+        has_tokens.then(|| (head, locks.to_vec()))
     }
 
     /// Grants the locks and renews the lease. Returns the grants, and the milliseconds until the lease expires.

@@ -16,7 +16,9 @@ mod tokens;
 pub use self::acquire::WAIT_WITHOUT_CLIENT_MS;
 
 use crate::decided_requests::{Decided, Verdict};
-use crate::state::{Delay, DelayReason, Hold, LastGrant, Lease, LockTable, Origin, Tombstone};
+use crate::state::{
+    Delay, DelayReason, Hold, LastGrant, Lease, LockTable, Needs, Origin, Tombstone, Wait,
+};
 use crate::{
     Command, Entry, EntryOutcome, Event, EventKind, LeaseEnd, LeaseId, LockName, Position,
     Principal, Quota, Refusal, ReleasedBy, Response, Timestamp, WaitEnd,
@@ -156,19 +158,29 @@ impl<'a> Transition<'a> {
                 metadata,
                 ..
             } => self.open_lease(*lease, *ttl_ms, owner, metadata),
-            Command::Acquire(acquire) => self.acquire(acquire, 0, position),
+            Command::Acquire(acquire) => self.acquire(acquire, Needs::All, 0, position),
             Command::AcquireFor {
                 acquire,
                 minimum_hold_ms,
                 ..
-            } => self.acquire(acquire, *minimum_hold_ms, position),
+            } => self.acquire(acquire, Needs::All, *minimum_hold_ms, position),
             Command::AcquireAt {
                 node,
                 acquire,
                 minimum_hold_ms,
                 ..
+            }
+            | Command::AcquireOneOf {
+                node,
+                acquire,
+                minimum_hold_ms,
+                ..
             } => {
-                let response = self.acquire(acquire, *minimum_hold_ms, position)?;
+                let needs = match command {
+                    Command::AcquireOneOf { .. } => Needs::One,
+                    _ => Needs::All,
+                };
+                let response = self.acquire(acquire, needs, *minimum_hold_ms, position)?;
                 self.add_connection(&response, position, *node);
                 Ok(response)
             }
@@ -249,19 +261,12 @@ impl<'a> Transition<'a> {
             WaitEnd::TimedOut => Some(Refusal::WaitTimedOut),
             WaitEnd::Cancelled => Some(Refusal::Cancelled),
             // If the lease has ended, its tombstone remembers the request.
-            WaitEnd::LeaseEnded { .. } => None,
+            WaitEnd::LeaseEnded { .. } | WaitEnd::GotOtherLock => None,
         };
         let (lease, request) = (wait.lease, wait.request);
-        for locked in wait.locks {
-            self.changed_queues.push(locked.lock.clone());
-            self.event(EventKind::WaitEnded {
-                lock: locked.lock,
-                lease,
-                request,
-                queued_position,
-                reason,
-            });
-        }
+        let locks = wait.locks.iter().map(|locked| locked.lock.clone());
+        self.changed_queues.extend(locks);
+        self.announce_end(&wait, queued_position, reason);
         if let Some(refusal) = refusal {
             let decided = Decided {
                 request,
@@ -270,6 +275,18 @@ impl<'a> Transition<'a> {
             };
             self.remember_request(lease, decided);
             self.end_lease_if_unused(lease);
+        }
+    }
+
+    fn announce_end(&mut self, wait: &Wait, queued_position: Position, reason: WaitEnd) {
+        for locked in wait.needs.announced(&wait.locks) {
+            self.event(EventKind::WaitEnded {
+                lock: locked.lock.clone(),
+                lease: wait.lease,
+                request: wait.request,
+                queued_position,
+                reason,
+            });
         }
     }
 

@@ -7,7 +7,7 @@
 //! bootstrap [floor=N] [cluster=N] [version=N] [SETTING=N]...       tick
 //! open LEASE ttl=MS [owner=O] [KEY:VALUE]... [by=PRINCIPAL]        renew LEASE...
 //! acquire LEASE LOCK... as=REQUEST [ttl=MS] [wait=MS] [delay=MS] [hold=MS] [owner=O] [value=V] [body=N] [by=PRINCIPAL]
-//!     [at=NODE]
+//!     [at=NODE] [needs=one]
 //! release LEASE TOKEN...             cancel LEASE REQUEST [by=PRINCIPAL]       update LEASE TOKEN [value=V]
 //! force-release LOCK TOKEN LEASE [now]         revoke LEASE        revoke-by-id LEASE [now]
 //! change LOCK SEEN [CHANGE] [+ LOCK SEEN [CHANGE]]... [owner=O] [by=PRINCIPAL]
@@ -146,6 +146,14 @@ fn acquire(words: &mut Words<'_>) -> Command {
         value: words.value(),
         lock_delay_ms: words.number("delay").unwrap_or(0),
     };
+    if words.pairs.remove("needs") == Some("one") {
+        return Command::AcquireOneOf {
+            node: NodeNumber(words.number("at").unwrap_or(0)),
+            acquire,
+            principal,
+            minimum_hold_ms: minimum_hold_ms.unwrap_or(0),
+        };
+    }
     if let Some(node) = words.number("at") {
         return Command::AcquireAt {
             node: NodeNumber(node),

@@ -48,7 +48,9 @@ const COMMANDS: &str = "
     acquire A job as=r1 body=187 ttl=5000 owner=alice wait=300 value=here by=ci hold=1000 at=7 \
         | 18 07 41x16 027231 bbx16 01036a6f6200 018827 05616c696365 ac02 010468657265 00 01026369 e807
     token-lead 300 | 19 ac02
-    raise-tokens 300 | 1a ac02";
+    raise-tokens 300 | 1a ac02
+    acquire A job as=r1 body=187 ttl=5000 owner=alice wait=300 value=here by=ci hold=1000 at=7 needs=one \
+        | 1b 07 41x16 027231 bbx16 01036a6f6200 018827 05616c696365 ac02 010468657265 00 01026369 e807";
 
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";
@@ -138,6 +140,7 @@ fn encoding_of_snapshots_does_not_change() {
             "now=250 acquire J other as=r1 ttl=5000 wait=60000 at=7",
             "now=260 acquire L long as=r1 ttl=5000 delay=9000",
             "now=270 token-lead 300",
+            "now=280 acquire M long other as=r1 ttl=5000 wait=60000 at=7 needs=one",
         ]),
     ];
     let (newest, older) = written.split_last().unwrap();

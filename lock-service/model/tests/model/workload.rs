@@ -235,7 +235,7 @@ impl Workload {
         format!("{lock}:{permits}/{limit}")
     }
 
-    fn acquire(&mut self) -> String {
+    fn acquire(&mut self, table: &LockTable) -> String {
         if self.random.one_in(5) && !self.repeatable.is_empty() {
             let some = self.below(self.repeatable.len());
             let body = self.random.rarely(10, " body=9", "");
@@ -262,6 +262,10 @@ impl Workload {
         let mut line = format!(
             "acquire {lease} {locks} as=r{request} owner={owner} wait={wait} delay={delay}"
         );
+        let has_one_of = table.model_version() >= Some(ModelVersion::V8);
+        if self.random.one_in(if has_one_of { 3 } else { 100 }) {
+            line += " needs=one";
+        }
         if self.random.one_in(8) {
             line += " ttl=900";
         }
@@ -281,7 +285,7 @@ impl Workload {
         }
         let now = if self.random.one_in(2) { " now" } else { "" };
         match self.random.below(1_000) {
-            0..=449 => self.acquire(),
+            0..=449 => self.acquire(table),
             450..=649 => {
                 let (lease, _, token) = self.held(table);
                 let mut tokens = vec![token.to_string()];

@@ -101,6 +101,7 @@ pub fn event(event: &Event) -> LockEvent {
             body.reason = Some(match reason {
                 WaitEnd::TimedOut => EndReason::TimedOut,
                 WaitEnd::Cancelled => EndReason::Cancelled,
+                WaitEnd::GotOtherLock => EndReason::GotOtherLock,
                 WaitEnd::LeaseEnded { how } => lease_end(*how),
             });
         }

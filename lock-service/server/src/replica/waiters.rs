@@ -107,7 +107,8 @@ impl Waiters {
                     ..
                 } => {
                     let reason = *reason;
-                    // A request for several locks has one such event for each; the first is enough.
+                    // A request for several locks has one such event for each; the first is enough. After a grant,
+                    // `GotOtherLock` changes nothing.
                     let decision = decisions.entry((*lease, *request));
                     decision.or_insert(WaitOutcome::Ended { reason, position });
                 }

@@ -7,7 +7,7 @@ use lock_api::{
     GrantedResponse, LockName, MAX_BATCH, MAX_HTTP_WAIT_MS, Mode, ReleaseRequest, ReleaseResponse,
     ReleasedToken, UpdateRequest, UpdateResponse,
 };
-use lock_model::{Cancelled, Command, Response};
+use lock_model::{Cancelled, Command, ModelVersion, Response};
 use tracing::Span;
 
 use super::Reply;
@@ -19,9 +19,13 @@ use crate::http::problem::{Failure, blocked, invalid_field};
 use crate::service::{Denial, Service, cancel_command, unexpected};
 
 pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
+    let targets = call.request.targets()?;
+    check_lock_role(&call.caller, &targets)?;
+    let choices = call.request.one_of.as_ref().map(Vec::len);
+    if choices.is_some() {
+        call.require_version(ModelVersion::V8).await?;
+    }
     let (app, caller, options, request) = (call.app, call.caller, call.options, call.request);
-    let targets = request.targets()?;
-    check_lock_role(&caller, &targets)?;
     let span = Span::current();
     if !span.is_none() {
         let names: Vec<&str> = targets.iter().map(|(lock, _)| lock.as_str()).collect();
@@ -60,6 +64,7 @@ pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
         )
         .await
         .map_err(|failure| add_obstacle(failure, service, &targets, &caller))
+        .map_err(|failure| add_choices(failure, choices))
         .map_err(|failure| add_wait_limit(failure, service, wait_ms))?;
     Ok(Json::at(granted.position, &granted))
 }
@@ -90,6 +95,16 @@ fn add_obstacle(
             ),
         };
         return blocked(*problem, obstacle).into();
+    }
+    Failure(problem)
+}
+
+/// Tells a client that sent `one_of` with so many `choices` that the lock in a refusal is only an example.
+fn add_choices(Failure(mut problem): Failure, choices: Option<usize>) -> Failure {
+    if let Some(count @ 2..) = choices
+        && problem.code == ErrorCode::LockHeld
+    {
+        problem.detail = format!("none of the {count} locks is free: {}", problem.detail);
     }
     Failure(problem)
 }

@@ -73,7 +73,8 @@ impl Service {
             }
             (Some(_), None) => Ending::AwaitRepeat,
         };
-        let node = (can_wait && is_version_8).then(|| NodeNumber(self.node.id().0));
+        let has_node = (can_wait && is_version_8) || request.one_of.is_some();
+        let node = has_node.then(|| NodeNumber(self.node.id().0));
         let command = Arc::new(acquire_command(principal, node, request, locks, &ids)?);
         let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, ending);
         let can_move = can_wait && has_own_ids;
@@ -180,6 +181,8 @@ impl Service {
                         WaitEnd::TimedOut => Refusal::WaitTimedOut,
                         WaitEnd::Cancelled => Refusal::Cancelled,
                         WaitEnd::LeaseEnded { how } => Refusal::LeaseEnded { how },
+                        // The grant comes first, and is the decision.
+                        WaitEnd::GotOtherLock => return Err(unexpected(&reason)),
                     };
                     return Ok(Answer::Ended(refusal, position));
                 }
@@ -221,7 +224,11 @@ impl Service {
                     queued_position,
                 }
             });
-            (places.collect(), table.last_position())
+            let places = match command {
+                Command::AcquireOneOf { .. } => Vec::from_iter(places.min_by_key(|it| it.place)),
+                _ => places.collect(),
+            };
+            (places, table.last_position())
         });
         let detail = "the request is not granted yet, and keeps its place in the queue: to continue waiting, \
                       repeat it with this `lease` and `request_id` on any node";
@@ -290,6 +297,12 @@ fn acquire_command(
         lock_delay_ms: request.lock_delay_ms.unwrap_or(0),
     };
     Ok(match (node, &principal, minimum_hold_ms) {
+        (Some(node), ..) if request.one_of.is_some() => Command::AcquireOneOf {
+            node,
+            acquire,
+            principal,
+            minimum_hold_ms,
+        },
         (Some(node), ..) => Command::AcquireAt {
             node,
             acquire,
@@ -306,7 +319,7 @@ fn acquire_command(
 }
 
 /// Hashes the body of a request without its ids. This part must be the same in every repeat of the request. The hash
-/// ignores explicit defaults and the order of `locks`. It treats `lock` like `locks` with one entry.
+/// ignores explicit defaults and the order of `locks` and `one_of`. It treats `lock` like `locks` with one entry.
 fn body_hash(request: &AcquireRequest, locks: &[(LockName, Mode)]) -> Result<BodyHash, Failure> {
     let explicit = |(name, mode): &(LockName, Mode)| lock_api::LockRequest {
         name: name.clone(),
@@ -319,6 +332,8 @@ fn body_hash(request: &AcquireRequest, locks: &[(LockName, Mode)]) -> Result<Bod
     let normalized = AcquireRequest {
         locks: Some(locks),
         lock: None,
+        // `locks` has the names.
+        one_of: request.one_of.as_ref().map(|_| Vec::new()),
         mode: None,
         permits: None,
         limit: None,
@@ -341,7 +356,7 @@ struct Ids {
     secret: LeaseSecret,
     lease_id: LeaseId,
     request_id: RequestId,
-    /// Whether the request names its lock in `lock` rather than `locks`.
+    /// Whether the request has `lock` or `one_of`, rather than `locks`.
     is_single: bool,
 }
 
@@ -357,7 +372,7 @@ impl Ids {
                 None => RequestId::new(format!("{:032x}", rand::random::<u128>()))
                     .map_err(|error| Failure::internal(&error))?,
             },
-            is_single: request.lock.is_some(),
+            is_single: request.locks.is_none(),
         })
     }
 
@@ -413,6 +428,7 @@ mod tests {
         }
         for other in [
             r#"{"lock":"b"}"#,
+            r#"{"one_of":["a"]}"#,
             r#"{"lock":"a","mode":"shared"}"#,
             r#"{"lock":"a","mode":"permits","limit":1}"#,
             r#"{"lock":"a","wait_ms":1}"#,
@@ -426,5 +442,8 @@ mod tests {
         let several = hash(r#"{"locks":[{"name":"a"},{"name":"b","mode":"shared"}]}"#);
         let reordered = hash(r#"{"locks":[{"name":"b","mode":"shared"},{"name":"a"}]}"#);
         assert_eq!(several, reordered);
+        let one_of = hash(r#"{"one_of":["a","b"]}"#);
+        assert_eq!(one_of, hash(r#"{"one_of":["b","a"]}"#));
+        assert_ne!(one_of, hash(r#"{"one_of":["a","c"]}"#));
     }
 }

@@ -99,6 +99,10 @@ impl Model for Locks {
 
     fn objects(&self, history: &History, operation: &Operation) -> Result<Vec<Value>, Malformed> {
         let read = self.read(history, &mut LockReader::new(history), operation)?;
+        if crate::lock_operation::is_one_of(operation) {
+            let problem = format!("a {} cannot judge an acquire with `one_of`", self.name());
+            return Err(history.bad_request(operation, problem));
+        }
         if read.locks.len() > 1 && !matches!(self, Locks::MultiLock | Locks::LeaseLock) {
             let problem = format!("a {} takes one lock at a time", self.name());
             return Err(history.bad_request(operation, problem));

@@ -62,13 +62,16 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System> {
         )
     })?;
     let program = std::path::absolute(program)?;
+    let version = version(&program)?;
+    let has_one_of = !version.contains(" 0.1.0");
     let features = Feature::ALL.iter().copied();
     Ok(System {
         name: super::PALISADE.to_owned(),
-        version: version(&program)?,
+        version,
         program,
         features: features
             .filter(|feature| *feature >= Feature::Lock && *feature != Feature::Setup)
+            .filter(|feature| has_one_of || *feature != Feature::OneOf)
             .collect(),
         faults: None,
         isolation: None,
@@ -414,6 +417,11 @@ fn route(line: &Line) -> (String, Option<Json>) {
             body["request_id"] = json!(line.request_id);
             if let Some(lock) = &line.key {
                 body["lock"] = json!(lock);
+            }
+            if body["one_of"] == true {
+                let locks = body.as_object_mut().and_then(|body| body.remove("locks"));
+                let locks = locks.iter().filter_map(Json::as_array).flatten();
+                body["one_of"] = locks.map(|lock| lock["name"].clone()).collect();
             }
             "acquire"
         }

@@ -36,6 +36,17 @@ class AnswersTest {
     }
 
     @Test
+    void lockOneOf_believes_only_one_lock_of_its_list() throws Exception {
+        for (List<String> names : List.of(List.of("c"), List.of("a", "b"), List.<String>of())) {
+            var locks = names.stream().map(name -> Map.of("lock", name, "token", 7)).toList();
+            try (var nodes = inTurn(grant(Map.of("locks", locks)), TAKEN)) {
+                var request = nodes.client().build().lockOneOf(List.of("a", "b")).timeout(ZERO);
+                assertThrows(LockHeldException.class, request::acquire);
+            }
+        }
+    }
+
+    @Test
     void acquire_repeats_after_a_foreign_answer() throws Exception {
         for (Answer foreign : List.of(grant(Map.of("lease_id", OTHER)), grant(Map.of("request_id", OTHER)),
                 grant(Map.of("locks", List.of(Map.of("lock", "b", "token", 7)))),

@@ -80,7 +80,7 @@ class TestingTest {
     Stream<DynamicTest> the_fake_agrees_with_a_real_node() {
         Map<String, Story> stories = Map.of("held", TestingTest::held, "wait", TestingTest::waitUntilFree,
                 "loss", TestingTest::loss, "several", TestingTest::several, "tokens", TestingTest::tokens,
-                "interrupt", TestingTest::interrupt);
+                "interrupt", TestingTest::interrupt, "pool", TestingTest::pool);
         return stories.entrySet().stream().flatMap(story -> Stream.of(
                 DynamicTest.dynamicTest("real: " + story.getKey(), () -> story.getValue().play(real(), story.getKey())),
                 DynamicTest.dynamicTest("fake: " + story.getKey(), () -> {
@@ -100,6 +100,24 @@ class TestingTest {
         assertEquals("somebody else", world.client.holders(name).get(0).owner());
         world.free.on(name);
         assertEquals(List.of(), world.client.holders(name));
+    }
+
+    private static void pool(World world, String name) throws Exception {
+        List<String> pool = List.of(name + "/2", name + "/1", name + "/0");
+        world.hold.on(pool.get(0));
+        try (var first = world.client.lockOneOf(pool).acquire(); var second = world.client.lockOneOf(pool).acquire()) {
+            assertEquals(pool.subList(1, 3), List.of(first.name(), second.name()));
+            assertEquals(Map.of(first.name(), first.token()), first.tokens());
+            assertThrows(LockHeldException.class, () -> world.client.lockOneOf(pool).timeout(ZERO).acquire());
+            var waiter = new FutureTask<>(() -> world.client.lockOneOf(pool).acquire());
+            startWaiter(world, waiter);
+            world.free.on(pool.get(0));
+            try (var third = waiter.get(TEST_TIMEOUT, TimeUnit.MILLISECONDS)) {
+                assertEquals(pool.get(0), third.name());
+            }
+        }
+        assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(pool).shared());
+        assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(List.of()));
     }
 
     /** Starts a thread that waits for the lock. Returns when that thread has found the lock held. */

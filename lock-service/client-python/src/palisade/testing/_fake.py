@@ -33,6 +33,7 @@ class _Lease:
     value: str | None = None
     # The locks for which it waits, and until when.
     wanted: list[str] = field(default_factory=list)
+    is_one_of: bool = False
     waits_until: float = math.inf
     tokens: dict[str, int] = field(default_factory=dict)
 
@@ -122,12 +123,14 @@ class FakeCluster:
         return {"lease": secret, "locks": holds, "holds": holds, **times, **reply}
 
     def _acquire(self, lease: _Lease, body: Json) -> Json:
-        if any(lock.get("mode", "exclusive") != "exclusive" for lock in body["locks"]):
+        locks = body.get("locks") or [{"name": name} for name in body["one_of"]]
+        if any(lock.get("mode", "exclusive") != "exclusive" for lock in locks):
             return _not_imitated("shared locks and permits")
         if "minimum_hold_ms" in body:
             return _not_imitated("minimum_hold")
         if not lease.tokens and not lease.wanted:
-            lease.wanted, lease.value = [lock["name"] for lock in body["locks"]], body.get("value")
+            lease.wanted, lease.value = [lock["name"] for lock in locks], body.get("value")
+            lease.is_one_of = "one_of" in body
             lease.waits_until = now() + body["wait_ms"] / 1000
             self._leases[body["lease"]] = self._leases.pop(body["lease"])  # It goes to the end of the queue.
             self._serve_queue()
@@ -160,6 +163,8 @@ class FakeCluster:
         taken = {name for lease in self._leases.values() for name in lease.tokens}
         for lease in self._leases.values():
             wanted = lease.wanted
+            if lease.is_one_of:
+                wanted = [name for name in wanted if name not in taken][:1]
             if wanted and taken.isdisjoint(wanted):
                 self._grant(lease, wanted)
             taken.update(wanted)

@@ -15,6 +15,11 @@ public final class HeldLock implements AutoCloseable {
         this.tokens = tokens;
     }
 
+    /** The name of the first lock that was acquired. With {@link PalisadeClient#lockOneOf}, this is the lock you got. */
+    public String name() {
+        return tokens.keySet().iterator().next();
+    }
+
     /**
      * The fencing token. With several locks, it belongs to the first lock that you named.
      *

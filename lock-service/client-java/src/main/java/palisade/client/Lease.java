@@ -28,7 +28,8 @@ class Lease {
     /** Whoever knows this secret can use and end the lease. */
     final String secret = newId();
     private final Cluster cluster;
-    private final List<Map<String, Object>> locks;
+    /** The locks that were granted, or else those that were asked for. */
+    private volatile List<Map<String, Object>> locks;
     private final long ttl;
     private final long stopTime;
     private final long maximumHold;
@@ -152,6 +153,7 @@ class Lease {
             // Count only from the grant's own reply. The renewals during the wait may have reached another lease with the
             // same secret: a late copy of the request creates one, after the lease that got the grant has expired.
             granted = tokens;
+            locks = locks.stream().filter(lock -> tokens.containsKey(lock.get("name"))).toList();
             confirm(sent, grant);
             isOld = now() >= Math.min(renewAt, deadline);
             renewAt = isOld ? FOREVER : renewAt;

@@ -4,6 +4,7 @@ import static palisade.client.BootClock.now;
 
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.Collections;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
@@ -14,7 +15,6 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.Consumer;
-import java.util.stream.Collectors;
 
 /**
  * Describes which locks to acquire, and with which options. You can call {@link #acquire} any number of times.
@@ -40,6 +40,8 @@ public final class LockRequest {
 
     private final PalisadeClient client;
     final List<Map<String, Object>> locks = new ArrayList<>();
+    /** Whether only one of the locks is wanted. */
+    private final boolean isOneOf;
     private final Map<String, Object> options = new HashMap<>();
     private long timeout = FOREVER;
     private boolean throughOutages;
@@ -50,20 +52,32 @@ public final class LockRequest {
     Consumer<LockLostException> lost;
     private Consumer<Holder> leaderListener;
 
-    LockRequest(PalisadeClient client, String name) {
+    LockRequest(PalisadeClient client, Collection<String> names, boolean isOneOf) {
         this.client = client;
-        and(name);
+        this.isOneOf = isOneOf;
+        names.forEach(this::add);
     }
 
     /** Adds another lock. The client acquires all locks together, or none. */
     public LockRequest and(String name) {
+        checkNotOneOf("and(...)");
+        add(name);
+        return this;
+    }
+
+    private void checkNotOneOf(String method) {
+        if (isOneOf) {
+            throw new IllegalArgumentException("lockOneOf does not work with " + method);
+        }
+    }
+
+    private void add(String name) {
         if (name == null || name.isEmpty()) {
             throw new IllegalArgumentException("a lock needs a name");
         }
         Map<String, Object> lock = new HashMap<>();
         lock.put("name", name);
         locks.add(lock);
-        return this;
     }
 
     /** Asks for the last named lock in shared mode. Other programs can hold it at the same time if they do the same. */
@@ -80,6 +94,7 @@ public final class LockRequest {
     }
 
     private LockRequest mode(Map<String, Object> mode) {
+        checkNotOneOf("shared() or permits(...)");
         Map<String, Object> lock = locks.get(locks.size() - 1);
         if (lock.size() > 1) {
             throw new IllegalArgumentException("call shared() or permits(...) at most once for each lock");
@@ -203,7 +218,7 @@ public final class LockRequest {
             throw new IllegalArgumentException("a ttl of " + ttl + " ms is too short to stop in " + stopTime
                     + " ms: take " + smallest + " ms or more");
         }
-        Reporter reporter = new Reporter(client, locks.stream().map(one -> (String) one.get("name")).toList());
+        Reporter reporter = new Reporter(client, lockNames());
         reporter.reportWait();
         HeldLock lock;
         try {
@@ -212,7 +227,7 @@ public final class LockRequest {
             reporter.reportFailure(error);
             throw error;
         }
-        reporter.reportGrant(lock.tokens.values().iterator().next());
+        reporter.reportGrant(List.copyOf(lock.tokens.keySet()), lock.tokens.values().iterator().next());
         return lock;
     }
 
@@ -252,6 +267,9 @@ public final class LockRequest {
      * Throws if this thread would wait for a lock that only it can release. Warns if another thread could release it.
      */
     private void checkNotHeldByThisThread() {
+        if (isOneOf && locks.stream().anyMatch(lock -> client.cluster.ownLease(List.of(lock)) == null)) {
+            return; // Somebody else can free that lock.
+        }
         Lease lease = client.cluster.ownLease(locks);
         if (lease != null && lease.isBoundToThread) {
             String detail = names() + ": this thread already holds the lock";
@@ -275,7 +293,8 @@ public final class LockRequest {
         String id = Lease.newId();
         Map<String, Object> body = new HashMap<>(options);
         body.putAll(fields);
-        body.putAll(Map.of("locks", locks, "request_id", id, "wait_ms", wait));
+        body.putAll(Map.of("request_id", id, "wait_ms", wait));
+        body.putAll(isOneOf ? Map.of("one_of", lockNames()) : Map.of("locks", locks));
         Map<String, Object> reply;
         Call acquire;
         do {
@@ -287,13 +306,19 @@ public final class LockRequest {
             reply = lease.acquire(acquire, id);
         } while (!Boolean.TRUE.equals(reply.get("granted")));
         Map<String, Long> tokens = new LinkedHashMap<>();
-        locks.forEach(lock -> tokens.put((String) lock.get("name"), null));
-        tokens.putAll(Question.tokensOf(reply.get("locks")));
+        Map<String, Long> granted = Question.tokensOf(reply.get("locks"));
+        lockNames().stream().filter(granted::containsKey).forEach(name -> tokens.put(name, granted.get(name)));
         return lease.hold(acquire.sent(), reply, Collections.unmodifiableMap(tokens));
     }
 
+    private List<String> lockNames() {
+        return locks.stream().map(lock -> (String) lock.get("name")).toList();
+    }
+
     private String names() {
-        return locks.stream().map(lock -> (String) lock.get("name")).collect(Collectors.joining(", "));
+        List<String> names = lockNames();
+        return isOneOf && names.size() > 1
+                ? "one of " + names.size() + " locks (" + names.get(0) + ", ...)" : String.join(", ", names);
     }
 
     private boolean mayQueueAgain(PalisadeException error, long wait, long until, boolean throughOutages) {

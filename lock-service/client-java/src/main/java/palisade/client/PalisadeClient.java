@@ -8,6 +8,8 @@ import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.LinkedHashMap;
+import java.util.Collection;
+import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -63,7 +65,18 @@ public class PalisadeClient implements AutoCloseable {
 
     /** Prepares a request for a lock. Call {@link LockRequest#acquire} to acquire the lock. */
     public LockRequest lock(String name) {
-        return new LockRequest(this, name);
+        return new LockRequest(this, Collections.singletonList(name), false);
+    }
+
+    /**
+     * Like {@link #lock}, but the request gets exactly one of up to 1,024 locks: the first that is free, or else the
+     * first that becomes free. {@link HeldLock#name} tells which.
+     */
+    public LockRequest lockOneOf(Collection<String> names) {
+        if (names.isEmpty()) {
+            throw new IllegalArgumentException("lockOneOf needs at least one name");
+        }
+        return new LockRequest(this, names, true);
     }
 
     /** Returns the current holders of a lock. If the lock is used for an election, the first holder is the leader. */

@@ -6,6 +6,7 @@ import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.stream.Collectors;
 
 /**
@@ -50,13 +51,21 @@ final class Question {
             return true;
         }
         return reply.keySet().containsAll(FIELDS.get(route)) && switch (route) {
-            case "/v1/acquire" -> tokensOf(reply.get("locks")).keySet().equals(
-                    Json.objects(asked.get("locks")).stream().map(lock -> lock.get("name")).collect(Collectors.toSet()));
+            case "/v1/acquire" -> isGrantedBy(tokensOf(reply.get("locks")).keySet());
             case "/v1/locks" -> asked.get("name").equals(reply.get("lock"));
             case "/v1/fence" -> asked.get("lock").equals(reply.get("lock"))
                     && asked.get("token").equals(String.valueOf(reply.get("token")));
             default -> after == null || Arrays.compare(numbers(Json.text(reply, "position")), numbers(after)) > 0;
         };
+    }
+
+    /** Whether these are all locks of the request, or one if it wants only one, and no others. */
+    private boolean isGrantedBy(Set<String> granted) {
+        if (asked.get("one_of") instanceof List<?> names) {
+            return granted.size() == 1 && names.containsAll(granted);
+        }
+        return granted.equals(
+                Json.objects(asked.get("locks")).stream().map(lock -> lock.get("name")).collect(Collectors.toSet()));
     }
 
     /** The fencing token of each lock in the {@code locks} of a grant, or in the {@code holds} of a renewal. */

@@ -20,7 +20,7 @@ final class Reporter {
 
     private final Consumer<Observation> observer;
     private final Traces traces;
-    private final List<String> locks;
+    private List<String> locks;
     private final Object callersContext;
     /** Completes when the observer has heard of the grant. A loss can happen earlier. */
     private final CompletableFuture<Void> grantReported = new CompletableFuture<>();
@@ -49,7 +49,8 @@ final class Reporter {
         tell(endStep(Kind.FAILED, now(), error));
     }
 
-    void reportGrant(long fencingToken) {
+    void reportGrant(List<String> granted, long fencingToken) {
+        locks = granted;
         token = fencingToken;
         Observation acquired = endStep(Kind.ACQUIRED, now(), null);
         span = traces.start("palisade.hold", callersContext, locks);

@@ -18,7 +18,8 @@ final class FakeLocks {
     /** A request for locks. */
     private static final class Claim {
         final String lease;
-        final List<String> names;
+        /** After the grant of a request for one of several locks, only that lock is left. */
+        List<String> names;
         final Map<String, Object> request;
         final long since = now();
         /** The fencing token of each lock, after the grant. */
@@ -92,7 +93,9 @@ final class FakeLocks {
 
     private Map<String, Object> acquire(String lease, Map<String, Object> request, long until)
             throws InterruptedException {
-        List<Map<?, ?>> locks = ((List<?>) request.get("locks")).stream().<Map<?, ?>>map(Map.class::cast).toList();
+        List<Map<?, ?>> locks = request.get("one_of") instanceof List<?> names
+                ? names.stream().<Map<?, ?>>map(name -> Map.of("name", name)).toList()
+                : ((List<?>) request.get("locks")).stream().<Map<?, ?>>map(Map.class::cast).toList();
         if (request.containsKey("minimum_hold_ms") || locks.stream().anyMatch(lock -> lock.containsKey("mode"))) {
             return notImitated("shared locks, permits and a minimum hold");
         }
@@ -131,7 +134,10 @@ final class FakeLocks {
     private void grantToWaiters() {
         Set<String> reserved = new HashSet<>();
         for (Claim claim : List.copyOf(queue)) {
-            if (claim.names.stream().noneMatch(name -> isHeld(name) || reserved.contains(name))) {
+            List<String> free = claim.names.stream().filter(name -> !isHeld(name) && !reserved.contains(name)).toList();
+            int needed = claim.request.containsKey("one_of") ? 1 : claim.names.size();
+            if (free.size() >= needed) {
+                claim.names = free.subList(0, needed);
                 queue.remove(claim);
                 grant(claim);
             }

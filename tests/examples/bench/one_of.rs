@@ -1,0 +1,62 @@
+//! Measures what requests for one of 1,024 locks cost the requests that run meanwhile.
+
+use std::time::Duration;
+
+use clap::Args;
+use futures::future::join_all;
+use lock_api::path;
+use serde_json::{Value, json};
+use tests::{Cluster, Http};
+use tokio::time::{Instant, sleep};
+
+use crate::comparison::cycle_during;
+
+const LOCKS: usize = 1_024;
+const TTL_MS: u64 = 3_600_000;
+
+/// Acquires beside workers that wait for one of 1,024 locks or for one certain lock, in alternating rounds, on three
+/// nodes on loopback. All but one of the locks are always held
+#[derive(Args)]
+pub struct Arguments {
+    #[arg(long, default_value_t = 16)]
+    workers: usize,
+
+    /// How long each worker holds its lock, in milliseconds
+    #[arg(long, default_value_t = 20)]
+    hold_ms: u64,
+
+    #[arg(long, default_value_t = 5)]
+    rounds: usize,
+}
+
+pub async fn run(arguments: Arguments) {
+    let cluster = Cluster::builder(3).unchecked().start().await;
+    let http = cluster.http(cluster.leader().await);
+    let names: Vec<String> = (0..LOCKS).map(|number| format!("id/{number}")).collect();
+    for some in names[1..].chunks(LOCKS / 2) {
+        let locks: Vec<Value> = some.iter().map(|name| json!({"name": name})).collect();
+        let body = json!({"locks": locks, "ttl_ms": TTL_MS});
+        http.post(path::ACQUIRE, &body).await.expect(200);
+    }
+    let one_of = json!({"one_of": names, "wait_ms": 30_000});
+    let certain = json!({"lock": names[0], "wait_ms": 30_000});
+    for round in 1..=arguments.rounds {
+        let with = cycle_during(&http, take_turns(&http, &one_of, &arguments)).await;
+        let without = cycle_during(&http, take_turns(&http, &certain, &arguments)).await;
+        println!("round {round}: cycles beside one_of: {with}; beside one certain lock: {without}");
+    }
+}
+
+/// Lets the workers send `request`, hold what they get, and release it, for two seconds.
+async fn take_turns(http: &Http, request: &Value, arguments: &Arguments) {
+    let end = Instant::now() + Duration::from_secs(2);
+    let work = async |_| {
+        while Instant::now() < end {
+            let granted = http.post(path::ACQUIRE, request).await.expect(200);
+            sleep(Duration::from_millis(arguments.hold_ms)).await;
+            let release = json!({"lease": granted["lease"], "token": granted["token"]});
+            http.post(path::RELEASE, &release).await.expect(200);
+        }
+    };
+    join_all((0..arguments.workers).map(work)).await;
+}
