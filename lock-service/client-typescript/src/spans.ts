@@ -58,7 +58,11 @@ export class Spans {
   /** Ends the running span. After a grant, starts the span of the hold. */
   record({ kind, locks, token, error }: Observation): void {
     this.locks = locks;
-    this.span.setAttributes({ "palisade.locks": [...locks], "palisade.outcome": kind, "palisade.fencing_token": token });
+    this.span.setAttributes({
+      "palisade.locks": [...locks],
+      "palisade.outcome": kind,
+      "palisade.fencing_token": token,
+    });
     // It is no defect if a lock is held, or if the program ends its wait.
     if (error instanceof Error && !(error instanceof LockHeldError) && error.name !== "AbortError") {
       this.span.setStatus({ code: this.api.SpanStatusCode.ERROR, message: error.message });

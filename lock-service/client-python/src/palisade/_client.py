@@ -9,7 +9,7 @@ import math
 import numbers
 import os
 import socket
-from collections.abc import Coroutine, Iterable, Iterable, Mapping
+from collections.abc import Coroutine, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Callable, Generic, Optional, Protocol, TypedDict, TypeVar, cast, overload
 from urllib.parse import urlencode

@@ -80,7 +80,8 @@ export class FakeTransport implements Transport {
       return { code: "invalid_request", detail: "the name of a lock is empty, or given twice" };
     }
     const claim =
-      this.table.find(lease) ?? this.table.add(new Claim(lease, names, body.owner, body.value, now() + wait_ms, one_of !== undefined));
+      this.table.find(lease) ??
+      this.table.add(new Claim(lease, names, body.owner, body.value, now() + wait_ms, one_of !== undefined));
     if (wait_ms > 0) await waitForGrant(claim, signal);
     if (claim.isGranted) {
       const grant = this.lease(lease);
