@@ -241,6 +241,10 @@ class Examples(unittest.TestCase):
     def test_pytest_example_passes(self):
         self.assertIn("3 passed", self.run_python("-m", "pytest", "-p", "no:cacheprovider", "test_billing.py"))
 
+    def test_first_example_prints_its_fencing_token(self):
+        program = (EXAMPLES / "first_lock.py").read_text().replace("http://127.0.0.1:7101", node.endpoint)
+        self.assertRegex(self.run_python("-c", program), r"fencing token \d+")
+
     def test_observer_example_prints_each_step(self):
         self.assertRegex(self.run_python("observe.py"), "(?s)^waiting invoices.*acquired invoices.*released invoices")
 

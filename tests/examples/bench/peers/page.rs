@@ -33,7 +33,7 @@ const FACTS: [(&str, &str); 9] = [
     ("load", "cut -d ' ' -f 1 /proc/loadavg"),
     (
         "palisade_version",
-        "\"$PALISADED\" --version | awk 'NR == 1 {print $NF}'",
+        "\"$PALISADED\" --version | cut -d ' ' -f 2-",
     ),
     (
         "etcd_version",
