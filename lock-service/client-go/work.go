@@ -50,7 +50,11 @@ func (c *Client) withLock(ctx context.Context, name string, work Work, options [
 // can also return ErrRefused, for example for a wrong access token.
 func (c *Client) Lead(ctx context.Context, name string, work Work, options ...Option) error {
 	options = append(options[:len(options):len(options)], ThroughOutages())
-	if o := c.newOrder(name, options); o.onLeader != nil {
+	o := c.newOrder(name, options)
+	if o.hasOr {
+		return errors.New("the option Or does not work with Lead, because each of the locks would have a leader")
+	}
+	if o.onLeader != nil {
 		f := &follower{client: c, name: name, onLeader: o.onLeader, own: make(map[string]bool)}
 		options = append(options, func(o *order) { o.follower = f })
 		following, stop := context.WithCancel(ctx)

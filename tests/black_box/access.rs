@@ -171,6 +171,11 @@ fn rules(lease: &Value) -> Vec<Rule> {
         post(path::ACQUIRE, one("jobs/a"), OnTheLock("lock")),
         post(path::ACQUIRE, two(["jobs/b", "jobs/c"]), OnTheLock("lock")),
         post(path::ACQUIRE, two(["jobs/d", "other"]), Everywhere("lock")),
+        post(
+            path::ACQUIRE,
+            json!({"one_of": ["jobs/e", "other/e"]}),
+            Everywhere("lock"),
+        ),
         // The secret proves that the lease is the caller's, whatever its locks are.
         post(path::RENEW, json!({"lease": secret}), Somewhere("lock")),
         post(path::RELEASE, stale, Somewhere("lock")),

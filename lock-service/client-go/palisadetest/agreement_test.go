@@ -134,6 +134,9 @@ func TestOrGetsOneLockOfAPool(t *testing.T) {
 		if _, err = client.TryLock(ctx, "d", palisade.Or("e"), palisade.Shared()); err == nil {
 			t.Fatal("Or was accepted with Shared")
 		}
+		if client.Lead(ctx, "d", func(context.Context, *palisade.Lock) error { return nil }, palisade.Or("e")) == nil {
+			t.Fatal("Or was accepted by Lead")
+		}
 		// The context holds one of the three, and may wait for another.
 		time.AfterFunc(300*time.Millisecond, func() { _ = second.Unlock(ctx) })
 		third, err := client.Lock(first.Context(), "c", palisade.Or("b", "a"))

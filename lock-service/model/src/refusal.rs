@@ -44,6 +44,8 @@ pub enum Limit {
     QueuePlacesOfPrincipal,
     #[display("locks for one access token (quota locks_max)")]
     LocksOfPrincipal,
+    #[display("waiting requests for a list of this length")]
+    QueueForOneOf,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

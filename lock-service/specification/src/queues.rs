@@ -293,9 +293,11 @@ impl Specification {
         if !must_wait {
             return self.check_token_limit(new);
         }
-        for lock in names {
-            let length = self.waiters(lock).len() as u64;
-            check_limit(Limit::Queue, length + 1, settings.queue_max)?;
+        let lengths = names.iter().map(|lock| self.waiters(lock).len() as u64);
+        let length = lengths.max().unwrap_or(0) + 1;
+        check_limit(Limit::Queue, length, settings.queue_max)?;
+        if is_one_of {
+            check_limit(Limit::QueueForOneOf, length, 100_000 / new)?;
         }
         let Some(principal) = principal else {
             return Ok(());

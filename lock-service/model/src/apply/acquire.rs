@@ -23,6 +23,10 @@ use crate::{
 /// created the lease and the lease has had no grant yet. Other leases live for their TTL.
 pub const WAIT_WITHOUT_CLIENT_MS: u64 = 30_000;
 
+/// The limit for the length of a list of which one lock is wanted, times the length of its longest queue. One entry can
+/// grant or end all these requests, and each of them then leaves all its queues.
+const ONE_OF_PLACES_MAX: u64 = 100_000;
+
 enum AcquireAction<'r> {
     /// Grant these locks.
     Grant(&'r [LockRequest]),
@@ -350,6 +354,13 @@ impl Transition<'_> {
             return Ok(AcquireAction::Grant(locks));
         }
         check_limit(Limit::Queue, longest_queue + 1, settings.queue_max)?;
+        if needs == Needs::One {
+            check_limit(
+                Limit::QueueForOneOf,
+                longest_queue + 1,
+                ONE_OF_PLACES_MAX / wanted,
+            )?;
+        }
         if let Some(principal) = principal {
             let places = self.table.usage_of(principal).queue_places + wanted;
             let max = self.table.quota.queue_places_max;

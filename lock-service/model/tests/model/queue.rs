@@ -1,9 +1,9 @@
-//! Tests that waiting in a long queue costs as little as waiting in a short queue.
+//! Tests that waiting in a long queue costs as little as waiting in a short queue, or is refused.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use lock_model::{Acquire, Command, LeaseId, LockTable, Response};
+use lock_model::{Acquire, Command, LeaseId, Limit, LockTable, Refusal, Response};
 
 use crate::commands::{Words, command, lock};
 use crate::judged::next_entry;
@@ -68,4 +68,38 @@ fn lock_shows_the_first_waiters_and_their_number() {
         assert_eq!((view.holders.len(), view.holder_count), (1, 1));
         assert_eq!(view, table.locks("", None, most).next().unwrap());
     }
+}
+
+#[test]
+fn one_of_has_a_short_queue_for_a_long_list() {
+    let mut table = LockTable::new();
+    let names: Vec<String> = (0..1_024).map(|number| format!("id/{number}")).collect();
+    let run = |line: &str| command(&mut Words::of(line)).unwrap();
+    apply(&mut table, &run("bootstrap"));
+    for (lease, half) in ["A", "B"].into_iter().zip(names.chunks(512)) {
+        apply(
+            &mut table,
+            &run(&format!("acquire {lease} {} as=r", half.join(" "))),
+        );
+    }
+    let mut one_of = run(&format!(
+        "acquire C {} as=r wait=60000 needs=one",
+        names.join(" ")
+    ));
+    for number in 0..=97_u128 {
+        if let Command::AcquireOneOf { acquire, .. } = &mut one_of {
+            acquire.lease = LeaseId(number.to_be_bytes());
+        }
+        let (limit, max) = (Limit::QueueForOneOf, 97);
+        match apply(&mut table, &one_of) {
+            Response::Queued(_) => assert!(number < 97),
+            other => assert_eq!(
+                (number, other),
+                (97, Response::Refused(Refusal::LimitReached { limit, max }))
+            ),
+        }
+    }
+    let outcome = table.apply(next_entry(&table, 0), &run("revoke A"));
+    assert!(outcome.events.len() <= 512 + 2 * 97);
+    assert_eq!((table.counts().waits, table.check()), (0, Ok(())));
 }

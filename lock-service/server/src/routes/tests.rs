@@ -226,6 +226,7 @@ async fn require_refuses_new_commands_under_an_old_model() {
     for (path, body) in [
         ("/v1/cluster/quota", &quota),
         ("/v1/tokens", &token),
+        ("/v1/acquire", &json!({"one_of": ["a", "b"]})),
         ("/v1/cluster/end-restore-hold", &json!({})),
     ] {
         let problem = served.post(path, body).await;

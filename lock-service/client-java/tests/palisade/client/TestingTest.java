@@ -117,6 +117,7 @@ class TestingTest {
             }
         }
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(pool).shared());
+        assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(pool).lead(lock -> 0));
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(List.of()));
     }
 

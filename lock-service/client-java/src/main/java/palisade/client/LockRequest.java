@@ -384,6 +384,7 @@ public final class LockRequest {
      * <p>The wait continues through outages. An interrupt or {@link PalisadeClient#close} ends it.
      */
     public <T, E extends Exception> T lead(Leader<T, E> leader) throws E, InterruptedException {
+        checkNotOneOf("lead(...), because each of the locks would have a leader");
         Set<String> ownLeaseIds = ConcurrentHashMap.newKeySet();
         Thread leaderWatcher = Cluster.daemon("palisade-leader").newThread(() -> reportLeaders(ownLeaseIds));
         try {
