@@ -1,4 +1,4 @@
-# Functions to rehearse the handbook's procedures on one machine. Load them in an empty folder: . rehearse.sh
+# Functions to rehearse the handbook's procedures on one machine. Load them in an empty folder: . ./rehearse.sh
 # Linux answers on every address in 127.0.0.0/8. So 127.0.0.1 to 127.0.0.4 stand for four machines with the usual ports.
 PEERS=127.0.0.1:7201,127.0.0.2:7201,127.0.0.3:7201
 export PALISADE_ENDPOINTS=http://127.0.0.1:7101,http://127.0.0.2:7101,http://127.0.0.3:7101
@@ -37,6 +37,11 @@ voters() {
     until [ "$(palisade status --json | jq '[.members[] | select(.voter)] | length')" = "$1" ]; do sleep 0.2; done
 }
 
+# post ADDRESS ROUTE JSON: sends a request to the HTTP API of a node of three_nodes, and prints the response.
+post() {
+    curl -s "http://$1:7101/v1/$2" -H 'content-type: application/json' -d "$3"
+}
+
 # three_nodes: starts a cluster of the nodes a, b and c.
 three_nodes() {
     start a 127.0.0.1 --initial-peers $PEERS
@@ -46,17 +51,20 @@ three_nodes() {
 }
 
 # secured_nodes: starts a cluster of the nodes a, b and c, with certificates and access tokens from `palisaded setup`.
-# Then it logs you in as the administrator.
+# It writes their process ids to node1.pid, node2.pid and node3.pid, and logs you in as the administrator.
 secured_nodes() {
-    local node
+    local node number=0
     palisaded setup --config-dir . --data-dir data a=127.0.0.1 b=127.0.0.2 c=127.0.0.3 >setup.log || return
     for node in a b c; do
         (cd "palisade-cluster/$node" && exec palisaded serve --config palisaded.toml >log 2>&1) &
+        echo $! >"node$((++number)).pid"
         disown
     done
     unset PALISADE_ENDPOINTS
     export CURL_CA_BUNDLE=$PWD/palisade-cluster/operator/http-ca.crt
-    until curl -sf -o /dev/null https://127.0.0.1:7101/readyz; do sleep 0.2; done
+    for number in 1 2 3; do
+        until curl -sf -o /dev/null "https://127.0.0.$number:7101/readyz"; do sleep 0.2; done
+    done
     palisade login https://127.0.0.1:7101,https://127.0.0.2:7101,https://127.0.0.3:7101 --ca "$CURL_CA_BUNDLE" \
         <palisade-cluster/operator/admin.token
 }

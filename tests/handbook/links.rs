@@ -54,9 +54,8 @@ fn problem(root: &Path, book: &[PathBuf], page: &Path, link: &str) -> Option<&'s
     let in_docs = |path: &Path| path.starts_with("docs");
     let in_book = |path: &Path| book.iter().any(|page| page == path);
     if in_docs(page) && in_book(page) {
-        // The book has the files of this folder too, through the link `docs/deploy`.
-        let is_deployment_file =
-            target.starts_with("lock-service/deploy") && !file.contains("lock-service/");
+        // book.toml rewrites links of this form, so they work both in the book and on GitHub.
+        let is_deployment_file = file.starts_with("../../lock-service/deploy/");
         if !in_docs(target) && !is_deployment_file {
             return Some("leads out of the book, where it is dead; name the file without a link");
         }

@@ -1,6 +1,6 @@
-//! Tests the README and the handbook. Every command block runs, in order, against the built programs and a real
-//! cluster, and must print what the page shows. Rust blocks must be quoted from files that are compiled. Links must
-//! lead to files and headings that exist.
+//! Tests the README and the handbook. Command blocks run in order, against the built programs and a real cluster,
+//! and must print what the page shows. A block that does not run must say why. Rust blocks must be quoted from files
+//! that are compiled. Links must lead to files and headings that exist.
 //!
 //! Each page has its own shell, empty folder, network namespace and process namespace. So `localhost:7101` is the
 //! page's cluster, `pkill` finds only the page's processes, and these processes end with the page's test. If the system
@@ -37,7 +37,7 @@ pages! {
     the_tutorial_runs => "docs/start/tutorial.md",
     the_recipe_for_cron_jobs_runs => "docs/recipes/cron-job.md",
     the_recipe_for_one_active_instance_runs => "docs/recipes/one-active-instance.md",
-    the_recipe_for_files_runs => "docs/recipes/file.md",
+    the_page_on_fencing_runs => "docs/how-it-works/fencing.md",
     the_recipe_for_worker_pools_runs => "docs/recipes/worker-pool.md",
     the_page_on_jobs_that_did_not_run_runs => "docs/recipes/job-did-not-run.md",
     the_recipe_for_redis_users_runs => "docs/recipes/from-redis.md",
@@ -50,7 +50,8 @@ pages! {
     the_page_on_problems_runs => "docs/operating/problems.md",
     the_kubernetes_page_runs => "docs/operating/kubernetes.md",
     the_page_on_traces_runs => "docs/operating/traces.md",
-    the_sizing_page_runs => "docs/operating/sizing.md",
+    the_performance_page_runs => "docs/performance.md",
+    the_monitoring_page_runs => "docs/reference/metrics.md",
     the_harness_page_runs => "docs/testing/harness.md",
     the_page_on_other_systems_runs => "docs/testing/another-system.md",
     the_page_on_running_clusters_runs => "docs/testing/running-cluster.md",
@@ -87,6 +88,14 @@ fn contributors_pages() -> Vec<PathBuf> {
     }
     pages
 }
+
+/// Pages that only say where their text has moved, so that old links work.
+const MOVED_PAGES: [&str; 4] = [
+    "docs/operating/sizing.md",
+    "docs/recipes/file.md",
+    "docs/recipes/postgresql.md",
+    "docs/reference/dotnet.md",
+];
 
 #[test]
 fn pages_with_commands_have_a_test() {
@@ -155,7 +164,9 @@ fn pages_are_in_the_book_once() {
 
 #[test]
 fn links_lead_somewhere() {
-    let broken = links::broken_links(&root(), &book(), &contributors_pages());
+    let mut others = contributors_pages();
+    others.extend(MOVED_PAGES.map(PathBuf::from));
+    let broken = links::broken_links(&root(), &book(), &others);
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
