@@ -53,12 +53,13 @@ three_nodes() {
 # secured_nodes: starts a cluster of the nodes a, b and c, with certificates and access tokens from `palisaded setup`.
 # It writes their process ids to node1.pid, node2.pid and node3.pid, and logs you in as the administrator.
 secured_nodes() {
-    local node number=0
+    local node number=1
     palisaded setup --config-dir . --data-dir data a=127.0.0.1 b=127.0.0.2 c=127.0.0.3 >setup.log || return
     for node in a b c; do
         (cd "palisade-cluster/$node" && exec palisaded serve --config palisaded.toml >log 2>&1) &
-        echo $! >"node$((++number)).pid"
+        echo $! >"node$number.pid"
         disown
+        number=$((number + 1))
     done
     unset PALISADE_ENDPOINTS
     export CURL_CA_BUNDLE=$PWD/palisade-cluster/operator/http-ca.crt
