@@ -92,6 +92,7 @@ use crate as model;
 mod access_tokens;
 mod apply;
 mod attempts;
+mod before_version_8;
 mod command;
 #[cfg(test)]
 #[path = "../tests/model/commands.rs"]
@@ -114,6 +115,7 @@ mod version_1;
 
 pub use access_tokens::{AccessToken, AccessTokens, Role, TokenChange, TokenRefusal};
 pub use apply::WAIT_WITHOUT_CLIENT_MS;
+pub use before_version_8::ONLY_BEFORE_VERSION_8;
 pub use command::{
     Acquire, Attempt, AttemptState, BodyHash, Command, ComparedLock, Entry, LockChange,
     LockRequest, ModelVersion, NodeNumber, SeenHolder, UnknownModelVersion,

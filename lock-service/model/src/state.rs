@@ -69,7 +69,7 @@ pub(crate) struct Cluster {
     pub(crate) model_version: ModelVersion,
 }
 
-/// What a restore must know of the past. Empty before model version 8.
+/// What a restore and the Redis port must know of the past. Empty before model version 8.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestoreNeeds {
     /// See [`Command::SetTokenLead`](crate::Command::SetTokenLead).
@@ -80,6 +80,8 @@ pub(crate) struct RestoreNeeds {
     pub(crate) period: u64,
     /// The longest hold of that period, and of the period before it.
     pub(crate) longest_ms: [u64; 2],
+    /// The end of the last delay that a grant from before model version 8 has caused.
+    pub(crate) old_delays_until: Timestamp,
 }
 
 /// How a lease was created. Every lease ends at its deadline, but some origins also end a lease earlier.

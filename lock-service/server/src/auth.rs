@@ -311,6 +311,15 @@ impl Auth {
         (tokens.has_lock_table || tokens.are_required()).then(|| tokens.are_required())
     }
 
+    /// Waits until [`Self::requires_token`] knows its answer.
+    pub async fn wait_until_known(&self) {
+        let mut tokens = self.tokens.subscribe();
+        // Cannot fail, as the sender is borrowed.
+        let _ = tokens
+            .wait_for(|tokens| tokens.has_lock_table || tokens.are_required())
+            .await;
+    }
+
     /// Returns the caller who owns this access token, or `None` if the request must be rejected.
     pub fn caller(&self, token: Option<&str>) -> Option<Caller> {
         match (self.requires_token(), token) {

@@ -33,7 +33,12 @@ impl Specification {
         };
         locks.iter().try_for_each(|compared| {
             let lock = compared.lock.clone();
-            ensure(is_as_seen(compared), Refusal::LockDiffers { lock })
+            // With this name, the sender says that it has read the locks before model version 8.
+            let is_too_late = lock.as_str() == ONLY_BEFORE_VERSION_8 && self.model_version >= 8;
+            ensure(
+                is_as_seen(compared) && !is_too_late,
+                Refusal::LockDiffers { lock },
+            )
         })?;
         locks.iter().try_for_each(|it| self.check_change(it))?;
         self.check_new_leases(owner, locks)?;

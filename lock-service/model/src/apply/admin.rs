@@ -90,6 +90,7 @@ impl Transition<'_> {
         cluster.model_version = model_version;
         if current < ModelVersion::V8 {
             self.table.remember_first_token();
+            self.table.remember_old_delays();
         }
         Ok(Response::ModelVersionRaised {
             model_version,

@@ -68,6 +68,9 @@ impl Transition<'_> {
     }
 
     fn is_as_expected(&self, compared: &ComparedLock) -> bool {
+        if self.table.is_too_late_to_compare(&compared.lock) {
+            return false;
+        }
         let lock = self.table.locks.get(&compared.lock);
         let mut holders = lock.into_iter().flat_map(Lock::holders);
         let Some(seen) = compared.holder else {

@@ -332,6 +332,7 @@ impl<'a> Transition<'a> {
             let (delay, principal) = (Delay { until, reason }, lease.principal.as_ref());
             self.table
                 .delay_lock(lock, hold.mode.limit(), delay, principal);
+            self.table.remember_old_delay(hold.token, until);
             free_at = free_at.max(until);
         }
         let (lock, lease, token) = (lock.clone(), id, hold.token);

@@ -3,7 +3,7 @@
 
 use std::str::Utf8Error;
 
-use lock_api::InvalidText;
+use lock_api::{InvalidText, NEVER_MS};
 use lock_model::LockName;
 
 use super::protocol::Reply;
@@ -18,6 +18,24 @@ pub enum CommandError {
     SetSyntax,
     #[error("syntax error; this port supports IFEQ and IFNE")]
     DelexSyntax,
+    #[error("syntax error; GETEX takes one of EX, PX, EXAT, PXAT and PERSIST")]
+    GetexSyntax,
+    #[error("syntax error; SCAN takes MATCH, TYPE and a positive COUNT")]
+    ScanSyntax,
+    #[error("invalid cursor")]
+    InvalidCursor,
+    #[error("DB index is out of range")]
+    DatabaseOutOfRange,
+    #[error("timeout is not an integer or out of range")]
+    InvalidTimeout,
+    #[error("timeout is negative")]
+    NegativeTimeout,
+    #[error("Number of keys can't be greater than number of args")]
+    TooManyKeys,
+    #[error("Number of keys can't be negative")]
+    NegativeKeyCount,
+    #[error("a client that has subscribed can only change that, or send PING, QUIT or RESET")]
+    Subscribed,
     #[error("Unsupported option {0}")]
     UnknownExpireCondition(String),
     #[error("NX and XX, GT or LT options at the same time are not compatible")]
@@ -28,6 +46,26 @@ pub enum CommandError {
     NotAnInteger,
     #[error("invalid expire time")]
     InvalidExpireTime,
+
+    // Redis may do it, but this port cannot.
+    #[error(
+        "unknown command '{}': this is Palisade, a lock service. This port serves locks that are taken with SET NX, \
+         and their scripts; keep using Redis for everything else",
+        .command.to_lowercase()
+    )]
+    UnknownCommand { command: String },
+    #[error("this subcommand of {command} is not supported")]
+    UnknownSubcommand { command: String },
+    #[error("'{}' is not supported in transactions here", .command.to_lowercase())]
+    NotInTransactions { command: String },
+    #[error("there is only database 0, until `palisade members finish-upgrade` has run")]
+    NoDatabasesYet,
+    #[error(
+        "the key cannot be a lock's name: `{suffix}` and a number at its end would name a database"
+    )]
+    KeyWithDatabase { suffix: &'static str },
+    #[error("the expire time is out of range: it must be less than {NEVER_MS} ms away")]
+    TtlOutOfRange,
     #[error("the key cannot be a lock's name: {0}")]
     KeyNotText(Utf8Error),
     #[error("the key cannot be a lock's name: {0}")]
@@ -76,8 +114,6 @@ pub enum CommandError {
     ScriptNotText(Utf8Error),
     #[error(transparent)]
     Script(#[from] ScriptError),
-    #[error("numkeys must be an integer no larger than the number of arguments")]
-    KeyCount,
     #[error("the script uses the key '{0}', which is not in its KEYS")]
     UndeclaredKey(String),
     #[error("'{}' is not supported in scripts here: this port is for locks", .command.to_lowercase())]
@@ -85,6 +121,22 @@ pub enum CommandError {
 }
 
 impl CommandError {
+    /// Whether Redis fails in the same way when a command on keys or a script runs. If not, the error is a *refusal*.
+    pub fn is_as_in_redis(&self) -> bool {
+        matches!(
+            self,
+            Self::ArgumentCount { .. }
+                | Self::SetSyntax
+                | Self::GetexSyntax
+                | Self::DelexSyntax
+                | Self::UnknownExpireCondition(_)
+                | Self::NxWithOtherCondition
+                | Self::GtWithLt
+                | Self::NotAnInteger
+                | Self::InvalidExpireTime
+        )
+    }
+
     pub fn argument_count(command: &str) -> Self {
         Self::ArgumentCount {
             command: command.to_owned(),

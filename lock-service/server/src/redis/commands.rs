@@ -1,24 +1,27 @@
 //! Runs the Redis commands that read and change keys. A held lock is a key, and the holder's value is the key's value.
 //! Commands work on a copy of the locks that this node has read. They only collect changes, which the caller commits.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use itertools::Itertools;
 use lock_api::{LockValue, NEVER_MS};
 use lock_model::{LeaseId, LockChange, LockName};
 
+use super::arguments::{ExpireConditions, Expiry, SetOptions, TimeUnit, to_signed};
 use super::command_error::CommandError;
 use super::protocol::Reply;
-use crate::cluster_clock::unix_ms;
 use crate::redis_lease::new_redis_lease;
 use crate::service::SeenLock;
 
 /// A value that is not UTF-8 is stored as this prefix, followed by the value in base64.
 const BASE64_PREFIX: &str = "base64:";
-const ANY: usize = usize::MAX;
+/// As a maximum number of arguments.
+pub const ANY: usize = usize::MAX;
 
 /// The commands on keys: name, whether the command only reads, minimum and maximum number of arguments.
-const COMMANDS: [(&str, bool, usize, usize); 22] = [
+const COMMANDS: [(&str, bool, usize, usize); 23] = [
     ("GET", true, 1, 1),
     ("MGET", true, 1, ANY),
     ("EXISTS", true, 1, ANY),
@@ -32,6 +35,7 @@ const COMMANDS: [(&str, bool, usize, usize); 22] = [
     ("SETEX", false, 3, 3),
     ("PSETEX", false, 3, 3),
     ("GETDEL", false, 1, 1),
+    ("GETEX", false, 1, ANY),
     ("DEL", false, 1, ANY),
     ("UNLINK", false, 1, ANY),
     ("DELEX", false, 1, 3),
@@ -55,14 +59,12 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|(name, ..)| *name)
 }
 
-pub fn check_argument_count(command: &str, arguments: &[Vec<u8>]) -> Result<(), CommandError> {
-    let takes = |(name, _, min, max): &(&str, bool, usize, usize)| {
-        *name == command && (*min..=*max).contains(&arguments.len())
-    };
-    if !COMMANDS.iter().any(takes) {
-        return Err(CommandError::argument_count(command));
-    }
-    Ok(())
+/// How many arguments a command takes. Returns `None` if the command is not in [`COMMANDS`].
+pub fn argument_counts(command: &str) -> Option<RangeInclusive<usize>> {
+    COMMANDS
+        .iter()
+        .find(|(name, ..)| *name == command)
+        .map(|(_, _, min, max)| *min..=*max)
 }
 
 pub fn keys_of<'a>(command: &str, arguments: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
@@ -73,19 +75,15 @@ pub fn keys_of<'a>(command: &str, arguments: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
     }
 }
 
-pub fn lock_name(key: &[u8]) -> Result<LockName, CommandError> {
-    let text = std::str::from_utf8(key).map_err(CommandError::KeyNotText)?;
-    LockName::new(text).map_err(CommandError::InvalidKey)
-}
-
 /// The keys that a command or script works on: the locks as they were read, and the changes so far.
 pub struct Keys<'a> {
-    /// Sorted by name.
     seen: &'a [SeenLock],
     /// The change for each lock, in the order of `seen`.
     pub changes: Vec<Option<LockChange>>,
-    /// The sorted indexes in `seen` of the locks that the current operation may use.
-    usable: Vec<usize>,
+    /// The keys that the current operation may use, each with the index of its lock in `seen`.
+    usable: BTreeMap<LockName, usize>,
+    /// The first refusal of the current operation.
+    refusal: Option<Reply>,
     /// Leases that an earlier run of the same command created, but whose reply never reached the client. This run can
     /// take over their locks, so it treats these locks as free.
     repeated: &'a [LeaseId],
@@ -114,34 +112,49 @@ impl<'a> Keys<'a> {
         Self {
             seen,
             changes: vec![None; seen.len()],
-            usable: (0..seen.len()).collect(),
+            usable: BTreeMap::new(),
+            refusal: None,
             repeated,
             limits,
             uses_remaining_time: false,
         }
     }
 
-    /// Runs an operation that may use only these keys. If the operation fails, its changes are undone.
-    pub fn run_with(&mut self, keys: &[Vec<u8>], run: impl FnOnce(&mut Self) -> Reply) -> Reply {
-        let usable = keys.iter().filter_map(|key| self.index_of(key));
-        self.usable = usable.sorted_unstable().dedup().collect();
-        let before: Vec<_> = self
-            .usable
-            .iter()
-            .map(|at| self.changes[*at].clone())
+    /// Runs an operation that may use only these keys.
+    ///
+    /// As in Redis, a script that fails keeps its earlier changes. But a refusal undoes the whole operation, and a script
+    /// cannot catch it: Redis would have gone on, so a part of the changes is a state that the script does not expect.
+    pub fn run_with(
+        &mut self,
+        usable: BTreeMap<LockName, usize>,
+        run: impl FnOnce(&mut Self) -> CommandResult,
+    ) -> Reply {
+        let before: Vec<_> = usable
+            .values()
+            .map(|at| (*at, self.changes[*at].clone()))
             .collect();
-        let reply = run(self);
-        if matches!(reply, Reply::Error(_)) {
-            for (at, change) in self.usable.iter().zip(before) {
-                self.changes[*at] = change;
-            }
+        self.usable = usable;
+        let reply = run(self).unwrap_or_else(|error| self.fail(error));
+        let Some(refusal) = self.refusal.take() else {
+            return reply;
+        };
+        for (at, change) in before {
+            self.changes[at] = change;
         }
-        reply
+        refusal
     }
 
     /// Runs a command. `name` is in capital letters.
     pub fn run(&mut self, name: &str, arguments: &[Vec<u8>]) -> Reply {
-        self.command(name, arguments).unwrap_or_else(Reply::from)
+        self.command(name, arguments)
+            .unwrap_or_else(|error| self.fail(error))
+    }
+
+    fn fail(&mut self, error: CommandError) -> Reply {
+        if error.is_as_in_redis() {
+            return error.into();
+        }
+        self.refusal.get_or_insert(error.into()).clone()
     }
 
     fn command(&mut self, name: &str, arguments: &[Vec<u8>]) -> CommandResult {
@@ -191,9 +204,13 @@ impl<'a> Keys<'a> {
                 Ok(Reply::Integer(i64::from(is_set)))
             }
             ("SETEX" | "PSETEX", [key, time, value]) => {
-                let unit = if name == "SETEX" { b"EX" } else { b"PX" };
+                let unit = if name == "SETEX" {
+                    TimeUnit::Seconds
+                } else {
+                    TimeUnit::Milliseconds
+                };
                 let options = SetOptions {
-                    ttl_ms: Some(new_ttl(unit, time)?),
+                    ttl_ms: Some(unit.new_ttl(time)?),
                     ..SetOptions::default()
                 };
                 self.set(key, value, &options)
@@ -205,6 +222,7 @@ impl<'a> Keys<'a> {
                 self.delete(at)?;
                 Ok(value)
             }
+            ("GETEX", [key, options @ ..]) => self.get_and_expire(key, Expiry::of_getex(options)?),
             ("DELEX", [key]) => self.delete_if(key, |_| true),
             ("DELIFEQ", [key, expected]) => self.delete_if(key, |value| value == expected),
             ("DELEX", [key, condition, expected]) => {
@@ -217,20 +235,41 @@ impl<'a> Keys<'a> {
             ("EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT", [key, time, conditions @ ..]) => {
                 self.expire(name, key, time, conditions)
             }
-            ("PERSIST", [key]) => {
-                let at = self.find(key)?;
-                let expires = self.entry(at).is_some_and(|it| it.remaining_ms != NEVER_MS);
-                if expires {
-                    self.check_expiry(None)?;
-                    self.set_ttl(at, None)?;
-                }
-                Ok(Reply::Integer(i64::from(expires)))
-            }
+            ("PERSIST", [key]) => Ok(Reply::Integer(i64::from(self.persist(self.find(key)?)?))),
             _ if only_reads(name).is_some() => Err(CommandError::argument_count(name)),
             _ => Err(CommandError::NotInScripts {
                 command: name.to_owned(),
             }),
         }
+    }
+
+    /// Returns whether the key had a TTL.
+    fn persist(&mut self, at: usize) -> Result<bool, CommandError> {
+        let expires = self.entry(at).is_some_and(|it| it.remaining_ms != NEVER_MS);
+        if expires {
+            self.check_expiry(None)?;
+            self.set_ttl(at, None)?;
+        }
+        Ok(expires)
+    }
+
+    fn get_and_expire(&mut self, key: &[u8], expiry: Expiry<'_>) -> CommandResult {
+        let at = self.find(key)?;
+        let Some(entry) = self.entry(at) else {
+            return Ok(Reply::Nil);
+        };
+        match expiry {
+            Expiry::Keep => {}
+            Expiry::Never => {
+                self.persist(at)?;
+            }
+            Expiry::At(..) => {
+                let ttl_ms = expiry.ttl_ms()?;
+                self.check_expiry(ttl_ms)?;
+                self.set_ttl(at, ttl_ms)?;
+            }
+        }
+        Ok(Reply::Bulk(entry.value))
     }
 
     fn delete_if(&mut self, key: &[u8], is_met: impl Fn(&[u8]) -> bool) -> CommandResult {
@@ -248,25 +287,24 @@ impl<'a> Keys<'a> {
         time: &[u8],
         conditions: &[Vec<u8>],
     ) -> CommandResult {
-        let unit: &[u8] = match name {
-            "EXPIRE" => b"EX",
-            "PEXPIRE" => b"PX",
-            "EXPIREAT" => b"EXAT",
-            _ => b"PXAT",
+        let unit = match name {
+            "EXPIRE" => TimeUnit::Seconds,
+            "PEXPIRE" => TimeUnit::Milliseconds,
+            "EXPIREAT" => TimeUnit::UnixSeconds,
+            _ => TimeUnit::UnixMilliseconds,
         };
-        let new_ms = ms_from_now(unit, time)?;
-        let conditions = expire_conditions(conditions)?;
+        let conditions = ExpireConditions::of(conditions)?;
+        let new_ms = unit.ms_from_now(time)?;
         let at = self.find(key)?;
-        let entry = if conditions.is_empty() {
+        let entry = if conditions == ExpireConditions::default() {
             self.entry(at)
         } else {
             self.timed_entry(at)
         };
-        let is_met = entry.is_some_and(|entry| may_expire(&conditions, entry.remaining_ms, new_ms));
+        let is_met = entry.is_some_and(|entry| conditions.are_met(entry.remaining_ms, new_ms));
         if is_met {
-            let ttl_ms = Some(u64::try_from(new_ms).unwrap_or(0));
-            self.check_expiry(ttl_ms)?;
-            self.set_ttl(at, ttl_ms)?;
+            self.check_expiry(Some(new_ms))?;
+            self.set_ttl(at, Some(new_ms))?;
         }
         Ok(Reply::Integer(i64::from(is_met)))
     }
@@ -284,14 +322,10 @@ impl<'a> Keys<'a> {
         Ok(Reply::Integer(count))
     }
 
-    fn index_of(&self, key: &[u8]) -> Option<usize> {
-        let by_key = |lock: &SeenLock| lock.lock.as_str().as_bytes().cmp(key);
-        self.seen.binary_search_by(by_key).ok()
-    }
-
     fn find(&self, key: &[u8]) -> Result<usize, CommandError> {
-        self.index_of(key)
-            .filter(|at| self.usable.binary_search(at).is_ok())
+        std::str::from_utf8(key)
+            .ok()
+            .and_then(|key| self.usable.get(key).copied())
             .ok_or_else(|| CommandError::UndeclaredKey(String::from_utf8_lossy(key).into_owned()))
     }
 
@@ -400,6 +434,9 @@ impl<'a> Keys<'a> {
     }
 
     fn check_expiry(&self, ttl_ms: Option<u64>) -> Result<(), CommandError> {
+        if ttl_ms >= Some(NEVER_MS) {
+            return Err(CommandError::TtlOutOfRange);
+        }
         if self.limits.must_expire && ttl_ms.is_none() {
             return Err(CommandError::MustExpire);
         }
@@ -431,117 +468,6 @@ impl<'a> Keys<'a> {
         self.set_ttl(at, Some(0))?;
         Ok(true)
     }
-}
-
-#[derive(Default)]
-struct SetOptions<'a> {
-    only_new: bool,
-    only_existing: bool,
-    /// IFEQ: set the key only if it has this value.
-    only_if: Option<&'a [u8]>,
-    get: bool,
-    keep_ttl: bool,
-    ttl_ms: Option<u64>,
-}
-
-impl<'a> SetOptions<'a> {
-    fn of(words: &'a [Vec<u8>]) -> Result<Self, CommandError> {
-        let mut options = Self::default();
-        let mut words = words.iter();
-        while let Some(word) = words.next() {
-            match word.to_ascii_uppercase().as_slice() {
-                b"NX" => options.only_new = true,
-                b"XX" => options.only_existing = true,
-                b"IFEQ" if options.only_if.is_none() => {
-                    options.only_if = Some(words.next().ok_or(CommandError::SetSyntax)?);
-                }
-                b"GET" => options.get = true,
-                b"KEEPTTL" => options.keep_ttl = true,
-                unit @ (b"EX" | b"PX" | b"EXAT" | b"PXAT") if options.ttl_ms.is_none() => {
-                    let time = words.next().ok_or(CommandError::SetSyntax)?;
-                    options.ttl_ms = Some(new_ttl(unit, time)?);
-                }
-                _ => return Err(CommandError::SetSyntax),
-            }
-        }
-        let has_value = options.only_if.is_some();
-        let conditions = [options.only_new, options.only_existing, has_value];
-        let contradicts = conditions.into_iter().filter(|is_given| *is_given).count() > 1
-            || (options.keep_ttl && options.ttl_ms.is_some());
-        if contradicts {
-            return Err(CommandError::SetSyntax);
-        }
-        Ok(options)
-    }
-}
-
-/// Whether the conditions of an EXPIRE command (NX, XX, GT, LT) allow the new TTL. For a key that never expires,
-/// `remaining_ms` is [`NEVER_MS`].
-fn may_expire(conditions: &[Vec<u8>], remaining_ms: u64, new_ms: i64) -> bool {
-    let expires = remaining_ms != NEVER_MS;
-    let remaining_ms = to_signed(remaining_ms);
-    conditions
-        .iter()
-        .all(|condition| match condition.as_slice() {
-            b"NX" => !expires,
-            b"XX" => expires,
-            b"GT" => new_ms > remaining_ms,
-            _ => new_ms < remaining_ms,
-        })
-}
-
-/// Checks that the conditions are known and compatible. Returns them in capital letters, for [`may_expire`].
-fn expire_conditions(words: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, CommandError> {
-    let conditions: Vec<_> = words.iter().map(|word| word.to_ascii_uppercase()).collect();
-    let has = |condition: &[u8]| conditions.iter().any(|word| word == condition);
-    let known: [&[u8]; 4] = [b"NX", b"XX", b"GT", b"LT"];
-    let count = known.iter().filter(|condition| has(condition)).count();
-    if let Some(at) = conditions
-        .iter()
-        .position(|word| !known.contains(&word.as_slice()))
-    {
-        let word = String::from_utf8_lossy(&words[at]);
-        return Err(CommandError::UnknownExpireCondition(word.into_owned()));
-    }
-    match (has(b"NX") && count > 1, has(b"GT") && has(b"LT")) {
-        (true, _) => Err(CommandError::NxWithOtherCondition),
-        (_, true) => Err(CommandError::GtWithLt),
-        _ => Ok(conditions),
-    }
-}
-
-/// Converts `number` to milliseconds. The units `EX` and `EXAT` count seconds, and `PX` and `PXAT` milliseconds.
-fn parse_ms(unit: &[u8], number: &[u8]) -> Result<i64, CommandError> {
-    let unit_ms = if unit.starts_with(b"E") { 1_000 } else { 1 };
-    std::str::from_utf8(number)
-        .ok()
-        .and_then(|text| text.parse::<i64>().ok())
-        .and_then(|number| number.checked_mul(unit_ms))
-        .filter(|ms| ms.unsigned_abs() < NEVER_MS)
-        .ok_or(CommandError::NotAnInteger)
-}
-
-/// Returns the milliseconds from now until the given time. With `EXAT` and `PXAT`, `number` is a Unix time.
-fn ms_from_now(unit: &[u8], number: &[u8]) -> Result<i64, CommandError> {
-    let ms = parse_ms(unit, number)?;
-    if unit.ends_with(b"AT") {
-        Ok(ms - to_signed(unix_ms()))
-    } else {
-        Ok(ms)
-    }
-}
-
-/// Returns the TTL for a key that is being set; 0 if the given time is in the past.
-fn new_ttl(unit: &[u8], number: &[u8]) -> Result<u64, CommandError> {
-    match parse_ms(unit, number)? {
-        1.. => Ok(u64::try_from(ms_from_now(unit, number)?).unwrap_or(0)),
-        _ => Err(CommandError::InvalidExpireTime),
-    }
-}
-
-/// Converts without loss, because fencing tokens and times are below 2^53.
-fn to_signed(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// Converts bytes to a lock's value, which must be text. Bytes that are not UTF-8 are stored in base64.

@@ -8,13 +8,17 @@
 //! A Redis client has no lease secret. It proves that it holds a lock by knowing the key's value. So a command or
 //! script runs on the locks that this node has read. Its changes are committed only if these locks are still unchanged.
 
+mod arguments;
 mod command_error;
 mod commands;
+mod database;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod late_commands;
 mod operation;
+mod pattern;
 mod protocol;
+mod scan;
 mod script;
 mod script_cache;
 mod session;
@@ -23,6 +27,7 @@ mod transaction;
 mod unanswered;
 
 use std::io;
+use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -71,6 +76,7 @@ pub async fn run(
         ttl_policy,
         password_ignored: Once::new(),
         refused: RefusedCallers::default(),
+        next_session_id: AtomicI64::new(1),
     });
     let stopping = stop.clone();
     let serve = move |Accepted {
@@ -96,6 +102,12 @@ struct Connection {
 
 impl Connection {
     async fn serve(mut self) -> io::Result<()> {
+        if let Err(loading) = self.session.wait_until_ready().await {
+            // The connection ends, because some clients would go on after a failed SELECT.
+            self.reply(&loading).await?;
+            self.stream.flush().await?;
+            return self.close().await;
+        }
         let (mut input, mut command_deadline) = (BytesMut::new(), None);
         loop {
             let command = match read_command(&mut input, self.session.command_limits()) {

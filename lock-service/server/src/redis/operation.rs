@@ -3,80 +3,77 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use super::arguments::integer;
 use super::command_error::CommandError;
 use super::commands::{self, Keys, only_reads};
+use super::database::{Database, Key, SeenKeys};
 use super::protocol::Reply;
 use super::script::Script;
 use crate::auth::Role;
 
-/// A command or script with its arguments. Two operations with the same name and arguments have the same hash.
+/// A command or script with its arguments. Two operations with the same database, name and arguments have the same hash.
 pub struct Operation {
+    database: Database,
     /// The command's name in capital letters, or the script's SHA-1.
     name: String,
-    /// The script and its number of keys; `None` for a command.
-    script: Option<(Arc<Script>, usize)>,
+    /// `None` for a command.
+    script: Option<Arc<Script>>,
     arguments: Vec<Vec<u8>>,
+    keys: Vec<Key>,
 }
 
 impl Hash for Operation {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.name, &self.arguments).hash(state);
+        (self.database, &self.name, &self.arguments).hash(state);
     }
 }
 
 impl Operation {
-    /// Creates the operation for a supported command on keys. Checks the number of arguments.
-    pub fn command(name: &str, arguments: &[Vec<u8>]) -> Result<Self, CommandError> {
-        commands::check_argument_count(name, arguments)?;
+    /// Creates the operation for a supported command on keys, whose number of arguments has been checked.
+    pub fn command(
+        database: Database,
+        name: &str,
+        arguments: &[Vec<u8>],
+    ) -> Result<Self, CommandError> {
         Ok(Self {
+            database,
             name: name.to_owned(),
             script: None,
             arguments: arguments.to_vec(),
+            keys: keys_in(database, commands::keys_of(name, arguments))?,
         })
     }
 
     /// Creates the operation for a script. `arguments` are as in EVAL: the number of keys, the keys, the other values.
     pub fn script(
+        database: Database,
         script: Arc<Script>,
         hash: String,
         arguments: &[Vec<u8>],
     ) -> Result<Self, CommandError> {
-        let keys = arguments
-            .first()
-            .map(Vec::as_slice)
-            .and_then(|number| std::str::from_utf8(number).ok()?.parse().ok());
-        match keys.filter(|keys| *keys < arguments.len()) {
-            Some(keys) => Ok(Self {
-                name: hash,
-                script: Some((script, keys)),
-                arguments: arguments.to_vec(),
-            }),
-            None => Err(CommandError::KeyCount),
-        }
+        Ok(Self {
+            database,
+            name: hash,
+            script: Some(script),
+            arguments: arguments.to_vec(),
+            keys: keys_in(database, script_keys(arguments)?)?,
+        })
     }
 
     /// Returns the keys that the operation may use.
-    pub fn keys(&self) -> &[Vec<u8>] {
-        match self.script {
-            None => commands::keys_of(&self.name, &self.arguments),
-            Some((_, keys)) => &self.arguments[1..=keys],
-        }
+    pub fn keys(&self) -> &[Key] {
+        &self.keys
     }
 
-    /// Returns the role that the caller needs on the operation's keys.
-    pub fn role(&self) -> Role {
-        if self.script.is_none() && only_reads(&self.name) == Some(true) {
-            Role::Read
-        } else {
-            Role::Lock
-        }
-    }
-
-    /// Runs the operation. If it fails, it changes nothing. `steps` counts the work of all scripts in a transaction.
-    pub fn run(&self, keys: &mut Keys<'_>, steps: &mut usize) -> Reply {
-        keys.run_with(self.keys(), |keys| {
-            let Some((script, _)) = &self.script else {
-                return keys.run(&self.name, &self.arguments);
+    /// Runs the operation. `steps` counts the work of all scripts in a transaction.
+    pub fn run(&self, seen: &SeenKeys, keys: &mut Keys<'_>, steps: &mut usize) -> Reply {
+        let usable = self
+            .keys
+            .iter()
+            .filter_map(|key| Some((key.name.clone(), seen.index_of(key)?)));
+        keys.run_with(usable.collect(), |keys| {
+            let Some(script) = &self.script else {
+                return Ok(keys.run(&self.name, &self.arguments));
             };
             let mut call = |mut words: Vec<Vec<u8>>| {
                 if words.is_empty() {
@@ -85,10 +82,28 @@ impl Operation {
                 let name = String::from_utf8_lossy(&words.remove(0)).to_ascii_uppercase();
                 keys.run(&name, &words)
             };
-            let values = &self.arguments[1 + self.keys().len()..];
-            script
-                .run(self.keys(), values, steps, &mut call)
-                .unwrap_or_else(Reply::error)
+            let (names, values) = self.arguments[1..].split_at(self.keys.len());
+            Ok(script.run(names, values, steps, &mut call)?)
         })
     }
+}
+
+/// Returns the role that the caller needs on the keys of a command, EVAL and EVALSHA included.
+pub fn needed_role(command: &str) -> Role {
+    if command == "WATCH" || only_reads(command) == Some(true) {
+        Role::Read
+    } else {
+        Role::Lock
+    }
+}
+
+/// Returns the keys among the arguments of a script, which begin with the number of keys.
+pub fn script_keys(arguments: &[Vec<u8>]) -> Result<&[Vec<u8>], CommandError> {
+    let (count, rest) = arguments.split_first().ok_or(CommandError::TooManyKeys)?;
+    let count = usize::try_from(integer(count)?).map_err(|_| CommandError::NegativeKeyCount)?;
+    rest.get(..count).ok_or(CommandError::TooManyKeys)
+}
+
+pub fn keys_in(database: Database, keys: &[Vec<u8>]) -> Result<Vec<Key>, CommandError> {
+    keys.iter().map(|key| Key::new(database, key)).collect()
 }

@@ -3,7 +3,7 @@
 //! In Redis, the script that releases a lock publishes the lock's name on a channel. Here PUBLISH sends nothing.
 //! Instead, every node learns from the lock table that a lock has become free, even if its holder has died. A
 //! subscriber gets the names of all such locks on each of its channels. With the pattern `free:*`, the message about
-//! the lock `job` comes from the channel `free:job`.
+//! the lock `job` comes from the channel `free:job`. As in Redis, channels belong to no database.
 
 use lock_api::{EventType, LockEvent, LockName, ResponseBody};
 use lock_model::LockTable;
@@ -100,9 +100,8 @@ impl Subscriptions {
         }
     }
 
-    /// Returns one message for each channel, which says that `lock` is free.
-    pub fn messages(&self, lock: &LockName) -> impl Iterator<Item = Reply> {
-        let lock = lock.as_str();
+    /// Returns one message for each channel, which says that the lock with the key `lock` is free.
+    pub fn messages(&self, lock: &str) -> impl Iterator<Item = Reply> {
         self.channels.iter().map(move |channel| {
             let name = Reply::Bulk(channel.name.clone());
             Reply::Push(if channel.is_pattern {

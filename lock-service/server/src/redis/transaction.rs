@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use lock_model::{LockName, SeenHolder};
+use lock_model::SeenHolder;
 
 use super::command_error::CommandError;
-use super::operation::Operation;
+use super::database::{Key, SeenKeys};
 use super::protocol::Reply;
+use crate::replica::watched_locks::{LockWatch, WatchedLocks};
 use crate::service::SeenLock;
 
 const MAX_WATCHED_KEYS: usize = 1_024;
@@ -15,15 +16,35 @@ const MAX_QUEUED_BYTES: usize = 128 * 1_024;
 /// The memory that a string needs in addition to its text.
 const STRING_OVERHEAD_BYTES: usize = 32;
 
-/// The watched locks, each with the holder that it had when WATCH ran.
-pub type Watched = BTreeMap<LockName, Option<SeenHolder>>;
+pub type Watched = BTreeMap<Key, WatchedKey>;
 
-/// A command between MULTI and EXEC.
-pub enum Queued {
-    /// An operation on keys, which runs when EXEC arrives.
-    Operation(Operation),
-    /// The reply to a command that uses no keys, and that has already run.
-    Done(Reply),
+pub struct WatchedKey {
+    changes: LockWatch,
+    /// The holder when WATCH ran. An overdue holder is gone before an entry reports this as a change.
+    holder: Option<SeenHolder>,
+}
+
+impl WatchedKey {
+    /// Call this while the table from which `lock` was read cannot change.
+    pub fn new(lock: &SeenLock, all: &WatchedLocks) -> Self {
+        Self {
+            changes: all.watch(&lock.lock),
+            holder: lock.holder.as_ref().map(|holder| holder.seen),
+        }
+    }
+
+    fn is_unchanged(&self, now: &SeenLock) -> bool {
+        now.lock == *self.changes.lock()
+            && now.holder.as_ref().map(|holder| holder.seen) == self.holder
+            && !self.changes.has_changed()
+    }
+}
+
+/// A command as a client has sent it.
+pub struct Request {
+    /// In capital letters.
+    pub name: String,
+    pub arguments: Vec<Vec<u8>>,
 }
 
 #[derive(Default)]
@@ -35,7 +56,7 @@ pub struct Transaction {
 
 #[derive(Default)]
 struct Queue {
-    commands: Vec<Queued>,
+    requests: Vec<Request>,
     bytes: usize,
     /// Whether a command was rejected.
     is_aborted: bool,
@@ -50,10 +71,10 @@ impl Transaction {
         self.queue = Some(Queue::default());
     }
 
-    /// Adds watched locks. For a lock that is already watched, the holder from the first WATCH is kept.
-    pub fn watch(&mut self, locks: Watched) -> Result<(), CommandError> {
-        for (lock, holder) in locks {
-            self.watched.entry(lock).or_insert(holder);
+    /// Adds watched keys. A key that is already watched stays watched since the first WATCH.
+    pub fn watch(&mut self, keys: Watched) -> Result<(), CommandError> {
+        for (key, watched) in keys {
+            self.watched.entry(key).or_insert(watched);
         }
         if self.watched.len() <= MAX_WATCHED_KEYS {
             Ok(())
@@ -65,29 +86,33 @@ impl Transaction {
         }
     }
 
-    /// Queues a command. `arguments` is used only to count its memory. If the command is rejected, EXEC will fail.
-    pub fn queue(&mut self, command: Result<Queued, Reply>, arguments: &[Vec<u8>]) -> Reply {
+    pub fn queue(&mut self, request: Request) -> Result<Reply, Reply> {
         let Some(queue) = &mut self.queue else {
-            return Reply::error("EXEC without MULTI");
+            return Err(Reply::error("EXEC without MULTI"));
         };
-        let bytes = arguments.iter().map(|it| STRING_OVERHEAD_BYTES + it.len());
+        let bytes = request
+            .arguments
+            .iter()
+            .map(|it| STRING_OVERHEAD_BYTES + it.len());
         queue.bytes += STRING_OVERHEAD_BYTES + bytes.sum::<usize>();
-        match command {
-            Ok(command) if queue.bytes <= MAX_QUEUED_BYTES => {
-                queue.commands.push(command);
-                Reply::Status("QUEUED".to_owned())
-            }
-            rejected => {
-                queue.commands.clear();
-                queue.is_aborted = true;
-                let too_long = || Reply::error("the transaction is too long");
-                rejected.err().unwrap_or_else(too_long)
-            }
+        if queue.bytes > MAX_QUEUED_BYTES {
+            self.abort();
+            return Err(Reply::error("the transaction is too long"));
+        }
+        queue.requests.push(request);
+        Ok(Reply::Status("QUEUED".to_owned()))
+    }
+
+    /// Makes EXEC fail, because a command was rejected. Does nothing before MULTI.
+    pub fn abort(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.requests.clear();
+            queue.is_aborted = true;
         }
     }
 
-    /// Ends the transaction. Returns the watched locks and the queued commands.
-    pub fn end(&mut self) -> Result<(Watched, Vec<Queued>), Reply> {
+    /// Ends the transaction. Returns the watched keys and the queued commands.
+    pub fn end(&mut self) -> Result<(Watched, Vec<Request>), Reply> {
         let Self { watched, queue } = std::mem::take(self);
         match queue {
             None => {
@@ -97,17 +122,14 @@ impl Transaction {
             Some(queue) if queue.is_aborted => Err(Reply::Error(
                 "EXECABORT Transaction discarded because of previous errors.".to_owned(),
             )),
-            Some(queue) => Ok((watched, queue.commands)),
+            Some(queue) => Ok((watched, queue.requests)),
         }
     }
 }
 
-/// Whether the locks have the holders and deadlines that they had when they were watched. `seen` is sorted by name.
-pub fn are_unchanged(watched: &Watched, seen: &[SeenLock]) -> bool {
-    watched.iter().all(|(lock, holder)| {
-        let now = seen
-            .binary_search_by(|seen| seen.lock.cmp(lock))
-            .map(|at| seen[at].holder.as_ref().map(|holder| holder.seen));
-        now == Ok(*holder)
+pub fn are_unchanged(watched: &Watched, seen: &SeenKeys) -> bool {
+    watched.iter().all(|(key, watched)| {
+        seen.lock_of(key)
+            .is_some_and(|now| watched.is_unchanged(now))
     })
 }

@@ -12,6 +12,7 @@ use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachi
 use crate::cluster_clock::token_floor;
 use crate::planted_bugs;
 use crate::replica::node_context::NodeContext;
+use crate::replica::watched_locks::WatchedLocks;
 use crate::telemetry::metrics::EventCounters;
 
 #[derive(Debug)]
@@ -31,6 +32,10 @@ impl LockMachine {
             counters: EventCounters::new(),
             is_restored: false,
         }
+    }
+
+    pub fn watched_locks(&self) -> &WatchedLocks {
+        &self.context.watched_locks
     }
 }
 
@@ -71,7 +76,10 @@ impl StateMachine for LockMachine {
             // `restore` is too early for this: waiters would propose before the new table is in use, and get no
             // response.
             self.context.waiters.notify_state_replaced();
+            // A watch may have begun on the old table after `restore`.
+            self.context.watched_locks.notify_state_replaced();
         }
+        self.context.watched_locks.notify(&command, &outcome);
         self.context.waiters.notify(&outcome.events);
         if let Command::ReportAttempts { attempts, .. } = &command {
             // If the lock table believes that a client is away while it still waits on this node, propose its request
@@ -152,6 +160,7 @@ impl StateMachine for LockMachine {
         self.context.clock.record_applied(table.clock());
         self.context.deadline_timer.update(table.next_deadline());
         self.context.auth.update_from(&table);
+        self.context.watched_locks.notify_state_replaced();
         self.context.new_events.notify_one();
         Ok(Self {
             table,

@@ -6,3 +6,4 @@ pub mod expiry_ticker;
 pub mod machine;
 pub mod node_context;
 pub mod waiters;
+pub mod watched_locks;

@@ -10,10 +10,12 @@ use crate::auth::Auth;
 use crate::cluster_clock::AppliedClock;
 use crate::replica::applied_record::AppliedRecord;
 use crate::replica::waiters::Waiters;
+use crate::replica::watched_locks::WatchedLocks;
 
 #[derive(Clone, Debug, Default)]
 pub struct NodeContext {
     pub waiters: Waiters,
+    pub watched_locks: WatchedLocks,
     pub clock: AppliedClock,
     pub deadline_timer: DeadlineTimer,
     pub auth: Arc<Auth>,

@@ -63,7 +63,7 @@ impl<T> Decision<T> {
 }
 
 impl SeenLock {
-    fn read(table: &LockTable, name: &LockName) -> Self {
+    pub fn read(table: &LockTable, name: &LockName) -> Self {
         let view = table.lock(name, 1);
         let is_unavailable = view.as_ref().is_some_and(|view| view.holders.is_empty())
             && table.obstacle([(name, Mode::Exclusive)]).is_some();
@@ -116,20 +116,20 @@ impl Service {
         Ok(())
     }
 
-    /// Calls `decide` with the locks in `names`, and makes the changes that `decide` returns, one for each lock. If
-    /// another client changes a lock first, `decide` is called again. The answer is linearizable.
-    pub async fn change_locks<T>(
+    /// Calls `decide` with the locks that `see` reads, and makes the changes that `decide` returns, one for each lock. If
+    /// another client changes a lock first, both are called again. The answer is linearizable.
+    pub async fn change_locks<Seen: AsRef<[SeenLock]>, T>(
         &self,
-        names: &[LockName],
+        see: impl Fn(&LockTable) -> Seen,
         taker: &Taker,
         deadline: Instant,
-        decide: impl Fn(&[SeenLock]) -> Decision<T>,
+        decide: impl Fn(&Seen) -> Decision<T>,
     ) -> Result<T, Failure> {
         // This node's state can be stale. If `decide` changes a lock based on a stale state, the lock table refuses the
         // change. If `decide` changes nothing, a linearizable read must confirm the state.
         let (mut is_fresh, mut is_clock_fresh) = (false, false);
         loop {
-            let locks = self.see_locks(names);
+            let locks = self.read(&see);
             let Decision {
                 answer,
                 changes,
@@ -151,11 +151,12 @@ impl Service {
                 continue;
             }
             let compared = locks
-                .into_iter()
+                .as_ref()
+                .iter()
                 .zip(changes)
                 .map(|(seen, change)| ComparedLock {
-                    lock: seen.lock,
-                    holder: seen.holder.map(|holder| holder.seen),
+                    lock: seen.lock.clone(),
+                    holder: seen.holder.as_ref().map(|holder| holder.seen),
                     change,
                 });
             let command = Command::CompareAndChange {

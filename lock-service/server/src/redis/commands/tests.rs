@@ -1,7 +1,9 @@
+use itertools::Itertools;
 use lock_model::{SeenHolder, Timestamp, Token};
 
 use super::super::protocol::Version;
 use super::*;
+use crate::cluster_clock::unix_ms;
 use crate::service::Holder;
 
 const LEASE: LeaseId = LeaseId([1; 16]);
@@ -31,6 +33,14 @@ fn lock(text: &str) -> SeenLock {
     }
 }
 
+/// The keys of database 0 for these locks.
+fn keys_for<'a>(seen: &'a [SeenLock], repeated: &'a [LeaseId], limits: TtlLimits) -> Keys<'a> {
+    Keys {
+        usable: seen.iter().map(|seen| seen.lock.clone()).zip(0..).collect(),
+        ..Keys::new(seen, repeated, limits)
+    }
+}
+
 /// Runs commands on locks. Returns the last reply and the changes.
 fn run(locks: &str, commands: &str) -> (String, String) {
     run_again(locks, &[], commands)
@@ -39,7 +49,7 @@ fn run(locks: &str, commands: &str) -> (String, String) {
 /// Like [`run`], but earlier runs created the `repeated` leases, and their replies never reached the client.
 fn run_again(locks: &str, repeated: &[LeaseId], commands: &str) -> (String, String) {
     let seen: Vec<_> = locks.split(' ').map(lock).collect();
-    let mut keys = Keys::new(&seen, repeated, TtlLimits::default());
+    let mut keys = keys_for(&seen, repeated, TtlLimits::default());
     let mut reply = Vec::new();
     for command in commands.split("; ") {
         let words: Vec<Vec<u8>> = command.split(' ').map(Vec::from).collect();
@@ -190,7 +200,7 @@ fn must_expire_rejects_locks_without_a_timeout() {
         must_expire: true,
         max_ms: None,
     };
-    let mut keys = Keys::new(&seen, &[], limits);
+    let mut keys = keys_for(&seen, &[], limits);
     let mut run = |name, words: &str| {
         let words: Vec<_> = words.split(' ').map(|it| it.as_bytes().to_vec()).collect();
         keys.run(name, &words)
@@ -238,15 +248,20 @@ fn run_gives_a_repeated_command_its_unanswered_lock() {
 }
 
 #[test]
-fn run_with_changes_nothing_after_an_error() {
+fn run_with_undoes_changes_only_after_a_refusal() {
     let seen = [lock("a=v"), lock("b=v")];
     let mut keys = Keys::new(&seen, &[], TtlLimits::default());
+    let only = |at: usize| BTreeMap::from([(seen[at].lock.clone(), at)]);
     let key = |name: &str| name.as_bytes().to_vec();
-    let reply = keys.run_with(&[key("a")], |keys| keys.run("DEL", &[key("a")]));
-    assert_eq!(reply, Reply::Integer(1));
-    let reply = keys.run_with(&[key("b")], |keys| {
+    let reply = keys.run_with(only(0), |keys| {
+        assert_eq!(keys.run("DEL", &[key("a")]), Reply::Integer(1));
+        Ok(keys.run("GET", &[]))
+    });
+    assert!(matches!(&reply, Reply::Error(error) if error.contains("wrong number")));
+    let reply = keys.run_with(only(1), |keys| {
         assert_eq!(keys.run("DEL", &[key("b")]), Reply::Integer(1));
-        keys.run("GET", &[key("a")])
+        keys.run("GET", &[key("a")]);
+        Ok(Reply::ok())
     });
     assert!(matches!(&reply, Reply::Error(error) if error.contains("not in its KEYS")));
     assert_eq!(keys.changes, [Some(LockChange::Release), None]);
@@ -269,7 +284,7 @@ fn run_rejects_ttls_above_the_limit() {
         ("a=v:ever", "DEL a", true),
     ] {
         let seen = [lock(held)];
-        let mut keys = Keys::new(&seen, &[], limits);
+        let mut keys = keys_for(&seen, &[], limits);
         let (name, words) = command.split_once(' ').unwrap();
         let reply = keys.run(name, &words.split(' ').map(Vec::from).collect_vec());
         let is_rejected = matches!(&reply, Reply::Error(why) if why.contains("within 5000 ms"));

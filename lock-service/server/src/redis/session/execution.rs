@@ -1,0 +1,213 @@
+//! Runs commands on keys, scripts and transactions, and commits their changes.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use lock_model::{LockChange, LockTable, Owner};
+
+use super::admission::check_role;
+use super::{Answer, CHANGE_TIMEOUT, Session};
+use crate::auth::Caller;
+use crate::redis::commands::{Keys, TtlLimits, only_reads};
+use crate::redis::database::{Database, Key, SeenKeys};
+use crate::redis::late_commands;
+use crate::redis::operation::{Operation, keys_in, script_keys};
+use crate::redis::protocol::Reply;
+use crate::redis::transaction::{Request, Watched, WatchedKey, are_unchanged};
+use crate::service::{Decision, SeenLock, Taker};
+
+/// The owner of locks whose client has no name.
+const DEFAULT_OWNER: &str = "redis client";
+const SHA_1_DIGITS: usize = 40;
+
+/// Where EXEC gets the reply to a queued command.
+enum Step {
+    /// It is the reply of the next operation.
+    Operation,
+    Known(Reply),
+    /// The command runs when the operations have been committed.
+    Local(Request),
+}
+
+impl Session {
+    /// Runs a command outside of a transaction.
+    pub(super) async fn execute(&mut self, caller: &Caller, request: &Request) -> Answer {
+        let Some(operation) = self.operation(caller, self.database, request)? else {
+            return self.run_locally(caller, request);
+        };
+        let replies = self.commit(caller, &Watched::new(), &[operation]).await?;
+        Ok(replies.into_iter().flatten().next().unwrap_or(Reply::Nil))
+    }
+
+    pub(super) async fn watch(&mut self, keys: &[Vec<u8>]) -> Answer {
+        let keys = keys_in(self.database, keys)?;
+        self.catch_up(Instant::now() + CHANGE_TIMEOUT).await?;
+        let watched = self.shared.service.node().read(|machine| {
+            let watch = |key: Key| {
+                let lock = SeenLock::read(&machine.table, key.lock(&machine.table));
+                (key, WatchedKey::new(&lock, machine.watched_locks()))
+            };
+            keys.into_iter().map(watch).collect()
+        });
+        self.transaction.watch(watched)?;
+        Ok(Reply::ok())
+    }
+
+    /// Runs EXEC.
+    pub(super) async fn execute_queued(&mut self, caller: &Caller) -> Answer {
+        let (watched, requests) = self.transaction.end()?;
+        let (mut database, mut operations, mut steps) = (self.database, Vec::new(), Vec::new());
+        for request in requests {
+            // The access token may have lost its role since the command was queued.
+            check_role(caller, database, &request)?;
+            let step = match (request.name.as_str(), request.arguments.as_slice()) {
+                ("SELECT", [number]) => Step::Known(match Database::parse(number) {
+                    Ok(selected) => {
+                        database = selected;
+                        Reply::ok()
+                    }
+                    Err(error) => error.into(),
+                }),
+                // A later command of the transaction may need the script.
+                ("SCRIPT", _) => Step::Known(
+                    self.run_locally(caller, &request)
+                        .unwrap_or_else(|error| error),
+                ),
+                _ => match self.operation(caller, database, &request) {
+                    Ok(Some(operation)) => {
+                        operations.push(operation);
+                        Step::Operation
+                    }
+                    Ok(None) => Step::Local(request),
+                    Err(error) => Step::Known(error),
+                },
+            };
+            steps.push(step);
+        }
+        let committed = self.commit(caller, &watched, &operations).await;
+        // After an error, the client cannot know in which database its connection is.
+        self.has_quit = committed.is_err() && database != self.database;
+        let Some(changed) = committed? else {
+            return Ok(Reply::NilArray);
+        };
+        self.database = database;
+        let mut changed = changed.into_iter();
+        let replies = steps.into_iter().filter_map(|step| match step {
+            Step::Operation => changed.next(),
+            Step::Known(reply) => Some(reply),
+            Step::Local(request) => Some(
+                self.run_locally(caller, &request)
+                    .unwrap_or_else(|error| error),
+            ),
+        });
+        Ok(Reply::Array(replies.collect()))
+    }
+
+    /// Returns the operation for a command on keys or a script; `None` for other commands.
+    fn operation(
+        &self,
+        caller: &Caller,
+        database: Database,
+        request: &Request,
+    ) -> Result<Option<Operation>, Reply> {
+        let scripts = &self.shared.scripts;
+        let no_script = || Reply::Error("NOSCRIPT No matching script. Use EVAL.".to_owned());
+        let operation = match (request.name.as_str(), request.arguments.as_slice()) {
+            ("EVAL", [text, rest @ ..]) => {
+                script_keys(rest)?;
+                let (script, hash) = scripts.load(caller.name(), text)?;
+                Operation::script(database, script, hash, rest)?
+            }
+            ("EVALSHA", [hash, ..]) if hash.len() != SHA_1_DIGITS => return Err(no_script()),
+            ("EVALSHA", [hash, rest @ ..]) => {
+                script_keys(rest)?;
+                let hash = String::from_utf8_lossy(hash).to_ascii_lowercase();
+                let script = scripts.get(caller.name(), &hash).ok_or_else(no_script)?;
+                Operation::script(database, script, hash, rest)?
+            }
+            (name, arguments) if only_reads(name).is_some() => {
+                Operation::command(database, name, arguments)?
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(operation))
+    }
+
+    /// Runs operations and commits their changes together. Returns their replies; `None` if a watched key has changed.
+    async fn commit(
+        &mut self,
+        caller: &Caller,
+        watched: &Watched,
+        operations: &[Operation],
+    ) -> Result<Option<Vec<Reply>>, Reply> {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        if !watched.is_empty() {
+            // The lock table does not refuse a command after a change that was undone, so this node must see it.
+            self.catch_up(deadline).await?;
+        }
+        let used: BTreeSet<Key> = watched
+            .keys()
+            .chain(operations.iter().flat_map(Operation::keys))
+            .cloned()
+            .collect();
+        let (service, policy) = (&self.shared.service, self.shared.ttl_policy);
+        let limits = TtlLimits {
+            must_expire: policy.must_expire,
+            max_ms: policy
+                .is_limited
+                .then(|| service.read(|table| table.settings().ttl_max_ms)),
+        };
+        let attempt = self.shared.unanswered.begin((caller.name(), operations));
+        let see = |table: &LockTable| SeenKeys::read(table, &used);
+        // The answer has the replies, and the locks that are acquired or get a new TTL.
+        let decide = |seen: &SeenKeys| {
+            if !are_unchanged(watched, seen) {
+                return Decision::only(Ok((None, Vec::new())));
+            }
+            let (locks, repeated) = (seen.as_ref(), attempt.take_unanswered_leases());
+            let mut keys = Keys::new(locks, &repeated, limits);
+            let mut steps = 0;
+            let run = |operation: &Operation| operation.run(seen, &mut keys, &mut steps);
+            let replies: Vec<Reply> = operations.iter().map(run).collect();
+            if self.late_commands.is_too_late(locks, &keys.changes) {
+                return Decision::only(Err(Reply::error(late_commands::ERROR)));
+            }
+            let mut kept = Vec::new();
+            for (lock, change) in locks.iter().zip(&keys.changes) {
+                if let Some(LockChange::Grant { lease, .. }) = change {
+                    attempt.add_lease(*lease);
+                }
+                if let Some(LockChange::Grant { .. } | LockChange::SetTtl { .. }) = change {
+                    kept.push(lock.lock.clone());
+                }
+            }
+            Decision {
+                answer: Ok((Some(replies), kept)),
+                changes: keys.changes,
+                uses_remaining_time: keys.uses_remaining_time,
+            }
+        };
+        let taker = self.taker(caller);
+        let (replies, kept) = service
+            .change_locks(see, &taker, deadline, decide)
+            .await??;
+        attempt.mark_answered();
+        if !kept.is_empty() {
+            self.late_commands.remember(service.see_locks(&kept));
+        }
+        Ok(replies)
+    }
+
+    fn taker(&self, caller: &Caller) -> Taker {
+        let principal = caller.principal();
+        let name = match (&*self.name, &principal) {
+            ("", None) => DEFAULT_OWNER,
+            ("", Some(principal)) => principal.as_str(),
+            (name, _) => name,
+        };
+        Taker {
+            owner: Owner::new(name).unwrap_or_default(),
+            principal,
+        }
+    }
+}
