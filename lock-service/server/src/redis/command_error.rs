@@ -114,6 +114,10 @@ pub enum CommandError {
     ScriptNotText(Utf8Error),
     #[error(transparent)]
     Script(#[from] ScriptError),
+    #[error(
+        "one script or transaction can use SELECT in scripts for at most {max} further databases"
+    )]
+    TooManyDatabases { max: usize },
     #[error("the script uses the key '{0}', which is not in its KEYS")]
     UndeclaredKey(String),
     #[error("'{}' is not supported in scripts here: this port is for locks", .command.to_lowercase())]
@@ -132,6 +136,7 @@ impl CommandError {
                 | Self::UnknownExpireCondition(_)
                 | Self::NxWithOtherCondition
                 | Self::GtWithLt
+                | Self::DatabaseOutOfRange
                 | Self::NotAnInteger
                 | Self::InvalidExpireTime
         )

@@ -82,6 +82,8 @@ pub struct Keys<'a> {
     pub changes: Vec<Option<LockChange>>,
     /// The keys that the current operation may use, each with the index of its lock in `seen`.
     usable: BTreeMap<LockName, usize>,
+    /// For each lock that the current operation can have changed, its change before that operation.
+    before: BTreeMap<usize, Option<LockChange>>,
     /// The first refusal of the current operation.
     refusal: Option<Reply>,
     /// Leases that an earlier run of the same command created, but whose reply never reached the client. This run can
@@ -113,6 +115,7 @@ impl<'a> Keys<'a> {
             seen,
             changes: vec![None; seen.len()],
             usable: BTreeMap::new(),
+            before: BTreeMap::new(),
             refusal: None,
             repeated,
             limits,
@@ -129,19 +132,26 @@ impl<'a> Keys<'a> {
         usable: BTreeMap<LockName, usize>,
         run: impl FnOnce(&mut Self) -> CommandResult,
     ) -> Reply {
-        let before: Vec<_> = usable
-            .values()
-            .map(|at| (*at, self.changes[*at].clone()))
-            .collect();
-        self.usable = usable;
+        self.before.clear();
+        self.use_only(usable);
         let reply = run(self).unwrap_or_else(|error| self.fail(error));
         let Some(refusal) = self.refusal.take() else {
             return reply;
         };
-        for (at, change) in before {
+        for (at, change) in std::mem::take(&mut self.before) {
             self.changes[at] = change;
         }
         refusal
+    }
+
+    /// Replaces the keys that the current operation may use.
+    pub fn use_only(&mut self, usable: BTreeMap<LockName, usize>) {
+        for at in usable.values() {
+            self.before
+                .entry(*at)
+                .or_insert_with(|| self.changes[*at].clone());
+        }
+        self.usable = usable;
     }
 
     /// Runs a command. `name` is in capital letters.
@@ -150,7 +160,8 @@ impl<'a> Keys<'a> {
             .unwrap_or_else(|error| self.fail(error))
     }
 
-    fn fail(&mut self, error: CommandError) -> Reply {
+    /// Returns the reply to a failed command, and remembers a refusal.
+    pub fn fail(&mut self, error: CommandError) -> Reply {
         if error.is_as_in_redis() {
             return error.into();
         }

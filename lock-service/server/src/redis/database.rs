@@ -105,6 +105,8 @@ pub struct SeenKeys {
     /// Sorted by name. Two keys can name the same lock.
     locks: Vec<SeenLock>,
     names: BTreeMap<Key, LockName>,
+    /// Whether the cluster keeps databases apart.
+    pub has_databases: bool,
 }
 
 impl SeenKeys {
@@ -114,9 +116,8 @@ impl SeenKeys {
             .map(|key| (key.clone(), key.lock(table).clone()))
             .collect();
         let mut locks: BTreeSet<LockName> = names.values().cloned().collect();
-        if table.model_version() < Some(DATABASES_SINCE)
-            && !keys.iter().all(Key::is_in_first_database)
-        {
+        let has_databases = table.model_version() >= Some(DATABASES_SINCE);
+        if !has_databases && !keys.iter().all(Key::is_in_first_database) {
             #[expect(clippy::expect_used, reason = "the constant is a valid name")]
             locks.insert(LockName::new(ONLY_BEFORE_VERSION_8).expect("a valid name"));
         }
@@ -126,13 +127,21 @@ impl SeenKeys {
                 .map(|lock| SeenLock::read(table, lock))
                 .collect(),
             names,
+            has_databases,
         }
     }
 
     /// Where the lock of this key is among the locks.
-    pub fn index_of(&self, key: &Key) -> Option<usize> {
+    fn index_of(&self, key: &Key) -> Option<usize> {
         let name = self.names.get(key)?;
         self.locks.binary_search_by(|seen| seen.lock.cmp(name)).ok()
+    }
+
+    /// For each of these keys that was read, its text and the index of its lock.
+    pub fn indexes_of(&self, keys: &[Key]) -> BTreeMap<LockName, usize> {
+        keys.iter()
+            .filter_map(|key| Some((key.name.clone(), self.index_of(key)?)))
+            .collect()
     }
 
     pub fn lock_of(&self, key: &Key) -> Option<&SeenLock> {

@@ -22,6 +22,16 @@ pub struct Operation {
     keys: Vec<Key>,
 }
 
+/// What the operations of one transaction share.
+pub struct Batch<'a> {
+    pub seen: &'a SeenKeys,
+    /// Counts the work of all scripts.
+    pub steps: usize,
+    /// The keys of the first database that a script has selected, and that was not read. If there are any, the replies
+    /// and changes mean nothing, and the operations must run again with these keys.
+    pub unread: Vec<Key>,
+}
+
 impl Hash for Operation {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.database, &self.name, &self.arguments).hash(state);
@@ -65,27 +75,54 @@ impl Operation {
         &self.keys
     }
 
-    /// Runs the operation. `steps` counts the work of all scripts in a transaction.
-    pub fn run(&self, seen: &SeenKeys, keys: &mut Keys<'_>, steps: &mut usize) -> Reply {
-        let usable = self
-            .keys
-            .iter()
-            .filter_map(|key| Some((key.name.clone(), seen.index_of(key)?)));
-        keys.run_with(usable.collect(), |keys| {
+    pub fn run(&self, keys: &mut Keys<'_>, batch: &mut Batch<'_>) -> Reply {
+        keys.run_with(batch.seen.indexes_of(&self.keys), |keys| {
             let Some(script) = &self.script else {
                 return Ok(keys.run(&self.name, &self.arguments));
             };
+            let (names, values) = self.arguments[1..].split_at(self.keys.len());
             let mut call = |mut words: Vec<Vec<u8>>| {
                 if words.is_empty() {
                     return Reply::error("a command needs a name");
                 }
                 let name = String::from_utf8_lossy(&words.remove(0)).to_ascii_uppercase();
+                if name == "SELECT" {
+                    return select(&words, names, keys, batch.seen, &mut batch.unread)
+                        .unwrap_or_else(|error| keys.fail(error));
+                }
                 keys.run(&name, &words)
             };
-            let (names, values) = self.arguments[1..].split_at(self.keys.len());
-            Ok(script.run(names, values, steps, &mut call)?)
+            Ok(script.run(names, values, &mut batch.steps, &mut call)?)
         })
     }
+}
+
+/// Runs SELECT in a script, whose keys are `names`. As in Redis, the connection stays in its database.
+fn select(
+    arguments: &[Vec<u8>],
+    names: &[Vec<u8>],
+    keys: &mut Keys<'_>,
+    seen: &SeenKeys,
+    unread: &mut Vec<Key>,
+) -> Result<Reply, CommandError> {
+    let [number] = arguments else {
+        return Err(CommandError::argument_count("SELECT"));
+    };
+    let database = Database::parse(number)?;
+    let selected = keys_in(database, names)?;
+    keys.use_only(seen.indexes_of(&selected));
+    if unread.is_empty() {
+        unread.extend(
+            selected
+                .into_iter()
+                .filter(|key| seen.lock_of(key).is_none()),
+        );
+    }
+    if database != Database::FIRST && !seen.has_databases {
+        // Like a connection, a script may ignore this error: see `database`.
+        return Ok(CommandError::NoDatabasesYet.into());
+    }
+    Ok(Reply::ok())
 }
 
 /// Returns the role that the caller needs on the keys of a command, EVAL and EVALSHA included.

@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use lock_model::{LockChange, LockTable, Owner};
+use lock_model::{LockChange, LockName, LockTable, Owner};
 
 use super::admission::check_role;
 use super::{Answer, CHANGE_TIMEOUT, Session};
 use crate::auth::Caller;
+use crate::redis::command_error::CommandError;
 use crate::redis::commands::{Keys, TtlLimits, only_reads};
 use crate::redis::database::{Database, Key, SeenKeys};
 use crate::redis::late_commands;
-use crate::redis::operation::{Operation, keys_in, script_keys};
+use crate::redis::operation::{Batch, Operation, keys_in, script_keys};
 use crate::redis::protocol::Reply;
 use crate::redis::transaction::{Request, Watched, WatchedKey, are_unchanged};
 use crate::service::{Decision, SeenLock, Taker};
@@ -19,6 +20,20 @@ use crate::service::{Decision, SeenLock, Taker};
 /// The owner of locks whose client has no name.
 const DEFAULT_OWNER: &str = "redis client";
 const SHA_1_DIGITS: usize = 40;
+/// Each further database that a script selects makes the transaction run once more.
+const MAX_FURTHER_DATABASES: usize = 4;
+
+/// How one run of a transaction's operations has ended.
+enum Run {
+    Done {
+        replies: Vec<Reply>,
+        /// The locks that are acquired or get a new TTL.
+        kept: Vec<LockName>,
+    },
+    WatchedKeyChanged,
+    NeedsKeys(Vec<Key>),
+    TooLate,
+}
 
 /// Where EXEC gets the reply to a queued command.
 enum Step {
@@ -145,7 +160,7 @@ impl Session {
             // The lock table does not refuse a command after a change that was undone, so this node must see it.
             self.catch_up(deadline).await?;
         }
-        let used: BTreeSet<Key> = watched
+        let mut used: BTreeSet<Key> = watched
             .keys()
             .chain(operations.iter().flat_map(Operation::keys))
             .cloned()
@@ -158,19 +173,24 @@ impl Session {
                 .then(|| service.read(|table| table.settings().ttl_max_ms)),
         };
         let attempt = self.shared.unanswered.begin((caller.name(), operations));
-        let see = |table: &LockTable| SeenKeys::read(table, &used);
-        // The answer has the replies, and the locks that are acquired or get a new TTL.
         let decide = |seen: &SeenKeys| {
             if !are_unchanged(watched, seen) {
-                return Decision::only(Ok((None, Vec::new())));
+                return Decision::only(Run::WatchedKeyChanged);
             }
             let (locks, repeated) = (seen.as_ref(), attempt.take_unanswered_leases());
             let mut keys = Keys::new(locks, &repeated, limits);
-            let mut steps = 0;
-            let run = |operation: &Operation| operation.run(seen, &mut keys, &mut steps);
+            let mut batch = Batch {
+                seen,
+                steps: 0,
+                unread: Vec::new(),
+            };
+            let run = |operation: &Operation| operation.run(&mut keys, &mut batch);
             let replies: Vec<Reply> = operations.iter().map(run).collect();
+            if !batch.unread.is_empty() {
+                return Decision::only(Run::NeedsKeys(batch.unread));
+            }
             if self.late_commands.is_too_late(locks, &keys.changes) {
-                return Decision::only(Err(Reply::error(late_commands::ERROR)));
+                return Decision::only(Run::TooLate);
             }
             let mut kept = Vec::new();
             for (lock, change) in locks.iter().zip(&keys.changes) {
@@ -182,20 +202,31 @@ impl Session {
                 }
             }
             Decision {
-                answer: Ok((Some(replies), kept)),
+                answer: Run::Done { replies, kept },
                 changes: keys.changes,
                 uses_remaining_time: keys.uses_remaining_time,
             }
         };
         let taker = self.taker(caller);
-        let (replies, kept) = service
-            .change_locks(see, &taker, deadline, decide)
-            .await??;
-        attempt.mark_answered();
-        if !kept.is_empty() {
-            self.late_commands.remember(service.see_locks(&kept));
+        for _ in 0..=MAX_FURTHER_DATABASES {
+            let see = |table: &LockTable| SeenKeys::read(table, &used);
+            match service.change_locks(see, &taker, deadline, &decide).await? {
+                Run::Done { replies, kept } => {
+                    attempt.mark_answered();
+                    if !kept.is_empty() {
+                        self.late_commands.remember(service.see_locks(&kept));
+                    }
+                    return Ok(Some(replies));
+                }
+                Run::WatchedKeyChanged => return Ok(None),
+                Run::NeedsKeys(keys) => used.extend(keys),
+                Run::TooLate => return Err(Reply::error(late_commands::ERROR)),
+            }
         }
-        Ok(replies)
+        Err(CommandError::TooManyDatabases {
+            max: MAX_FURTHER_DATABASES,
+        }
+        .into())
     }
 
     fn taker(&self, caller: &Caller) -> Taker {
