@@ -38,6 +38,7 @@ help:
 	@echo '  make test-clients     the clients of all languages, which it installs'
 	@echo '  make test-library     raft-core as a package, and programs for its released builds'
 	@echo '  make test-protocols   lock libraries for Redis, and generated requests for the HTTP API'
+	@echo '  make test-redis-programs  Laravel and Gitea on the Redis port, which it installs'
 	@echo '  make test-operations  recovery from emergencies, and sick clusters'
 	@echo '  make test-deployment  the chart, the manifests, the package, its unit, and the set-up script'
 	@echo '  make package-test     only the package: installs it in an empty system'
@@ -110,7 +111,7 @@ test-clients:
 test-library: set-up
 	tests/compatibility/test-library '$(target_dir)'
 
-.PHONY: programs test-protocols test-operations test-speed test-deployment test-kubernetes lint
+.PHONY: programs test-protocols test-redis-programs test-operations test-speed test-deployment test-kubernetes lint
 programs: set-up-tests
 	cargo build --release --workspace --bins --examples --locked
 
@@ -118,6 +119,10 @@ test-protocols: programs
 	@scripts/set-up clients
 	tests/openapi/schemathesis '$(target_dir)/release/palisaded'
 	tests/redis-clients/test-redis-clients '$(target_dir)/release/palisaded' -q
+
+test-redis-programs: programs
+	@scripts/set-up redis-programs
+	tests/redis-clients/test-redis-clients '$(target_dir)/release/palisaded' -q large_programs.py
 
 test-operations: programs
 	tests/operations/rehearse-recovery '$(target_dir)/release'

@@ -195,7 +195,6 @@ def test_django_and_its_cache_lock(palisade):
     assert other.delete(key)
 
 
-@pytest.mark.skipif(not shutil.which("npm"), reason="Node.js and npm are not installed")
 @pytest.mark.parametrize("dies", ["the leader", "the node of the client"])
 def test_redlock_and_ioredis(fresh_palisade, dies):
     """`clients.js` kills the node, at a moment when the script holds locks."""

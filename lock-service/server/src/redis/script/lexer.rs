@@ -1,6 +1,6 @@
 //! Splits a script into lexical tokens: names, keywords, symbols, strings and numbers.
 
-use super::ScriptError;
+use super::{ScriptError, is_space, number};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Token<'a> {
@@ -23,7 +23,7 @@ pub fn tokens(script: &str) -> Result<Vec<(Token<'_>, usize)>, ScriptError> {
     let mut rest = script;
     let mut line = 1;
     loop {
-        let trimmed = rest.trim_start();
+        let trimmed = rest.trim_start_matches(is_space);
         line += count_newlines(&rest[..rest.len() - trimmed.len()]);
         rest = trimmed;
         let Some(first) = rest.chars().next() else {
@@ -31,31 +31,29 @@ pub fn tokens(script: &str) -> Result<Vec<(Token<'_>, usize)>, ScriptError> {
             return Ok(tokens);
         };
         if let Some(comment) = rest.strip_prefix("--") {
-            let is_long = comment.starts_with("[[");
-            let end = if is_long { "]]" } else { "\n" };
-            let length = comment.find(end).map_or(comment.len(), |at| at + end.len());
+            let length = comment_length(comment)
+                .ok_or_else(|| ScriptError::syntax(line, "a comment has no end"))?;
             line += count_newlines(&comment[..length]);
             rest = &comment[length..];
             continue;
         }
         let (token, length) = if is_name(rest) {
-            let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
-            let length = rest.find(|c| !is_part(c)).unwrap_or(rest.len());
+            let length = rest.len() - rest.trim_start_matches(is_part_of_name).len();
             (Token::Word(&rest[..length]), length)
-        } else if first.is_ascii_digit() {
-            let is_part = |c: char| c.is_ascii_alphanumeric() || c == '.';
-            let length = rest.find(|c| !is_part(c)).unwrap_or(rest.len());
-            let number = super::number(&rest[..length]).ok_or_else(|| {
-                ScriptError::at(line, format!("`{}` is not a number", &rest[..length]))
-            })?;
+        } else if is_number(rest) {
+            let length = number_length(rest);
+            let Ok(Some(number)) = number::parse(&rest.as_bytes()[..length]) else {
+                let problem = format!("`{}` is not a number", &rest[..length]);
+                return Err(ScriptError::syntax(line, problem));
+            };
             (Token::Number(number), length)
         } else if first == '"' || first == '\'' {
-            let why = "a string has no end, or an escape that is not supported";
-            read_string(rest, first).ok_or_else(|| ScriptError::at(line, why))?
+            let why = "a string has no end, or an unknown escape";
+            read_string(rest.as_bytes()).ok_or_else(|| ScriptError::syntax(line, why))?
         } else if let Some(symbol) = SYMBOLS.iter().find(|symbol| rest.starts_with(**symbol)) {
             (Token::Word(symbol), symbol.len())
         } else {
-            return Err(ScriptError::at(line, format!("`{first}` is not supported")));
+            return Err(ScriptError::syntax(line, format!("`{first}` is unknown")));
         };
         tokens.push((token, line));
         line += count_newlines(&rest[..length]);
@@ -68,27 +66,80 @@ pub fn is_name(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
 }
 
+fn is_part_of_name(character: char) -> bool {
+    character.is_ascii_alphanumeric() || character == '_'
+}
+
+fn is_number(text: &str) -> bool {
+    matches!(text.as_bytes(), [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..])
+}
+
+/// Lua reads digits and points, the sign of an exponent, and then all that could be part of a name.
+fn number_length(text: &str) -> usize {
+    let after_digits = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
+    let after_sign = after_digits
+        .strip_prefix(['e', 'E'])
+        .and_then(|exponent| exponent.strip_prefix(['+', '-']))
+        .unwrap_or(after_digits);
+    text.len() - after_sign.trim_start_matches(is_part_of_name).len()
+}
+
+/// `text` follows `--`. A comment that begins with `[==[` ends with `]==]`, with any number of `=`, and others end with
+/// their line. Returns `None` if the end is missing.
+fn comment_length(text: &str) -> Option<usize> {
+    let level = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.split_at_checked(rest.find(|c| c != '=')?))
+        .filter(|(_, after)| after.starts_with('['));
+    match level {
+        Some((equal_signs, _)) => {
+            let end = format!("]{equal_signs}]");
+            Some(text.find(&end)? + end.len())
+        }
+        None => Some(text.find(['\n', '\r']).unwrap_or(text.len())),
+    }
+}
+
 fn count_newlines(text: &str) -> usize {
     text.bytes().filter(|byte| *byte == b'\n').count()
 }
 
-/// Reads a quoted string at the start of `rest`. Also returns its length in the script, including the quotes.
-fn read_string(rest: &str, quote: char) -> Option<(Token<'_>, usize)> {
+/// Reads a quoted string at the start of `script`. Also returns its length in the script, including the quotes.
+fn read_string(script: &[u8]) -> Option<(Token<'static>, usize)> {
+    let (quote, mut rest) = script.split_first()?;
     let mut text = Vec::new();
-    let mut characters = rest.char_indices().skip(1);
-    while let Some((at, character)) = characters.next() {
-        match character {
-            _ if character == quote => return Some((Token::Text(text), at + 1)),
-            '\n' => return None,
-            '\\' => text.push(match characters.next()?.1 {
-                'n' => b'\n',
-                'r' => b'\r',
-                't' => b'\t',
-                escaped @ ('\\' | '"' | '\'') => u8::try_from(escaped).ok()?,
-                _ => return None,
-            }),
-            _ => text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
-        }
+    loop {
+        let (byte, after) = match rest.split_first()? {
+            (byte, after) if byte == quote => {
+                return Some((Token::Text(text), script.len() - after.len()));
+            }
+            (b'\n' | b'\r', _) => return None,
+            (b'\\', escape) => read_escape(escape)?,
+            (byte, after) => (*byte, after),
+        };
+        text.push(byte);
+        rest = after;
     }
-    None
+}
+
+/// Reads what follows a backslash. Returns the byte that it stands for, and the text after it.
+fn read_escape(text: &[u8]) -> Option<(u8, &[u8])> {
+    let digits = text
+        .iter()
+        .take(3)
+        .take_while(|byte| byte.is_ascii_digit())
+        .count();
+    let (escape, after) = text.split_at_checked(digits.max(1))?;
+    let byte = match escape {
+        b"a" => b'\x07',
+        b"b" => b'\x08',
+        b"f" => b'\x0c',
+        b"n" => b'\n',
+        b"r" => b'\r',
+        b"t" => b'\t',
+        b"v" => b'\x0b',
+        [escaped @ (b'\\' | b'"' | b'\'')] => *escaped,
+        _ => std::str::from_utf8(escape).ok()?.parse().ok()?,
+    };
+    Some((byte, after))
 }

@@ -5,14 +5,18 @@
 //! ```
 //!
 //! `lexer` splits the script into words, `parser` makes a syntax tree of them, and `interpreter` executes the tree.
-//! `value` converts between Lua values and Redis replies.
+//! `library` has the functions that a script can call, `value` converts between Lua values and Redis replies, and
+//! `number` between numbers and text.
 //!
-//! Only a small part of Lua is supported: local variables, `if`, `for`, `while`, operators, lists, `redis.call` and
-//! `redis.pcall`, `tonumber`, `tostring`, `type` and `unpack`. A script cannot define functions, change tables or run
-//! for long. It has access only to the commands that its caller provides.
+//! Only a small part of Lua 5.1 is supported: a script cannot define functions, change tables or run for long. It has
+//! access only to the commands that its caller provides. **What is supported behaves as in Redis 7.0, and the rest is
+//! refused.** `tests/redis-clients/test_generated_scripts.py` compares the two.
 
 mod interpreter;
 mod lexer;
+mod library;
+mod log;
+mod number;
 mod parser;
 mod value;
 
@@ -21,19 +25,50 @@ use super::protocol::Reply;
 #[derive(Debug)]
 pub struct Script(parser::Block);
 
+/// Executes a Redis command for a script. `redis.pcall` can catch a `Reply::Error`, but a `Problem` ends the script.
+pub type RunCommand<'a> = dyn FnMut(Vec<Vec<u8>>) -> Result<Reply, Problem> + 'a;
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} of the script: {problem}")]
 pub struct ScriptError {
     line: usize,
-    problem: String,
+    problem: Problem,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Problem {
+    /// The text is not Lua, or not in the supported part of Lua.
+    #[error("{0}; this port supports only a part of Lua")]
+    Syntax(String),
+    /// Redis would end the script at the same place.
+    #[error("{0}")]
+    Failed(String),
+    /// Redis would go on.
+    #[error("{0} is not supported; this port is for locks")]
+    Unsupported(String),
+}
+
+impl Problem {
+    fn failed(why: impl Into<String>) -> Self {
+        Self::Failed(why.into())
+    }
+
+    fn unsupported(what: impl Into<String>) -> Self {
+        Self::Unsupported(what.into())
+    }
 }
 
 impl ScriptError {
-    fn at(line: usize, problem: impl Into<String>) -> Self {
+    fn syntax(line: usize, problem: impl Into<String>) -> Self {
         Self {
             line,
-            problem: problem.into(),
+            problem: Problem::Syntax(problem.into()),
         }
+    }
+
+    /// Whether the script has ended at a place where Redis would go on. Its changes so far must then be undone.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.problem, Problem::Unsupported(_))
     }
 }
 
@@ -42,26 +77,26 @@ impl Script {
         parser::parse(text).map(Self)
     }
 
-    /// Runs the script. `call` executes the Redis commands of the script. `steps` counts the work of all scripts in a
-    /// transaction.
+    /// Runs the script. `steps` counts the work of all scripts in a transaction.
     pub fn run(
         &self,
         keys: &[Vec<u8>],
         arguments: &[Vec<u8>],
         steps: &mut usize,
-        call: &mut dyn FnMut(Vec<Vec<u8>>) -> Reply,
+        run_command: &mut RunCommand<'_>,
     ) -> Result<Reply, ScriptError> {
-        interpreter::run(&self.0, keys, arguments, steps, call).map(Reply::from)
+        interpreter::run(&self.0, keys, arguments, steps, run_command)
     }
 }
 
-/// Parses a Lua number: decimal, or hexadecimal without a fraction.
-fn number(text: &str) -> Option<f64> {
-    if let Some(digits) = text.strip_prefix("0x").or(text.strip_prefix("0X")) {
-        return u32::from_str_radix(digits, 16).ok().map(f64::from);
-    }
-    let is_decimal = |byte: u8| byte.is_ascii_digit() || b"+-.eE".contains(&byte);
-    text.bytes().all(is_decimal).then(|| text.parse().ok())?
+/// White space as C defines it. Rust's functions leave out the vertical tab, or include spaces beyond ASCII.
+fn is_space(character: char) -> bool {
+    character.is_ascii_whitespace() || character == '\x0b'
+}
+
+/// Returns the text up to its first zero byte. Lua and Redis ignore the rest where they use strings of C.
+fn before_zero(text: &[u8]) -> &[u8] {
+    text.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -20,11 +20,11 @@ pub enum Statement {
     While(Expression, Block),
     /// A numeric `for` loop. The three expressions are the first value, the last value and the step.
     For(String, [Expression; 3], Block),
-    /// `for index, item in ipairs(list)`, also with `pairs`.
-    ForEach([String; 2], Expression, Block),
-    Return(Expression),
+    /// `for index, item in ipairs(list)`, also with `pairs`. The pair is this function and its arguments.
+    ForEach([String; 2], (&'static str, Vec<Expression>), Block),
+    Return(Vec<Expression>),
     Break,
-    Call(Expression),
+    Call(Call),
 }
 
 #[derive(Debug)]
@@ -32,17 +32,27 @@ pub enum Expression {
     Constant(Value),
     Name(String),
     List(Vec<Expression>),
+    /// `{ok = …}`.
+    Status(Box<Expression>),
+    /// `{err = …}`.
+    Error(Box<Expression>),
     Item(Box<Expression>, Box<Expression>),
-    /// `tonumber(…)` or `redis.call(…)`.
-    Call(String, Vec<Expression>),
+    Call(Call),
+    /// Parentheses keep only the first result of a call.
+    Parentheses(Box<Expression>),
     Unary(&'static str, Box<Expression>),
     Binary(&'static str, Box<Expression>, Box<Expression>),
 }
 
+#[derive(Debug)]
+pub struct Call {
+    pub function: Box<Expression>,
+    pub arguments: Vec<Expression>,
+}
+
 const ALWAYS: Expression = Expression::Constant(Value::Bool(true));
 
-/// Operators by precedence, the lowest first. All are parsed as left-associative. In Lua, `..` is right-associative,
-/// but the result is the same.
+/// Operators by precedence, the lowest first. All are left-associative, except `..`.
 const OPERATORS: [&[&str]; 6] = [
     &["or"],
     &["and"],
@@ -60,13 +70,14 @@ const KEYWORDS: [&str; 21] = [
 pub fn parse(script: &str) -> Result<Block, ScriptError> {
     let tokens = tokens(script)?;
     if let Some((_, line)) = tokens.get(MAX_TOKENS) {
-        let problem = format!("more than {MAX_TOKENS} words and symbols; this port is for locks");
-        return Err(ScriptError::at(*line, problem));
+        let problem = format!("more than {MAX_TOKENS} words and symbols");
+        return Err(ScriptError::syntax(*line, problem));
     }
     let mut parser = Parser {
         tokens,
         at: 0,
         depth: 0,
+        loops: 0,
     };
     let block = parser.block()?;
     match parser.peek() {
@@ -79,6 +90,8 @@ struct Parser<'a> {
     tokens: Vec<(Token<'a>, usize)>,
     at: usize,
     depth: usize,
+    /// How many loops surround the next token.
+    loops: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -118,7 +131,7 @@ impl<'a> Parser<'a> {
             Token::Number(number) => format!("`{number}`"),
             Token::End => "the end".to_owned(),
         };
-        ScriptError::at(self.line(), format!("{found} where {expected} is expected"))
+        ScriptError::syntax(self.line(), format!("{found} where {expected} is expected"))
     }
 
     fn name(&mut self) -> Result<String, ScriptError> {
@@ -139,7 +152,7 @@ impl<'a> Parser<'a> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             let why = "the script is nested too deeply";
-            return Err(ScriptError::at(self.line(), why));
+            return Err(ScriptError::syntax(self.line(), why));
         }
         let parsed = parse(self);
         self.depth -= 1;
@@ -154,14 +167,17 @@ impl<'a> Parser<'a> {
     fn block(&mut self) -> Result<Block, ScriptError> {
         self.nested(|parser| {
             let mut block = Vec::new();
-            loop {
-                while parser.take(";") {}
-                if parser.is_end_of_block() {
-                    return Ok(block);
-                }
+            while !parser.is_end_of_block() {
                 let line = parser.line();
-                block.push((parser.statement()?, line));
+                let statement = parser.statement()?;
+                parser.take(";");
+                let is_last = matches!(statement, Statement::Return(_) | Statement::Break);
+                if is_last && !parser.is_end_of_block() {
+                    return Err(parser.unexpected("the end of the block"));
+                }
+                block.push((statement, line));
             }
+            Ok(block)
         })
     }
 
@@ -170,6 +186,13 @@ impl<'a> Parser<'a> {
         let block = self.block()?;
         self.expect("end")?;
         Ok(block)
+    }
+
+    fn loop_block(&mut self) -> Result<Block, ScriptError> {
+        self.loops += 1;
+        let block = self.do_block();
+        self.loops -= 1;
+        block
     }
 
     fn statement(&mut self) -> Result<Statement, ScriptError> {
@@ -193,25 +216,25 @@ impl<'a> Parser<'a> {
         }
         if self.take("while") {
             let condition = self.expression()?;
-            return Ok(Statement::While(condition, self.do_block()?));
+            return Ok(Statement::While(condition, self.loop_block()?));
         }
         if self.is("do") {
             return Ok(Statement::If(vec![(ALWAYS, self.do_block()?)]));
         }
-        if self.take("break") {
+        if self.loops > 0 && self.take("break") {
             return Ok(Statement::Break);
         }
         if self.take("return") {
             return Ok(Statement::Return(
                 if self.is_end_of_block() || self.is(";") {
-                    Expression::Constant(Value::Nil)
+                    Vec::new()
                 } else {
-                    self.expression()?
+                    self.expressions()?
                 },
             ));
         }
         match self.value_with_suffixes()? {
-            call @ Expression::Call(..) => Ok(Statement::Call(call)),
+            Expression::Call(call) => Ok(Statement::Call(call)),
             Expression::Name(name) => {
                 self.expect("=")?;
                 Ok(Statement::Assign(name, self.expression()?))
@@ -248,18 +271,20 @@ impl<'a> Parser<'a> {
             } else {
                 Expression::Constant(Value::Number(1.0))
             };
-            return Ok(Statement::For(first, [from, to, step], self.do_block()?));
+            return Ok(Statement::For(first, [from, to, step], self.loop_block()?));
         }
         self.expect(",")?;
         let second = self.name()?;
         self.expect("in")?;
-        if !self.take("ipairs") && !self.take("pairs") {
+        let Some(function) = ["ipairs", "pairs"].into_iter().find(|it| self.take(it)) else {
             return Err(self.unexpected("`ipairs`"));
-        }
-        self.expect("(")?;
-        let list = self.expression()?;
-        self.expect(")")?;
-        Ok(Statement::ForEach([first, second], list, self.do_block()?))
+        };
+        let call = (function, self.arguments()?);
+        Ok(Statement::ForEach(
+            [first, second],
+            call,
+            self.loop_block()?,
+        ))
     }
 
     fn expressions(&mut self) -> Result<Vec<Expression>, ScriptError> {
@@ -278,6 +303,9 @@ impl<'a> Parser<'a> {
         let Some(operators) = OPERATORS.get(level) else {
             return self.unary();
         };
+        if *operators == [".."] {
+            return self.concatenation(level);
+        }
         let mut left = self.binary(level + 1)?;
         while let Some(operator) = operators.iter().find(|operator| self.is(operator)) {
             self.at += 1;
@@ -287,9 +315,21 @@ impl<'a> Parser<'a> {
         Ok(left)
     }
 
+    fn concatenation(&mut self, level: usize) -> Result<Expression, ScriptError> {
+        let mut earlier = Vec::new();
+        let mut last = self.binary(level + 1)?;
+        while self.take("..") {
+            earlier.push(last);
+            last = self.binary(level + 1)?;
+        }
+        Ok(earlier.into_iter().rfold(last, |right, left| {
+            Expression::Binary("..", Box::new(left), Box::new(right))
+        }))
+    }
+
     fn unary(&mut self) -> Result<Expression, ScriptError> {
         match ["not", "#", "-"].into_iter().find(|it| self.take(it)) {
-            None => self.value_with_suffixes(),
+            None => self.value(),
             Some(operator) => {
                 let operand = self.nested(Self::unary)?;
                 Ok(Expression::Unary(operator, Box::new(operand)))
@@ -297,59 +337,78 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses a value with its suffixes: `[index]`, `.field` and `(arguments)`.
+    /// Parses a name or an expression in parentheses, with its suffixes: `[index]`, `.field` and `(arguments)`.
     fn value_with_suffixes(&mut self) -> Result<Expression, ScriptError> {
-        let mut value = self.value()?;
+        let mut value = if self.take("(") {
+            let inner = self.expression()?;
+            self.expect(")")?;
+            Expression::Parentheses(Box::new(inner))
+        } else {
+            Expression::Name(self.name()?)
+        };
         loop {
-            if self.take("[") {
+            value = if self.take("[") {
                 let index = self.expression()?;
                 self.expect("]")?;
-                value = Expression::Item(Box::new(value), Box::new(index));
+                Expression::Item(Box::new(value), Box::new(index))
             } else if self.take(".") {
-                let field = self.name()?;
-                value = match value {
-                    Expression::Name(library) if self.is("(") => {
-                        self.call(format!("{library}.{field}"))?
-                    }
-                    value => {
-                        let field = Expression::Constant(Value::Text(field.into_bytes()));
-                        Expression::Item(Box::new(value), Box::new(field))
-                    }
-                };
-            } else if let Expression::Name(function) = &value
-                && self.is("(")
-            {
-                value = self.call(function.clone())?;
+                let field = Expression::Constant(Value::text(self.name()?));
+                Expression::Item(Box::new(value), Box::new(field))
+            } else if self.is("(") {
+                Expression::Call(Call {
+                    function: Box::new(value),
+                    arguments: self.arguments()?,
+                })
             } else {
                 return Ok(value);
-            }
+            };
         }
     }
 
-    fn call(&mut self, function: String) -> Result<Expression, ScriptError> {
+    fn arguments(&mut self) -> Result<Vec<Expression>, ScriptError> {
+        let (_, line_of_function) = self.tokens[self.at - 1];
+        if self.line() != line_of_function {
+            let why = "the `(` of a call must be on the line of its function";
+            return Err(ScriptError::syntax(self.line(), why));
+        }
         self.expect("(")?;
-        Ok(Expression::Call(function, self.items(")")?))
+        if self.take(")") {
+            return Ok(Vec::new());
+        }
+        let arguments = self.expressions()?;
+        self.expect(")")?;
+        Ok(arguments)
     }
 
-    /// Parses a list of expressions, and then the closing symbol `end`.
-    fn items(&mut self, end: &str) -> Result<Vec<Expression>, ScriptError> {
-        let items = if self.is(end) {
-            Vec::new()
+    /// Parses what follows `{`: a list, or one of the fields `ok` and `err`.
+    fn table(&mut self) -> Result<Expression, ScriptError> {
+        let table = if self.take_field("ok") {
+            Expression::Status(Box::new(self.expression()?))
+        } else if self.take_field("err") {
+            Expression::Error(Box::new(self.expression()?))
         } else {
-            self.expressions()?
+            let mut items = Vec::new();
+            while !self.is("}") {
+                items.push(self.expression()?);
+                if !self.take(",") && !self.take(";") {
+                    break;
+                }
+            }
+            Expression::List(items)
         };
-        self.expect(end)?;
-        Ok(items)
+        self.expect("}")?;
+        Ok(table)
+    }
+
+    /// Takes `name =`, if that comes next.
+    fn take_field(&mut self, name: &str) -> bool {
+        let is_field = matches!(self.tokens.get(self.at + 1), Some((Token::Word("="), _)));
+        is_field && self.take(name) && self.take("=")
     }
 
     fn value(&mut self) -> Result<Expression, ScriptError> {
-        if self.take("(") {
-            let inner = self.expression()?;
-            self.expect(")")?;
-            return Ok(inner);
-        }
         if self.take("{") {
-            return Ok(Expression::List(self.items("}")?));
+            return self.table();
         }
         let constant = match self.peek() {
             Token::Text(text) => Value::Text(text.clone()),
@@ -357,7 +416,7 @@ impl<'a> Parser<'a> {
             _ if self.is("nil") => Value::Nil,
             _ if self.is("true") => Value::Bool(true),
             _ if self.is("false") => Value::Bool(false),
-            _ => return self.name().map(Expression::Name),
+            _ => return self.value_with_suffixes(),
         };
         self.at += 1;
         Ok(Expression::Constant(constant))

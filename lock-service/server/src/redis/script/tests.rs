@@ -18,7 +18,9 @@ fn run(text: &str, keys: &[&str], arguments: &[&str]) -> Result<Reply, ScriptErr
         b"echo" => Reply::Bulk(words[1].clone()),
         _ => Reply::Error("ERR no such command".to_owned()),
     };
-    Script::parse(text)?.run(&bytes(keys), &bytes(arguments), &mut 0, &mut call)
+    Script::parse(text)?.run(&bytes(keys), &bytes(arguments), &mut 0, &mut |words| {
+        Ok(call(words))
+    })
 }
 
 #[track_caller]
@@ -81,8 +83,53 @@ fn run_evaluates_expressions_like_lua() {
         return {redis.call('echo', unpack(KEYS))} -> *1 $1 a
         return redis.status_reply('OK') -> +OK
         return redis.pcall('nonsense').err -> $19 ERR no such command
-        --[[ nothing ]] ; -> $-1"#,
+        --[[ nothing ]] -> $-1"#,
     );
+}
+
+#[test]
+fn functions_use_all_their_arguments_and_results() {
+    all_return(
+        "return {unpack(KEYS, 2)} -> *1 $1 b
+        return redis.call('del', unpack(KEYS, 2)) -> :0
+        return {unpack(KEYS), 1} -> *2 $1 a :1
+        return {(unpack(KEYS))} -> *1 $1 a
+        return unpack(KEYS) -> $1 a
+        return #{1, redis.log(redis.LOG_DEBUG, 'x')} -> :1
+        return tonumber('10', 16) -> :16
+        return redis.error_reply('busy') -> -ERR busy
+        return redis.pcall('get', {}).err -> $37 ERR commands take strings and numbers",
+    );
+    fails("local type = 1 return type(2)", "a function is needed");
+}
+
+#[test]
+fn tables_have_holes_and_an_identity() {
+    all_return(
+        "local n = 0 for i, v in ipairs({1, nil, 3}) do n = n + v end return n -> :1
+        local n = 0 for i, v in pairs({1, nil, 3}) do n = n + v end return n -> :4
+        return {#{1, nil, 3}, #{1, nil, 3, nil}, #{nil}} -> *3 :3 :1 :0
+        local a = {} local b = a return {a == b, a == {}} -> *2 :1 $-1
+        return redis.pcall('get', 'a').err == nil -> :1
+        return {err = 'BUSY now'} -> -BUSY now",
+    );
+}
+
+#[test]
+fn is_refusal_tells_our_limits_from_errors_of_lua() {
+    for (script, is_refusal) in [
+        ("return math.floor(1)", true),
+        ("return tostring({})", true),
+        ("return 1 / 0", true),
+        ("while true do end", true),
+        ("return unknown", false),
+        ("return {} + 1", false),
+        ("KEYS = 1", false),
+        ("error('no')", false),
+    ] {
+        let error = run(script, &[], &[]).unwrap_err();
+        assert_eq!(error.is_refusal(), is_refusal, "{script}: {error}");
+    }
 }
 
 #[test]
@@ -94,7 +141,7 @@ fn loops_and_blocks_have_variables_of_their_own() {
         local a = 1 do local a = 2 end return a -> :1
         for i, key in ipairs(KEYS) do if redis.call('get', key) ~= ARGV[1] then return i end end -> :2",
     );
-    fails("do local a = 2 end return a", "`a` is not supported");
+    fails("do local a = 2 end return a", "`a` is not declared");
     fails("a = 1", "not declared");
 }
 
@@ -107,6 +154,9 @@ fn run_stops_scripts_that_do_not_end() {
         "for i = 1, 2, 0.000000000001 do end",
         "local s = 'aaaaaaaaaaaaaaaa' while true do s = s .. s end",
         "local s = {1, 2} while true do s = {s, s} end",
+        "local s = {} while true do s = {s} end",
+        "local s = {} while true do s = {ok = s} end",
+        "while true do unpack(KEYS, 1, 5000) end",
     ] {
         fails(endless, "too long");
     }
@@ -134,9 +184,9 @@ fn errors_of_a_script_name_the_line() {
         "line 3 of the script: the end where a name is expected",
     );
     fails("local function f() end", "`function`");
-    fails("return string.format('x')", "`string.format`");
+    fails("return string.format('x')", "`string` is not supported");
     fails("return 'a", "line 1");
-    fails("return 1 2", "a statement");
+    fails("return 1 2", "the end of the block");
     fails("return $", "`$`");
     fails("return 1 < 'a'", "cannot compare number with string");
     fails("return redis.call('nonsense')", "no such command");

@@ -1,53 +1,148 @@
 //! Represents the values of a script, and converts them from and to replies.
 
-use super::super::protocol::Reply;
-use crate::settings::setting_values::MAX_EXACT;
+use std::sync::Arc;
 
-#[derive(Clone, Debug, PartialEq)]
+use super::super::protocol::Reply;
+use super::library::{self, Function};
+use super::{Problem, before_zero, number};
+
+/// Lua rounds up the room for a longer list, and the length of a list with holes depends on that room.
+const MAX_ITEMS_WITH_HOLES: usize = 16;
+
+#[derive(Clone, Debug)]
 pub enum Value {
     Nil,
     Bool(bool),
     Number(f64),
     Text(Vec<u8>),
+    Table(Arc<Table>),
+    Function(Function),
+    /// The table `redis`.
+    Redis,
+}
+
+#[derive(Debug)]
+pub enum Table {
     List(Vec<Value>),
-    /// A table with the field `ok`.
-    Status(String),
-    /// A table with the field `err`.
-    Error(String),
+    /// A table with only the field `ok`.
+    Status(Value),
+    /// A table with only the field `err`.
+    Error(Value),
+}
+
+impl Table {
+    /// Returns the values with the indexes 1, 2 and so on. Some can be nil.
+    pub fn items(&self) -> &[Value] {
+        match self {
+            Self::List(items) => items,
+            Self::Status(_) | Self::Error(_) => &[],
+        }
+    }
+
+    pub fn item(&self, index: i32) -> Value {
+        usize::try_from(index)
+            .ok()
+            .and_then(|index| self.items().get(index.checked_sub(1)?))
+            .map_or(Value::Nil, Value::clone)
+    }
+
+    /// Returns `#table`. If the last item is nil, Lua bisects the list to find an item that is followed by nil.
+    pub fn length(&self) -> Result<i32, Problem> {
+        let items = self.items();
+        let has_holes = items.iter().any(Value::is_nil);
+        if has_holes && items.len() > MAX_ITEMS_WITH_HOLES {
+            let what =
+                format!("the length of a list of over {MAX_ITEMS_WITH_HOLES} items with nil");
+            return Err(Problem::unsupported(what));
+        }
+        let mut length = items.len();
+        if items.last().is_some_and(Value::is_nil) {
+            let mut missing = std::mem::take(&mut length);
+            while missing - length > 1 {
+                let middle = length.midpoint(missing);
+                if items[middle - 1].is_nil() {
+                    missing = middle;
+                } else {
+                    length = middle;
+                }
+            }
+        }
+        Ok(i32::try_from(length).unwrap_or(i32::MAX))
+    }
+
+    fn to_reply(&self) -> Result<Reply, Problem> {
+        Ok(match self {
+            Self::Status(Value::Text(text)) => Reply::Status(message(text)?.to_owned()),
+            Self::Error(Value::Text(text)) => {
+                Reply::Error(message(text)?.trim_end_matches(['\r', '\n']).to_owned())
+            }
+            _ => Reply::Array(
+                self.items()
+                    .iter()
+                    .take_while(|item| !item.is_nil())
+                    .map(Value::to_reply)
+                    .collect::<Result<_, _>>()?,
+            ),
+        })
+    }
+}
+
+/// Returns the text of a status or an error.
+pub fn message(text: &[u8]) -> Result<&str, Problem> {
+    std::str::from_utf8(before_zero(text))
+        .map_err(|_| Problem::unsupported("a status or an error that is not UTF-8"))
 }
 
 impl Value {
+    pub fn text(text: impl Into<Vec<u8>>) -> Self {
+        Self::Text(text.into())
+    }
+
+    pub fn is_nil(&self) -> bool {
+        matches!(self, Self::Nil)
+    }
+
     /// Everything but `nil` and `false` is true.
     pub fn is_true(&self) -> bool {
         !matches!(self, Self::Nil | Self::Bool(false))
     }
 
-    /// Returns the value as a number. A text that contains a number is converted.
-    pub fn number(&self) -> Option<f64> {
+    /// Returns the value as a number, if it is a number or a text that contains one.
+    pub fn to_number(&self) -> Result<Option<f64>, Problem> {
         match self {
-            Self::Number(number) => Some(*number),
-            Self::Text(text) => super::number(std::str::from_utf8(text).ok()?.trim()),
-            _ => None,
+            Self::Number(number) => Ok(Some(*number)),
+            Self::Text(text) => number::parse(text),
+            _ => Ok(None),
         }
     }
 
-    /// Returns the value as text. A whole number up to `MAX_EXACT` keeps all its digits. Any other number is shortened
-    /// to 14 digits, as in Lua.
-    pub fn text(&self) -> Option<Vec<u8>> {
-        match self {
-            Self::Number(number) => Some(format_like_lua(*number).into_bytes()),
-            value => value.argument(),
-        }
+    pub fn require_number(&self) -> Result<f64, Problem> {
+        self.to_number()?.ok_or_else(|| self.mismatch("a number"))
     }
 
-    /// Returns the value as an argument of a Redis command. A number keeps all its digits.
-    pub fn argument(&self) -> Option<Vec<u8>> {
+    /// Returns the value as text, if it is a text or a number.
+    pub fn to_text(&self) -> Option<Vec<u8>> {
         match self {
             Self::Text(text) => Some(text.clone()),
-            // `to_string` writes whole numbers without a decimal point.
-            Self::Number(number) => Some(number.to_string().into_bytes()),
+            Self::Number(value) => Some(number::to_text(*value).into_bytes()),
             _ => None,
         }
+    }
+
+    pub fn require_text(&self) -> Result<Vec<u8>, Problem> {
+        self.to_text().ok_or_else(|| self.mismatch("a string"))
+    }
+
+    pub fn require_table(&self) -> Result<&Table, Problem> {
+        match self {
+            Self::Table(table) => Ok(table),
+            Self::Redis => Err(Problem::unsupported("`redis` as a list")),
+            _ => Err(self.mismatch("a table")),
+        }
+    }
+
+    pub fn mismatch(&self, needed: &str) -> Problem {
+        Problem::failed(format!("a {} where {needed} is needed", self.kind()))
     }
 
     pub fn kind(&self) -> &'static str {
@@ -56,34 +151,58 @@ impl Value {
             Self::Bool(_) => "boolean",
             Self::Number(_) => "number",
             Self::Text(_) => "string",
-            Self::List(_) | Self::Status(_) | Self::Error(_) => "table",
+            Self::Table(_) | Self::Redis => "table",
+            Self::Function(_) => "function",
+        }
+    }
+
+    /// Returns `self[index]`.
+    pub fn get(&self, index: &Self) -> Result<Self, Problem> {
+        match (self, index) {
+            (Self::Table(table), _) => Ok(match (&**table, index) {
+                (Table::Status(value), Self::Text(field)) if field == b"ok" => value.clone(),
+                (Table::Error(value), Self::Text(field)) if field == b"err" => value.clone(),
+                (_, Self::Number(index)) if index.fract() == 0.0 => {
+                    number::truncate(*index).map_or(Self::Nil, |index| table.item(index))
+                }
+                _ => Self::Nil,
+            }),
+            (Self::Redis, Self::Text(field)) => library::field_of_redis(field),
+            (Self::Text(_), Self::Text(field)) => library::field_of_string(field),
+            (Self::Redis | Self::Text(_), _) => Ok(Self::Nil),
+            _ => Err(self.mismatch("a table")),
+        }
+    }
+
+    pub fn to_reply(&self) -> Result<Reply, Problem> {
+        Ok(match self {
+            Self::Nil | Self::Bool(false) | Self::Function(_) => Reply::Nil,
+            Self::Bool(true) => Reply::Integer(1),
+            Self::Number(value) => Reply::Integer(number::truncate(*value)?),
+            Self::Text(text) => Reply::Bulk(text.clone()),
+            Self::Table(_) | Self::Redis => self.require_table()?.to_reply()?,
+        })
+    }
+}
+
+/// Lua's `==`. A table is equal only to itself.
+impl PartialEq for Value {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Nil, Self::Nil) | (Self::Redis, Self::Redis) => true,
+            (Self::Bool(one), Self::Bool(other)) => one == other,
+            (Self::Number(one), Self::Number(other)) => one == other,
+            (Self::Text(one), Self::Text(other)) => one == other,
+            (Self::Table(one), Self::Table(other)) => Arc::ptr_eq(one, other),
+            (Self::Function(one), Self::Function(other)) => one == other,
+            _ => false,
         }
     }
 }
 
-/// Formats a number like `%.14g` in C. But whole numbers keep all their digits, because a fencing token can have 16
-/// digits.
-fn format_like_lua(number: f64) -> String {
-    const DIGITS: i32 = 14;
-    if number.is_nan() {
-        return "nan".to_owned();
-    }
-    if number.is_infinite() || (number.fract() == 0.0 && number.abs() <= MAX_EXACT) {
-        return number.to_string();
-    }
-    let scientific = format!("{number:.13e}");
-    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    let trim = |text: &str| match text.split_once('.') {
-        Some(_) => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        None => text.to_owned(),
-    };
-    if (-4..DIGITS).contains(&exponent) {
-        let decimals = usize::try_from(DIGITS - 1 - exponent).unwrap_or(0);
-        trim(&format!("{number:.decimals$}"))
-    } else {
-        let sign = if exponent < 0 { '-' } else { '+' };
-        format!("{}e{sign}{:02}", trim(digits), exponent.abs())
+impl From<Table> for Value {
+    fn from(table: Table) -> Self {
+        Self::Table(Arc::new(table))
     }
 }
 
@@ -97,35 +216,18 @@ impl From<Reply> for Value {
             )]
             Reply::Integer(number) => Self::Number(number as f64),
             Reply::Bulk(bytes) => Self::Text(bytes),
-            Reply::Status(status) => Self::Status(status),
-            Reply::Error(error) => Self::Error(error),
+            Reply::Status(status) => Table::Status(Self::text(status)).into(),
+            Reply::Error(error) => Table::Error(Self::text(error)).into(),
             Reply::Array(items) | Reply::Push(items) | Reply::Batch(items) => {
-                Self::List(items.into_iter().map(Self::from).collect())
+                Table::List(items.into_iter().map(Self::from).collect()).into()
             }
-            Reply::Map(pairs) => Self::List(
+            Reply::Map(pairs) => Table::List(
                 pairs
                     .into_iter()
-                    .flat_map(|(key, value)| [Self::Text(key.into()), value.into()])
+                    .flat_map(|(key, value)| [Self::text(key), value.into()])
                     .collect(),
-            ),
-        }
-    }
-}
-
-impl From<Value> for Reply {
-    fn from(value: Value) -> Self {
-        match value {
-            Value::Nil | Value::Bool(false) => Self::Nil,
-            Value::Bool(true) => Self::Integer(1),
-            #[expect(clippy::cast_possible_truncation, reason = "as Redis does")]
-            Value::Number(number) => Self::Integer(number as i64),
-            Value::Text(text) => Self::Bulk(text),
-            Value::List(items) => {
-                let items = items.into_iter().take_while(|item| *item != Value::Nil);
-                Self::Array(items.map(Self::from).collect())
-            }
-            Value::Status(status) => Self::Status(status),
-            Value::Error(error) => Self::Error(error),
+            )
+            .into(),
         }
     }
 }
