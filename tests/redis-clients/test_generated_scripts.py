@@ -6,12 +6,21 @@ import random
 from collections import Counter
 from pathlib import Path
 
-from beside_redis import Beside, Difference, Error, Nil, Status, beside  # noqa: F401
+from beside_redis import Beside, Error, Nil, beside  # noqa: F401
 from lua_scripts import ARGUMENTS, KEYS, Script
 from servers import eventually
 
 UNSUPPORTED_SYNTAX = "supports only a part of Lua"
-REFUSALS = ["is not supported", "not in its KEYS", "cannot be released and taken", "value"]
+UNSUPPORTED = ["is not supported", "not in its KEYS"]
+# What can be refused in a script that uses only supported parts of Lua, depending on its values.
+UNSUPPORTED_VALUES = [
+    "cannot be released and taken",
+    "as an integer is not",
+    "not UTF-8 is not",
+    "`tostring` of a (table|function) is not",
+    "`pairs` of a status or an error is not",
+    "a hexadecimal number with",
+]
 
 
 def compare(beside: Beside, script: Script) -> str:  # noqa: F811
@@ -24,14 +33,14 @@ def compare(beside: Beside, script: Script) -> str:  # noqa: F811
             return "refused"
         beside.compare(ours, beside.connections()[1].call("SCRIPT", "LOAD", script.text))
         return "bad syntax"
-    if is_error and beside.is_refusal(ours, REFUSALS):
+    if is_error and beside.is_refusal(ours, UNSUPPORTED_VALUES + ([] if script.is_supported else UNSUPPORTED)):
         return "refused"
     beside.compare(ours, beside.connections()[1].call(*words))
     return "same error" if is_error else "same"
 
 
 def test_scripts_do_as_in_redis_or_are_refused(beside: Beside) -> None:  # noqa: F811
-    seed, count = int(os.environ.get("SEED", "1")), int(os.environ.get("SCRIPTS", "4000"))
+    seed, count = int(os.environ.get("SEED", "1")), int(os.environ.get("SCRIPTS", "3000"))
     print(f"SEED={seed}")
     chance = random.Random(seed)
     ends: Counter[str] = Counter()

@@ -54,14 +54,14 @@ fn read_commands<'a>(
 fn run_script(text: &str) -> Result<Reply, ScriptError> {
     let keys = [b"a".to_vec(), b"b".to_vec()];
     let arguments = [b"mine".to_vec(), b"12".to_vec(), vec![b'x'; 16 << 10]];
-    let call = |words: Vec<Vec<u8>>| match words.first().map(Vec::as_slice) {
+    let mut call = |words: Vec<Vec<u8>>| match words.first().map(Vec::as_slice) {
         Some(b"get") => Reply::text("mine"),
         Some(b"mget") => Reply::Array(words.into_iter().map(Reply::Bulk).collect()),
         Some(b"set") => Reply::ok(),
         Some(b"del" | b"pttl" | b"pexpire") => Reply::Integer(1),
         _ => Reply::error("no such command"),
     };
-    Script::parse(text)?.run(&keys, &arguments, &mut 0, &mut |words| Ok(call(words)))
+    Script::parse(text)?.run(&keys, &arguments, &mut 0, &mut call)
 }
 
 #[cfg(test)]

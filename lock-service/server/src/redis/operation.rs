@@ -80,10 +80,10 @@ impl Operation {
             };
             let mut call = |mut words: Vec<Vec<u8>>| {
                 if words.is_empty() {
-                    return Ok(Reply::error("a command needs a name"));
+                    return Reply::error("a command needs a name");
                 }
                 let name = String::from_utf8_lossy(&words.remove(0)).to_ascii_uppercase();
-                Ok(keys.run(&name, &words))
+                keys.run(&name, &words)
             };
             let values = &self.arguments[1 + self.keys().len()..];
             script

@@ -1,8 +1,6 @@
 //! The global names and the functions that a script can use. As in Lua, most functions ignore extra arguments, and
 //! some tell a missing argument from nil.
 
-use itertools::Itertools;
-
 use super::super::protocol::Reply;
 use super::value::{Table, Value, message};
 use super::{Problem, RunCommand, log, number};
@@ -100,11 +98,11 @@ impl Function {
             (Self::ToNumber, [value, rest @ ..]) => to_number(value, rest.first())?,
             (Self::ToString, [value, ..]) => to_string(value)?,
             (Self::Type, [value, ..]) => Value::text(value.kind()),
-            (Self::Call, _) => match command(arguments, run_command)? {
+            (Self::Call, _) => match command(arguments, run_command) {
                 Reply::Error(error) => return Err(Problem::Failed(error)),
                 reply => reply.into(),
             },
-            (Self::ProtectedCall, _) => command(arguments, run_command)?.into(),
+            (Self::ProtectedCall, _) => command(arguments, run_command).into(),
             (Self::StatusReply, [text @ Value::Text(_)]) => Table::Status(text.clone()).into(),
             (Self::ErrorReply, [Value::Text(text)]) => error_reply(message(text)?).into(),
             (Self::StatusReply | Self::ErrorReply, _) => {
@@ -164,7 +162,7 @@ fn raise(arguments: &[Value]) -> Problem {
     }
 }
 
-fn command(arguments: &[Value], run_command: &mut RunCommand<'_>) -> Result<Reply, Problem> {
+fn command(arguments: &[Value], run_command: &mut RunCommand<'_>) -> Reply {
     let words: Option<Vec<_>> = arguments
         .iter()
         .map(|argument| match argument {
@@ -174,7 +172,7 @@ fn command(arguments: &[Value], run_command: &mut RunCommand<'_>) -> Result<Repl
         .collect();
     match words {
         Some(words) => run_command(words),
-        None => Ok(Reply::error("commands take strings and numbers")),
+        None => Reply::error("commands take strings and numbers"),
     }
 }
 

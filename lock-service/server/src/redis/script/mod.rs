@@ -25,8 +25,8 @@ use super::protocol::Reply;
 #[derive(Debug)]
 pub struct Script(parser::Block);
 
-/// Executes a Redis command for a script. `redis.pcall` can catch a `Reply::Error`, but a `Problem` ends the script.
-pub type RunCommand<'a> = dyn FnMut(Vec<Vec<u8>>) -> Result<Reply, Problem> + 'a;
+/// Executes a Redis command for a script.
+pub type RunCommand<'a> = dyn FnMut(Vec<Vec<u8>>) -> Reply + 'a;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} of the script: {problem}")]

@@ -18,9 +18,7 @@ fn run(text: &str, keys: &[&str], arguments: &[&str]) -> Result<Reply, ScriptErr
         b"echo" => Reply::Bulk(words[1].clone()),
         _ => Reply::Error("ERR no such command".to_owned()),
     };
-    Script::parse(text)?.run(&bytes(keys), &bytes(arguments), &mut 0, &mut |words| {
-        Ok(call(words))
-    })
+    Script::parse(text)?.run(&bytes(keys), &bytes(arguments), &mut 0, &mut call)
 }
 
 #[track_caller]
