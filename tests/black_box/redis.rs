@@ -1,5 +1,6 @@
 //! Tests the Redis port with a minimal client. `tests/redis-clients/test-redis-clients` tests real Redis clients.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -24,15 +25,15 @@ async fn start(builder: ClusterBuilder) -> (Cluster, u16) {
     (builder.start().await, first)
 }
 
-fn address(first: u16, node: usize) -> SocketAddr {
+pub fn address(first: u16, node: usize) -> SocketAddr {
     let port = first + u16::try_from(node).unwrap();
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-struct Client(BufReader<TcpStream>);
+pub struct Client(BufReader<TcpStream>);
 
 impl Client {
-    async fn connect(first: u16, node: usize) -> Self {
+    pub async fn connect(first: u16, node: usize) -> Self {
         let connect = async || TcpStream::connect(address(first, node)).await.ok();
         let stream = eventually("the port is open", connect).await;
         Self(BufReader::new(stream))
@@ -43,16 +44,26 @@ impl Client {
     }
 
     /// Runs the command in this line. Returns the reply, without the lengths of strings.
-    async fn run(&mut self, line: &str) -> String {
+    pub async fn run(&mut self, line: &str) -> String {
         self.send(&encode(line.split(' '))).await;
         self.reply().await
     }
 
     /// Runs a script with one key and perhaps an argument.
-    async fn eval(&mut self, script: &str, words: &[&str]) -> String {
+    pub async fn eval(&mut self, script: &str, words: &[&str]) -> String {
         let eval = [&["EVAL", script, "1"], words].concat();
         self.send(&encode(eval.into_iter())).await;
         self.reply().await
+    }
+
+    /// Returns the next cursor and the keys.
+    async fn scan(&mut self, arguments: &str) -> (String, Vec<String>) {
+        assert_eq!(self.run(&format!("SCAN {arguments}")).await, "*2");
+        let (cursor, mut keys) = (self.reply().await, Vec::new());
+        for _ in 0..self.reply().await[1..].parse::<usize>().unwrap() {
+            keys.push(self.reply().await);
+        }
+        (cursor, keys)
     }
 
     async fn reply(&mut self) -> String {
@@ -88,7 +99,7 @@ fn encode<'a>(words: impl Iterator<Item = &'a str>) -> Vec<u8> {
     format!("*{}\r\n{}", words.len(), words.concat()).into_bytes()
 }
 
-const RELEASE: &str =
+pub const RELEASE: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
 
 #[tokio::test]
@@ -389,4 +400,88 @@ async fn restore_waits_for_the_longest_recent_redis_lock() {
     let said = restore(&backup, &cluster.folder().join("new"), "", 0).await;
     assert!(said.contains("no lock in its first 1day,"), "{said}");
     assert!(said.contains("without --redis-limit-ttl"), "{said}");
+}
+
+#[tokio::test]
+async fn watch_notices_a_hold_that_its_node_has_missed() {
+    let (mut cluster, port) = start(Cluster::builder(3)).await;
+    let leader = cluster.leader().await;
+    let [paused, _] = others(leader);
+    let mut watcher = Client::connect(port, paused).await;
+    assert_eq!(watcher.run("WATCH job").await, "+OK");
+    assert_eq!(watcher.run("MULTI").await, "+OK");
+    assert_eq!(watcher.run("SET job me NX").await, "+QUEUED");
+    cluster.stop(paused);
+    let mut other = Client::connect(port, leader).await;
+    assert_eq!(other.run("SET job you NX").await, "+OK");
+    assert_eq!(other.run("DEL job").await, ":1");
+    watcher.send(&encode(["EXEC"].into_iter())).await;
+    cluster.cont(paused);
+    assert_eq!(watcher.reply().await, "*-1");
+}
+
+#[tokio::test]
+async fn scan_continues_on_any_node_while_locks_change() {
+    let (cluster, port) = start(Cluster::builder(3)).await;
+    let mut writer = Client::connect(port, 0).await;
+    let kept: BTreeSet<String> = (0..20).map(|number| format!("kept/{number}")).collect();
+    for key in &kept {
+        assert_eq!(writer.run(&format!("SET {key} me")).await, "+OK");
+    }
+    assert_eq!(writer.run("WAIT 2 0").await, ":1");
+    Acquire::new("kept/over-http")
+        .granted(&cluster.http(0))
+        .await;
+    let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+    for call in 0.. {
+        let mut client = Client::connect(port, call % 3).await;
+        let (next, keys) = client.scan(&format!("{cursor} COUNT 3 MATCH kept/*")).await;
+        assert!(keys.len() <= 3, "{keys:?}");
+        found.extend(keys);
+        if next == "0" {
+            break;
+        }
+        cursor = next;
+        assert_eq!(writer.run(&format!("SET new/{call} me")).await, "+OK");
+        writer.run(&format!("DEL new/{}", call / 2)).await;
+    }
+    assert_eq!(found, kept);
+}
+
+#[tokio::test]
+async fn access_token_covers_its_prefix_in_every_database() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("tokens.toml");
+    let (narrow, narrow_entry) = make_token("billing --role lock --prefixes jobs/").await;
+    let (wide, wide_entry) = make_token("ops --role lock").await;
+    std::fs::write(&file, format!("{narrow_entry}\n{wide_entry}")).unwrap();
+    let arguments = ["--auth-file".to_owned(), file.to_str().unwrap().to_owned()];
+    let (_cluster, port) = start(Cluster::builder(3).arguments(arguments)).await;
+    let mut client = Client::connect(port, 0).await;
+    for (command, reply) in [
+        (&*format!("AUTH {wide}"), "+OK"),
+        ("SET jobs/first me", "+OK"),
+        ("SELECT 3", "+OK"),
+        ("SET other me", "+OK"),
+        (&format!("AUTH {narrow}"), "+OK"),
+        ("SET jobs/a me", "+OK"),
+        ("DEL other", "-NOPERM"),
+        ("WATCH other", "-NOPERM"),
+        ("PALISADE.TOKEN jobs/a", ":"),
+        ("PALISADE.TOKEN jobs/first", "$-1"),
+    ] {
+        let answer = client.run(command).await;
+        assert!(answer.starts_with(reply), "{command:?}: {answer}");
+    }
+    assert_eq!(client.scan("0").await.1, ["jobs/a"]);
+}
+
+#[tokio::test]
+async fn force_release_takes_the_name_of_a_database() {
+    let (cluster, port) = start(Cluster::builder(3)).await;
+    let mut client = Client::connect(port, 0).await;
+    assert_eq!(client.run("SELECT 3").await, "+OK");
+    assert_eq!(client.run("SET job me NX").await, "+OK");
+    cluster.run_palisade("force-release job@redis-db3", 0).await;
+    assert_eq!(client.run("SET job you NX").await, "+OK");
 }

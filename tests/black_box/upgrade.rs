@@ -1,5 +1,7 @@
 //! Nodes are upgraded one at a time while clients use the cluster. `tests/compatibility/test-upgrade` says how to run it.
 
+mod redis;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::pin::pin;

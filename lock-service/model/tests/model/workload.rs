@@ -404,6 +404,9 @@ impl Workload {
 
     /// Returns `LOCK SEEN [CHANGE]`. Usually, SEEN is the real state of the lock and CHANGE fits that state.
     fn change(&mut self, table: &LockTable) -> String {
+        if self.random.one_in(30) {
+            return format!("{} free", lock_model::ONLY_BEFORE_VERSION_8);
+        }
         let lock = self.lock();
         let view = table.lock(&LockName::new(&lock).unwrap(), 1);
         let holders = view.map_or(Vec::new(), |lock| lock.holders);

@@ -154,3 +154,6 @@ impl AsRef<[SeenLock]> for SeenKeys {
         &self.locks
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -219,6 +219,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let service = cluster(folder.path(), ModelVersion::LATEST).await;
         service.read(|table| auth.update_from(table));
+        let address = serve_on(&service, Arc::new(auth)).await;
+        (folder, service, address)
+    }
+
+    pub async fn serve_on(service: &Arc<Service>, auth: Arc<Auth>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let listener = ClientListener {
@@ -227,7 +232,7 @@ mod tests {
             max_connections: 8,
             idle_timeout: None,
         };
-        let (auth, stop) = (Arc::new(auth), CancellationToken::new());
+        let stop = CancellationToken::new();
         tokio::spawn(run(
             listener,
             service.clone(),
@@ -235,7 +240,7 @@ mod tests {
             TtlPolicy::default(),
             stop,
         ));
-        (folder, service, address)
+        address
     }
 
     /// Sends commands at once, and returns all replies.
@@ -249,7 +254,7 @@ mod tests {
     }
 
     /// Sends commands at once. Returns their replies on one line, without the reply to QUIT.
-    async fn replies(address: SocketAddr, commands: &str) -> String {
+    pub async fn replies(address: SocketAddr, commands: &str) -> String {
         let replies = send(address, &commands.replace("; ", "\r\n")).await;
         let replies = replies.strip_suffix("+OK\r\n").unwrap();
         replies.trim_end().replace("\r\n", " ")
@@ -336,7 +341,7 @@ mod tests {
     }
 
     /// Reads until the received text ends with `end`.
-    async fn receive(stream: &mut TcpStream, end: &str) -> String {
+    pub async fn receive(stream: &mut TcpStream, end: &str) -> String {
         let mut text = String::new();
         while !text.ends_with(end) {
             let mut buffer = [0; 1_024];
@@ -351,17 +356,36 @@ mod tests {
     async fn subscribers_learn_that_a_lock_is_free() {
         let (_folder, service, address) = serve(Auth::default()).await;
         tokio::spawn(service.events.clone().run(service.node().clone()));
-        assert_eq!(replies(address, "SET job me NX PX 60000\r\n").await, "+OK");
+        assert_eq!(
+            replies(address, "SELECT 1; SET job me NX PX 60000\r\n").await,
+            "+OK +OK"
+        );
         let mut subscriber = TcpStream::connect(address).await.unwrap();
         let subscribe = "SUBSCRIBE free\r\nPSUBSCRIBE free:*\r\nGET job\r\n";
         subscriber.write_all(subscribe.as_bytes()).await.unwrap();
         let confirmed = receive(&mut subscriber, "RESET\r\n").await;
         let expected = "*3 $9 subscribe $4 free :1 *3 $10 psubscribe $6 free:* :2 -ERR";
         assert!(confirmed.starts_with(expected), "{confirmed}");
-        assert_eq!(replies(address, "DEL job\r\n").await, ":1");
+        assert_eq!(replies(address, "SELECT 1; DEL job\r\n").await, "+OK :1");
         let messages = receive(&mut subscriber, "$3\r\njob\r\n").await;
         let expected = "*3 $7 message $4 free $3 job ";
         assert!(messages.starts_with(expected), "{messages}");
+        service.node().stop().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn new_node_waits_for_its_lock_table() {
+        let folder = tempfile::tempdir().unwrap();
+        let service = cluster(folder.path(), ModelVersion::LATEST).await;
+        let auth = Arc::new(Auth::default());
+        let address = serve_on(&service, auth.clone()).await;
+        let too_early = send(address, "GET job\r\n").await;
+        assert!(too_early.starts_with("-LOADING"), "{too_early}");
+        let mut waiting = TcpStream::connect(address).await.unwrap();
+        waiting.write_all(b"GET job\r\n").await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        service.read(|table| auth.update_from(table));
+        assert_eq!(receive(&mut waiting, "\r\n").await, "$-1 ");
         service.node().stop().await.unwrap();
     }
 
