@@ -106,29 +106,23 @@ class Connection:
         if not line:
             raise ConnectionError("the server has closed the connection")
         kind, text = chr(line[0]), line[1:-2].decode(errors="replace")
-        match kind:
-            case "+":
-                return Status(text)
-            case "-":
-                return Error(text.partition(" ")[0], text)
-            case ":":
-                return int(text)
-            case "_":
-                return Nil(kind)
-            case "$" | "*" if text == "-1":
-                return Nil(kind)
-            case "$":
-                return self.input.read(int(text) + 2)[:-2]
-            case "=":
-                return Other(kind, self.input.read(int(text) + 2)[:-2])
-            case "*":
-                return [self.read() for _ in range(int(text))]
-            case ">" | "~":
-                return Other(kind, [self.read() for _ in range(int(text))])
-            case "%":
-                return {self.read(): self.read() for _ in range(int(text))}
-            case _:
-                return Other(kind, text)
+        if kind == "_" or (kind in "$*" and text == "-1"):
+            return Nil(kind)
+        if kind == "+":
+            return Status(text)
+        if kind == "-":
+            return Error(text.partition(" ")[0], text)
+        if kind == ":":
+            return int(text)
+        if kind in "$=":
+            content = self.input.read(int(text) + 2)[:-2]
+            return content if kind == "$" else Other(kind, content)
+        if kind in "*>~":
+            items = [self.read() for _ in range(int(text))]
+            return items if kind == "*" else Other(kind, items)
+        if kind == "%":
+            return {self.read(): self.read() for _ in range(int(text))}
+        return Other(kind, text)
 
     def close(self) -> None:
         self.input.close()

@@ -70,7 +70,8 @@ def may_leave_no_trace(commands: list[Command]) -> bool:
     """Whether these commands can set a key and leave it exactly as it was. WATCH does not notice that."""
     words = {as_bytes(word).upper() for command in commands for word in command}
     sets = sum(name_of(command).startswith(("SET", "PSETEX", "EVAL")) for command in commands)
-    return sets > 0 and (len(commands) > 1 or b"KEEPTTL" in words or (b"1" in words and bool(words & {b"EXAT", b"PXAT"})))
+    has_past_date = b"1" in words and not words.isdisjoint({b"EXAT", b"PXAT"})
+    return sets > 0 and (len(commands) > 1 or b"KEEPTTL" in words or has_past_date)
 
 
 @dataclass

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tests::{Cluster, bin_dir, free_in_a_row, old_bin_dir, replace_program, until};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::redis::{Client, RELEASE, address};
@@ -59,15 +59,17 @@ async fn upgrade_gives_no_key_a_second_holder() {
     }
 
     // Half of the workers keep the connection on which SELECT was refused.
-    let (job, mut workers) = (Arc::new(Job::default()), JoinSet::new());
-    for worker in 0..6 {
-        workers.spawn(work(port, worker, job.clone()));
+    let job = Job::default();
+    let workers = join_all((0..6).map(|worker| work(port, worker, &job)));
+    let finish_upgrade = async {
+        until_more_runs(&job).await;
+        cluster.run_palisade("members finish-upgrade", 0).await;
+        until_more_runs(&job).await;
+    };
+    tokio::select! {
+        _ = workers => unreachable!("workers do not end"),
+        () = finish_upgrade => {}
     }
-    until_more_runs(&job).await;
-    cluster.run_palisade("members finish-upgrade", 0).await;
-    until_more_runs(&job).await;
-    assert!(workers.try_join_next().is_none(), "a worker has failed");
-    workers.shutdown().await;
     assert!(!job.has_overlapped.load(Ordering::SeqCst));
 
     for node in 0..3 {
@@ -95,7 +97,7 @@ async fn until_more_runs(job: &Job) {
     .await;
 }
 
-async fn work(port: u16, worker: usize, job: Arc<Job>) {
+async fn work(port: u16, worker: usize, job: &Job) {
     let (mut client, me) = (connect(port, worker % 3).await, format!("worker-{worker}"));
     loop {
         let is_acquired = client.run(&format!("SET job {me} NX")).await == "+OK";
