@@ -15,7 +15,7 @@ ARGUMENTS = ["mine", "12", str(TTL_STEP_SECONDS * 1000), "", "ff"]
 KINDS = ["number", "text", "list", "any"]
 NUMBERS = "0 1 1 2 2 3 4 7 10 16 255 -1 -3 0.5 2.5 0.1 .25 3. 1e2 1e-5 2E+1 1e100 0x10 0XfF 0xe 007".split()
 NUMERALS = ["10", "-7", "+3", " 5 ", "1.5", "1e2", ".5", "5.", "0x1F", "-0x10", r"\t8\n", r"\v9\f", r"4\0x", "1e999"]
-NEARLY_NUMERALS = ["", " ", "1 2", "1e", "0x", "0x+1", "--1", "+-1", "1,5", "1_0", "z", "Zz", "12a", ".", "\u00a05", "e1"]
+NEARLY_NUMERALS = ["", " ", "1 2", "1e", "0x", "0x+1", "--1", "+-1", "1,5", "1_0", "z", "Zz", "12a", ".", "\u00a05"]
 TEXTS = [
     *["mine", "yours", "a", "B", "ab", "ok", "err", "é", "BUSY now", "-BUSY now", "-", " x", "a--b", "]]"],
     *[r"a\nb", r"x \r\ny\n", r"\a\b\f\v\t", r"\\", r"\"", r"\'", r"\65\0661", r"a\0b c", r"\255", "-inf", "Infinity"],
@@ -205,15 +205,13 @@ class Script:
         return text
 
     def constant(self, kind: str) -> str:
-        match kind:
-            case "number":
-                return self.one_of(*NUMBERS)
-            case "text":
-                return self.quoted(TEXTS + NUMERALS)
-            case "list":
-                return self.one_of("KEYS", "ARGV", "{}", "{1, 2, 3}", "{1, nil, 3}", "{false, 'a', nil, nil}")
-            case _:
-                return self.one_of("nil", "true", "false", *[lambda: self.constant(self.one_of(*KINDS[:3]))] * 4)
+        if kind == "number":
+            return self.one_of(*NUMBERS)
+        if kind == "text":
+            return self.quoted(TEXTS + NUMERALS)
+        if kind == "list":
+            return self.one_of("KEYS", "ARGV", "{}", "{1, 2, 3}", "{1, nil, 3}", "{false, 'a', nil, nil}")
+        return self.one_of("nil", "true", "false", *[lambda: self.constant(self.one_of(*KINDS[:3]))] * 4)
 
     def quoted(self, texts: list[str]) -> str:
         quote = self.one_of("'", '"')

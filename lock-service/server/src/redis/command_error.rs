@@ -123,6 +123,9 @@ pub enum CommandError {
 impl CommandError {
     /// Whether Redis fails in the same way when a command on keys or a script runs. If not, the error is a *refusal*.
     pub fn is_as_in_redis(&self) -> bool {
+        if let Self::Script(error) = self {
+            return !error.is_refusal();
+        }
         matches!(
             self,
             Self::ArgumentCount { .. }

@@ -1,6 +1,8 @@
 //! The global names and the functions that a script can use. As in Lua, most functions ignore extra arguments, and
 //! some tell a missing argument from nil.
 
+use itertools::Itertools;
+
 use super::super::protocol::Reply;
 use super::value::{Table, Value, message};
 use super::{Problem, RunCommand, log, number};
