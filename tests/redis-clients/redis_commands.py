@@ -90,6 +90,7 @@ class Commands:
             ["EVAL", text, *rest],
             ["EVAL", text, *rest],
             ["EVALSHA", self.one_of(sha, sha.upper(), "0" * 40, "short"), *rest],
+            ["EVALSHA", sha, *rest],
             ["SCRIPT", *self.one_of(["LOAD", text], ["exists", sha, "0" * 40])],
         )
 
