@@ -124,20 +124,19 @@ fn take_line<'a>(input: &mut &'a [u8]) -> Result<Option<&'a [u8]>, ProtocolError
 /// `\n` and `\x0a`. Returns `None` if a closing quote is missing, or if text follows it without a space.
 fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
-    while let Some(first) = rest.first() {
-        let (word, after) = match first {
-            quote @ (b'"' | b'\'') => {
-                let (word, after) = unescape(&rest[1..], *quote)?;
+    while !rest.is_empty() {
+        let end = rest
+            .iter()
+            .position(|byte| byte.is_ascii_whitespace() || b"\"'".contains(byte));
+        let (word, after) = match rest.split_at(end.unwrap_or(rest.len())) {
+            (plain, [quote @ (b'"' | b'\''), quoted @ ..]) => {
+                let (word, after) = unescape(quoted, *quote)?;
                 if !after.first().is_none_or(u8::is_ascii_whitespace) {
                     return None;
                 }
-                (word, after)
+                ([plain, &word].concat(), after)
             }
-            _ => {
-                let end = rest.iter().position(u8::is_ascii_whitespace);
-                let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
-                (word.to_vec(), after)
-            }
+            (plain, after) => (plain.to_vec(), after),
         };
         words.push(word);
         rest = after.trim_ascii_start();
@@ -303,7 +302,8 @@ mod tests {
             (r#"SET "ab" v NX"#, Some(vec!["SET", "ab", "v", "NX"])),
             (r#"GET 'it\'s "a"'"#, Some(vec!["GET", "it's \"a\""])),
             (r#"GET "a\x41\n\"" "" "#, Some(vec!["GET", "aA\n\"", ""])),
-            (r#"GET a"b"#, Some(vec!["GET", "a\"b"])),
+            (r#"GET a"b c""#, Some(vec!["GET", "ab c"])),
+            (r#"GET a"b"#, None),
             ("  ", Some(vec![])),
             (r#"GET "a"#, None),
             (r#"GET "a"b"#, None),

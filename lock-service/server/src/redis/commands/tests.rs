@@ -154,7 +154,7 @@ fn run_rejects_wrong_arguments() {
         ("a", "SET a v NX XX", "syntax error"),
         ("a", "SET a v PX 0", "invalid expire time"),
         ("a", "SET a v PX 1.5", "not an integer"),
-        ("a", "PEXPIRE a 99999999999999999", "out of range"),
+        ("a=v", "PEXPIRE a 99999999999999999", "out of range"),
         ("a", "SET a v NX IFEQ v", "syntax error"),
         ("a", "SET a v EX 5 PXAT 5", "syntax error"),
         ("a", "SET a v PXAT -5", "invalid expire time"),
