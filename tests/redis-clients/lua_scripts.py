@@ -162,8 +162,11 @@ class Script:
         keys = f"unpack(KEYS{self.one_of('', ', 2', ', 1, 2', ', 3, 3', ', nil, 1')}){self.one_of('', f', {key}')}"
         ttl = self.one_of("ARGV[3]", "ARGV[3] * 2", "tonumber(ARGV[3]) + ARGV[3] * 2")
         call = self.one_of("redis.call", "redis.pcall", "redis['call']")
+        # The versions of Redis write other numbers differently.
+        exact = ["7", "-2.5", "3 / 8", "2e15", "1e100", "1 / 0"]
+        value = self.one_of(*exact, *[lambda: f"tostring({self.expression('text')})"] * 6)
         return self.one_of(
-            lambda: f"redis.call('set', {key}, {self.expression(self.one_of('text', 'number'))}, 'NX', 'PX', {ttl})",
+            f"redis.call('set', {key}, {value}, 'NX', 'PX', {ttl})",
             f"redis.call('SET', {key}, ARGV[1], unpack({{'nx', 'px', {ttl}}}))",
             f"redis.call('setnx', {key}, 'yours')",
             f"{call}('{self.one_of('get', 'get', 'type', 'getdel', 'persist')}', {key})",

@@ -77,9 +77,14 @@ pub fn to_text(number: f64) -> String {
     }
 }
 
-/// Formats a number as Redis does for the argument of a command.
+/// Formats a number for the argument of a command, without loss. Redis 7.0 writes 0.1 as 0.10000000000000001, but
+/// Redis 8 writes the fewest digits, as this function does.
 pub fn to_argument(number: f64) -> String {
-    format_like_c(number, 17)
+    if number.abs() < 1e17 {
+        number.to_string()
+    } else {
+        format_like_c(number, 17)
+    }
 }
 
 /// Formats a number like `%.*g`.

@@ -76,6 +76,7 @@ fn run_evaluates_expressions_like_lua() {
         return 1 / 1e5 .. '' -> $5 1e-05
         return 1882437372084225 .. '' -> $16 1882437372084225
         return redis.call('echo', 0.1 + 0.2) -> $19 0.30000000000000004
+        return redis.call('echo', 0.1) -> $3 0.1
         return redis.call('echo', ARGV[2] + 0) -> $2 12
         return {1, 'a', nil, 3} -> *2 :1 $1 a
         return {redis.call('echo', unpack(KEYS))} -> *1 $1 a
