@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use itertools::Itertools;
 use serde_json::json;
 use tests::{
     Acquire, Cluster, ClusterBuilder, PATIENCE, Scrape, eventually, free_in_a_row, holder,
@@ -216,6 +217,8 @@ async fn auth_applies_the_role_of_the_access_token() {
         ("HELLO 3", "-NOAUTH"),
         ("AUTH guess", "-WRONGPASS"),
         (&format!("AUTH default {token}"), "+OK"),
+        // The connection keeps the last access token that was accepted.
+        ("AUTH guess", "-WRONGPASS"),
         ("SET jobs/a me NX PX 60000", "+OK"),
         ("SET other me NX", "-NOPERM"),
         ("EVAL return 1 other", "-NOPERM"),
@@ -224,6 +227,32 @@ async fn auth_applies_the_role_of_the_access_token() {
         let answer = client.run(command).await;
         assert!(answer.starts_with(reply), "{command:?}: {answer}");
     }
+}
+
+#[tokio::test]
+async fn limits_of_watch_and_select_change_nothing() {
+    let (_cluster, port) = start(Cluster::builder(3)).await;
+    let mut client = Client::connect(port, 0).await;
+    let keys = |prefix: &str| (0..600).map(|number| format!("{prefix}{number}")).join(" ");
+    let selects = "redis.call('set',KEYS[1],'me');while(true)do\tredis.call('select',0)end";
+    for (command, reply) in [
+        (&*format!("WATCH {}", keys("a")), "+OK"),
+        (&format!("WATCH {}", keys("b")), "the next EXEC will fail"),
+        ("MULTI", "+OK"),
+        ("SET a0 me NX", "+QUEUED"),
+        ("EXEC", "-EXECABORT"),
+        (
+            &format!("EVAL {selects} 600 {}", keys("a")),
+            "too many SELECTs",
+        ),
+        ("MULTI", "+OK"),
+        ("EXISTS a0", "+QUEUED"),
+        ("EXEC", "*1"),
+    ] {
+        let answer = client.run(command).await;
+        assert!(answer.contains(reply), "{command:.40}: {answer}");
+    }
+    assert_eq!(client.reply().await, ":0");
 }
 
 #[tokio::test]

@@ -104,7 +104,7 @@ pub enum CommandError {
          setting ttl_max_ms, or start the node without --redis-limit-ttl"
     )]
     TtlTooLong { max_ms: u64 },
-    #[error("more than {max} watched keys; none is watched now")]
+    #[error("more than {max} watched keys; the next EXEC will fail")]
     TooManyWatchedKeys { max: usize },
 
     // A script cannot run.
@@ -118,6 +118,10 @@ pub enum CommandError {
         "one script or transaction can use SELECT in scripts for at most {max} further databases"
     )]
     TooManyDatabases { max: usize },
+    #[error(
+        "too many SELECTs in scripts: their number times the number of KEYS can be at most {max}"
+    )]
+    TooManySelects { max: usize },
     #[error("the script uses the key '{0}', which is not in its KEYS")]
     UndeclaredKey(String),
     #[error("'{}' is not supported in scripts here: this port is for locks", .command.to_lowercase())]

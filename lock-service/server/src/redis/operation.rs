@@ -11,6 +11,9 @@ use super::protocol::Reply;
 use super::script::Script;
 use crate::auth::Role;
 
+/// Each SELECT in a script looks up all keys of the script again. This limits that work for one transaction.
+const MAX_SELECTED_KEYS: usize = 8_192;
+
 /// A command or script with its arguments. Two operations with the same database, name and arguments have the same hash.
 pub struct Operation {
     database: Database,
@@ -27,6 +30,8 @@ pub struct Batch<'a> {
     pub seen: &'a SeenKeys,
     /// Counts the work of all scripts.
     pub steps: usize,
+    /// Counts the keys of a script each time that it runs SELECT.
+    pub selected_keys: usize,
     /// The keys of the first database that a script has selected, and that was not read. If there are any, the replies
     /// and changes mean nothing, and the operations must run again with these keys.
     pub unread: Vec<Key>,
@@ -87,6 +92,11 @@ impl Operation {
                 }
                 let name = String::from_utf8_lossy(&words.remove(0)).to_ascii_uppercase();
                 if name == "SELECT" {
+                    batch.selected_keys += names.len();
+                    if batch.selected_keys > MAX_SELECTED_KEYS {
+                        let max = MAX_SELECTED_KEYS;
+                        return keys.fail(CommandError::TooManySelects { max });
+                    }
                     return select(&words, names, keys, batch.seen, &mut batch.unread)
                         .unwrap_or_else(|error| keys.fail(error));
                 }

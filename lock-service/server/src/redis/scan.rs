@@ -77,7 +77,7 @@ impl Scan {
                 next_cursor = number;
                 break;
             }
-            keys.extend(leases.filter_map(|lease| self.key_of(&lease, database, caller)));
+            keys.extend(leases.filter_map(|lease| self.key_of(table, &lease, database, caller)));
         }
         Reply::Array(vec![
             Reply::text(next_cursor.to_string()),
@@ -85,11 +85,20 @@ impl Scan {
         ])
     }
 
-    fn key_of(&self, lease: &LeaseView, database: Database, caller: &Caller) -> Option<Reply> {
-        let (of_lock, key) = Database::of_lock(&lease.holds.first()?.lock);
+    fn key_of(
+        &self,
+        table: &LockTable,
+        lease: &LeaseView,
+        database: Database,
+        caller: &Caller,
+    ) -> Option<Reply> {
+        let lock = &lease.holds.first()?.lock;
+        let (of_lock, key) = Database::of_lock(lock);
         let is_listed = self.wants_strings
             && lease.origin == Origin::Compared
             && of_lock == database
+            // Nobody knows the database of such a lock.
+            && !table.is_taken_since_before_version_8(lock)
             && caller.may(Role::Read, key)
             && self.pattern.matches(key.as_bytes());
         is_listed.then(|| Reply::text(key))

@@ -50,6 +50,8 @@ pub struct Request {
 #[derive(Default)]
 pub struct Transaction {
     watched: Watched,
+    /// Whether a WATCH has failed, so that the client relies on keys that are not watched.
+    has_failed_watch: bool,
     /// `None` before MULTI.
     queue: Option<Queue>,
 }
@@ -68,7 +70,16 @@ impl Transaction {
     }
 
     pub fn begin(&mut self) {
-        self.queue = Some(Queue::default());
+        self.queue = Some(Queue {
+            is_aborted: self.has_failed_watch,
+            ..Queue::default()
+        });
+    }
+
+    /// Makes the next EXEC fail.
+    pub fn fail_watch(&mut self) {
+        self.watched.clear();
+        self.has_failed_watch = true;
     }
 
     /// Adds watched keys. A key that is already watched stays watched since the first WATCH.
@@ -79,7 +90,6 @@ impl Transaction {
         if self.watched.len() <= MAX_WATCHED_KEYS {
             Ok(())
         } else {
-            self.watched.clear();
             Err(CommandError::TooManyWatchedKeys {
                 max: MAX_WATCHED_KEYS,
             })
@@ -113,17 +123,15 @@ impl Transaction {
 
     /// Ends the transaction. Returns the watched keys and the queued commands.
     pub fn end(&mut self) -> Result<(Watched, Vec<Request>), Reply> {
-        let Self { watched, queue } = std::mem::take(self);
-        match queue {
-            None => {
-                self.watched = watched;
-                Err(Reply::error("EXEC without MULTI"))
-            }
-            Some(queue) if queue.is_aborted => Err(Reply::Error(
-                "EXECABORT Transaction discarded because of previous errors.".to_owned(),
-            )),
-            Some(queue) => Ok((watched, queue.requests)),
+        let Some(queue) = self.queue.take() else {
+            return Err(Reply::error("EXEC without MULTI"));
+        };
+        let watched = std::mem::take(self).watched;
+        if queue.is_aborted {
+            let error = "EXECABORT Transaction discarded because of previous errors.";
+            return Err(Reply::Error(error.to_owned()));
         }
+        Ok((watched, queue.requests))
     }
 }
 

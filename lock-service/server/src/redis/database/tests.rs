@@ -114,6 +114,7 @@ async fn old_lock_is_in_all_databases_until_it_is_free() {
         .await;
     node.expect("SELECT 2; SET job you NX; SCAN 0", "+OK $-1 *2 $1 0 *0")
         .await;
+    node.expect("SCAN 0", "*2 $1 0 *0").await;
     node.expect("SELECT 1; DELIFEQ job me; SET job next NX", "+OK :1 +OK")
         .await;
     node.expect(

@@ -28,18 +28,19 @@ impl Session {
                 );
             });
         }
-        self.token = String::from_utf8_lossy(token).into_owned();
-        if self.caller().is_none() {
+        let token = String::from_utf8_lossy(token).into_owned();
+        let find = || self.shared.auth.caller(Some(&token));
+        if find().is_none() {
             // This node may not have received the access token yet.
             self.shared.service.catch_up_on_access_tokens().await?;
         }
-        let caller = self.caller();
-        self.has_authenticated = caller.is_some();
-        if !self.has_authenticated {
+        let Some(caller) = find() else {
             self.shared.refused.log(self.activity.source, "redis");
-        }
-        let problem = "WRONGPASS invalid token: the password must be an access token";
-        let caller = caller.ok_or_else(|| Reply::Error(problem.to_owned()))?;
+            let problem = "WRONGPASS invalid token: the password must be an access token";
+            return Err(Reply::Error(problem.to_owned()));
+        };
+        // Not earlier: a token that becomes valid later would let the connection work although its SELECT was refused.
+        (self.token, self.has_authenticated) = (token, true);
         self.activity.set_user(caller.name());
         Ok(Reply::ok())
     }

@@ -55,6 +55,15 @@ impl Session {
     }
 
     pub(super) async fn watch(&mut self, keys: &[Vec<u8>]) -> Answer {
+        let answer = self.add_watched(keys).await;
+        if answer.is_err() {
+            // The client may have sent its transaction already.
+            self.transaction.fail_watch();
+        }
+        answer
+    }
+
+    async fn add_watched(&mut self, keys: &[Vec<u8>]) -> Answer {
         let keys = keys_in(self.database, keys)?;
         self.catch_up(Instant::now() + CHANGE_TIMEOUT).await?;
         let watched = self.shared.service.node().read(|machine| {
@@ -182,6 +191,7 @@ impl Session {
             let mut batch = Batch {
                 seen,
                 steps: 0,
+                selected_keys: 0,
                 unread: Vec::new(),
             };
             let run = |operation: &Operation| operation.run(&mut keys, &mut batch);
