@@ -49,13 +49,15 @@ class Holds:
         return [hold for hold in holds if hold.began < hold.ended]
 
     def wait_for_progress(self, what: str) -> None:
+        """Each further hold has a deadline of its own, because the machine can be slow."""
         start = time.monotonic()
 
-        def has_progressed() -> bool:
-            workers = [hold.worker for hold in self.read() if hold.asked > start]
-            return len(workers) >= HOLDS_PER_PHASE and len(set(workers)) >= WORKERS
+        def holders() -> list[str]:
+            return [hold.worker for hold in self.read() if hold.asked > start]
 
-        eventually(f"all workers get the lock {what}", has_progressed)
+        for count in range(HOLDS_PER_PHASE):
+            eventually(f"a worker gets the lock {what}", lambda count=count: len(holders()) > count)
+        eventually(f"all workers get the lock {what}", lambda: len(set(holders())) >= WORKERS)
 
 
 def overlaps(holds: list[Hold]) -> list[tuple[Hold, Hold]]:

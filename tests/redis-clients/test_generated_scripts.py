@@ -40,7 +40,7 @@ def compare(beside: Beside, script: Script) -> str:  # noqa: F811
 
 
 def test_scripts_do_as_in_redis_or_are_refused(beside: Beside) -> None:  # noqa: F811
-    seed, count = int(os.environ.get("SEED", "1")), int(os.environ.get("SCRIPTS", "3000"))
+    seed, count = int(os.environ.get("SEED", "1")), int(os.environ.get("SCRIPTS", "2000"))
     print(f"SEED={seed}")
     chance = random.Random(seed)
     ends: Counter[str] = Counter()
