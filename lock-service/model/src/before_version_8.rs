@@ -9,8 +9,8 @@ use crate::{LockName, ModelVersion, Timestamp, Token};
 pub const ONLY_BEFORE_VERSION_8: &str = "@redis-db0";
 
 impl LockTable {
-    /// Whether the lock is held through a grant from before model version 8, or is blocked by a delay that may come from
-    /// such a grant. Always `false` before that version.
+    /// Whether the lock is held through a grant from before model version 8, or is blocked by a delay that may come
+    /// from such a grant. Always `false` before that version.
     pub fn is_taken_since_before_version_8(&self, name: &LockName) -> bool {
         let Some(lock) = self.lock(name, 1) else {
             return false;

@@ -1,5 +1,5 @@
-//! Redis clients use database 1 while the nodes are upgraded. Older builds refuse `SELECT 1`. These clients then go on, as
-//! Laravel and ioredis do. `tests/compatibility/test-upgrade` says how to run it.
+//! Redis clients use database 1 while the nodes are upgraded. Older builds refuse `SELECT 1`. These clients then go on,
+//! as Laravel and ioredis do. `tests/compatibility/test-upgrade` says how to run it.
 
 use std::process::Command;
 use std::sync::Arc;

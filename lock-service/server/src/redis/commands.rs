@@ -125,8 +125,8 @@ impl<'a> Keys<'a> {
 
     /// Runs an operation that may use only these keys.
     ///
-    /// As in Redis, a script that fails keeps its earlier changes. But a refusal undoes the whole operation, and a script
-    /// cannot catch it: Redis would have gone on, so a part of the changes is a state that the script does not expect.
+    /// As in Redis, a script that fails keeps its earlier changes. But a refusal undoes the whole operation, and no
+    /// script can catch it: Redis would have gone on, so the script does not expect only a part of its changes.
     pub fn run_with(
         &mut self,
         usable: BTreeMap<LockName, usize>,

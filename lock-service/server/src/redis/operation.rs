@@ -11,7 +11,7 @@ use super::protocol::Reply;
 use super::script::Script;
 use crate::auth::Role;
 
-/// A command or script with its arguments. Two operations with the same database, name and arguments have the same hash.
+/// A command or script with its arguments. Its hash depends only on its database, name and arguments.
 pub struct Operation {
     database: Database,
     /// The command's name in capital letters, or the script's SHA-1.

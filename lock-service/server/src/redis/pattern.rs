@@ -1,5 +1,5 @@
-//! The patterns of `SCAN ... MATCH`: `*`, `?`, `[a-z]`, `[^a]` and `\`. As in Redis, they match bytes, and every text is
-//! a pattern. So the crates for patterns of file names do not fit.
+//! The patterns of `SCAN ... MATCH`: `*`, `?`, `[a-z]`, `[^a]` and `\`. As in Redis, they match bytes, and every text
+//! is a pattern. So the crates for patterns of file names do not fit.
 
 use std::ops::RangeInclusive;
 

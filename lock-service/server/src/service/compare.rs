@@ -116,8 +116,8 @@ impl Service {
         Ok(())
     }
 
-    /// Calls `decide` with the locks that `see` reads, and makes the changes that `decide` returns, one for each lock. If
-    /// another client changes a lock first, both are called again. The answer is linearizable.
+    /// Calls `decide` with the locks that `see` reads, and makes the changes that `decide` returns, one for each lock.
+    /// If another client changes a lock first, both are called again. The answer is linearizable.
     pub async fn change_locks<Seen: AsRef<[SeenLock]>, T>(
         &self,
         see: impl Fn(&LockTable) -> Seen,
