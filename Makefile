@@ -8,7 +8,7 @@ SECONDS ?= 600
 SEED ?=
 # Of `make test-upgrade`.
 FROM ?=
-# Of `make release`: a folder of programs, to try it without compiling.
+# Of `make release` and `make bench-peers`: a folder of programs, instead of compiling those of the package.
 PROGRAMS ?=
 CUTS ?= 2000
 SIMULATIONS ?= 200
@@ -187,10 +187,11 @@ find-bugs: set-up-tests
 # Its nodes need a disk, which /tmp may not be.
 .PHONY: bench-peers
 bench-peers: set-up-bench
-	scripts/build-dist '$(target_dir)'
-	cargo build --release --locked --package tests --example bench
+	$(if $(PROGRAMS),,scripts/build-dist '$(target_dir)')
+	cargo build --release --locked --workspace --example bench
 	mkdir -p '$(target_dir)/tmp'
-	PALISADE_BIN_DIR='$(target_dir)/dist' TMPDIR='$(target_dir)/tmp' '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)'
+	PALISADE_BIN_DIR='$(or $(abspath $(PROGRAMS)),$(target_dir)/dist)' TMPDIR='$(target_dir)/tmp' \
+	    '$(target_dir)/release/examples/bench' peers --etcd '$(ETCD)'
 
 # Fails if a lease is lost or a leader deposed.
 .PHONY: attack

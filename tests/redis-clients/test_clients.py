@@ -87,7 +87,10 @@ def test_a_pipeline_of_redis_py_is_a_transaction(palisade):
 
 
 def test_a_client_that_gives_up_first_gets_its_lock(fresh_palisade):
-    """The majority is paused for 2.8 s. The client times out after 2 s, like Jedis, or 1 s, like Sidekiq's client."""
+    """The majority is paused for 2.2 s. The client times out after 2 s, like Jedis, or 1 s, like Sidekiq's client.
+
+    The pause ends long before the next timeout, because a reply that is sent just then is lost, as in Redis.
+    """
     cluster, leader = fresh_palisade, fresh_palisade.leader()
     others = [number for number in range(3) if number != leader]
     for seconds in [1, 2]:
@@ -95,7 +98,7 @@ def test_a_client_that_gives_up_first_gets_its_lock(fresh_palisade):
         lock = impatient.lock(f"job-{seconds}", timeout=60)
         assert impatient.ping()
         [cluster.cut_off(number) for number in others]
-        threading.Timer(2.8, lambda: [cluster.reconnect(number) for number in others]).start()
+        threading.Timer(2.2, lambda: [cluster.reconnect(number) for number in others]).start()
         assert lock.acquire(blocking=False)
         assert lock.owned()
         assert not client(cluster, others[0]).lock(f"job-{seconds}", timeout=60).acquire(blocking=False)

@@ -14,7 +14,7 @@ use crate::auth::Role;
 /// Each SELECT in a script looks up all keys of the script again. This limits that work for one transaction.
 const MAX_SELECTED_KEYS: usize = 8_192;
 
-/// A command or script with its arguments. Two operations with the same database, name and arguments have the same hash.
+/// A command or script with its arguments. Its hash depends only on its database, name and arguments.
 pub struct Operation {
     database: Database,
     /// The command's name in capital letters, or the script's SHA-1.

@@ -51,6 +51,13 @@ impl Machine {
     pub fn inspect(etcd: &Path, folder: &Path) -> io::Result<Self> {
         let palisaded = ::tests::bin_dir().join("palisaded");
         let mut facts = vec![("sync_ms", number(sync_ms(folder)?))];
+        let (build, options) = if ::tests::bin_dir().ends_with("dist") {
+            ("optimised as for its package", "")
+        } else {
+            let build = "the build of `make run`. Its package is optimised further";
+            (build, " PROGRAMS=target/release")
+        };
+        facts.extend([("build", build.to_owned()), ("options", options.to_owned())]);
         for (name, command) in FACTS {
             let mut shell = Command::new("sh");
             shell.env("ETCD", etcd).env("PALISADED", &palisaded);
