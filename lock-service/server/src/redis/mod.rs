@@ -403,7 +403,9 @@ mod tests {
             for (first, is_accepted) in [
                 ("PING\r\n".to_owned(), false),
                 (format!("AUTH {token}\r\n"), true),
-                (format!("AUTH {token}\r\nAUTH wrong\r\n"), false),
+                ("AUTH wrong\r\n".to_owned(), false),
+                // As in Redis, the connection keeps the access token that was accepted.
+                (format!("AUTH {token}\r\nAUTH wrong\r\n"), true),
             ] {
                 let replies = send(address, &format!("{first}{command}")).await;
                 let is_rejected =
