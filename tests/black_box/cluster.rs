@@ -39,6 +39,7 @@ async fn cluster_names_all_members_on_each_node() {
         assert_eq!(members(&view).len(), 3, "{view}");
         let own = member_of(&view, node);
         assert_eq!(view["answered_by"], own["node_id"], "{view}");
+        assert_eq!(view["version"], env!("CARGO_PKG_VERSION"), "{view}");
         assert_eq!(view["leader"]["name"], format!("n{}", leader + 1), "{view}");
         for member in 0..3 {
             let shown = member_of(&view, member);

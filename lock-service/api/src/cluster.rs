@@ -179,6 +179,9 @@ pub struct ClusterResponse {
     pub cluster_id: ClusterId,
     /// The node that answers.
     pub answered_by: NodeId,
+    /// The answering node's version of `palisaded`. Absent before 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// The leader; `null` if the answering node knows none.
     pub leader: Option<LeaderView>,
     /// The answering node's term.

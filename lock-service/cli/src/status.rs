@@ -90,6 +90,9 @@ fn describe(cluster: &ClusterResponse, output: Output) -> String {
         "cluster  {}\nleader   {leader}\nterm     {}\n",
         cluster.cluster_id, cluster.term
     );
+    if let Some(version) = describe_version(cluster) {
+        text.push_str(&version);
+    }
     if !has_quorum {
         let (all, reachable) = count_voters(cluster);
         text.push_str(&format!(
@@ -124,6 +127,16 @@ fn describe(cluster: &ClusterResponse, output: Output) -> String {
         ));
     }
     text + "\n" + &members(cluster, output)
+}
+
+/// Names the node with its version, because the other members can have another one during an upgrade.
+fn describe_version(cluster: &ClusterResponse) -> Option<String> {
+    let version = cluster.version.as_ref()?;
+    let node = cluster
+        .members
+        .iter()
+        .find(|member| member.node_id == cluster.answered_by)?;
+    Some(format!("version  {version} on {}\n", node.name))
 }
 
 pub(crate) fn members(cluster: &ClusterResponse, output: Output) -> String {
@@ -209,6 +222,15 @@ pub(crate) mod tests {
             assert!(said.iter().all(|words| text.contains(words)), "{text}");
             assert!(!text.contains(not_said), "{text}");
         }
+    }
+
+    #[test]
+    fn describe_shows_the_version_of_the_answering_node() {
+        let mut cluster = cluster([json!({}), json!({})]);
+        assert!(!describe(&cluster, Output::new(false)).contains("version"));
+        cluster.version = Some("1.2.3".to_owned());
+        let text = describe(&cluster, Output::new(false));
+        assert!(text.contains("\nversion  1.2.3 on b\n"), "{text}");
     }
 
     #[test]

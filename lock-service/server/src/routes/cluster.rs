@@ -109,6 +109,7 @@ fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
     ClusterResponse {
         cluster_id: ClusterId(node.cluster_id().0.to_be_bytes()),
         answered_by: NodeId(status.node.0),
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         leader: status.leader().map(|leader| LeaderView {
             node_id: NodeId(leader.node.0),
             name: leader.member.name.clone(),
