@@ -185,10 +185,10 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
         // The request still waits. The node has only read its place in the queue.
         _ if operation.answer == LockAnswer::Waiting => true,
         (LockFunction::Acquire, ..) => {
-            let answered: BTreeSet<u64> = operation
+            let answered: BTreeSet<(&str, u64)> = operation
                 .locks
                 .iter()
-                .filter_map(|lock| lock.token)
+                .filter_map(|lock| lock.name.as_str().zip(lock.token))
                 .collect();
             let mut granted = BTreeSet::new();
             let mut refused = false;
@@ -198,7 +198,8 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
             {
                 match &outcome.response {
                     Response::Granted(all) => {
-                        granted.extend(all.grants.iter().map(|grant| grant.token.0))
+                        let grants = all.grants.iter();
+                        granted.extend(grants.map(|grant| (grant.lock.as_str(), grant.token.0)));
                     }
                     response => refused = matches!(response, Response::Refused(_)),
                 }
@@ -207,12 +208,13 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
             for event in &outcome.events {
                 match &event.kind {
                     EventKind::Granted {
+                        lock,
                         lease,
                         request,
                         token,
                         ..
                     } if is_lease(lease) && is_request(request) => {
-                        granted.insert(token.0);
+                        granted.insert((lock.as_str(), token.0));
                     }
                     EventKind::WaitEnded {
                         lease,
@@ -451,6 +453,13 @@ mod tests {
             let [_, report] = judge(&[&record(&["a"])], &answers);
             assert!(report.findings[0].words.contains(words), "{report:?}");
         }
+    }
+
+    #[test]
+    fn judge_log_finds_a_grant_of_another_lock() {
+        // The log grants the lock `r` to this request, with this fencing token. The answer is about `a`.
+        let [_, report] = judge(&[&record(&["r"])], &[("acquire", granted(5), "2.0")]);
+        assert_eq!(report.conclusion, Conclusion::Fail, "{report:?}");
     }
 
     #[test]
