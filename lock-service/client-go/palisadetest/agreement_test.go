@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -145,6 +146,17 @@ func TestOrGetsOneLockOfAPool(t *testing.T) {
 		}
 		expect(t, third.Unlock(ctx), nil)
 		expect(t, first.Unlock(ctx), nil)
+	})
+}
+
+func TestOrRefusesTooManyNames(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, _ cluster, client *palisade.Client) {
+		others := make([]string, 1024)
+		for i := range others {
+			others[i] = strconv.Itoa(i)
+		}
+		_, err := client.TryLock(ctx, "a", palisade.Or(others...))
+		expect(t, err, palisade.ErrRefused)
 	})
 }
 

@@ -18,6 +18,8 @@ import (
 // The TTL in all answers. It is so long that a lock outlasts a stop in a debugger.
 const ttl = 24 * time.Hour
 
+const maxLocks = 1024
+
 var lastPosition atomic.Int64
 
 // transport answers the requests of the client as a node would.
@@ -113,6 +115,9 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 			return object{"code": "invalid_request", "detail": "the name of a lock is empty, or given twice"}, nil
 		}
 		names, isNamed[lock.Name] = append(names, lock.Name), true
+	}
+	if len(names) > maxLocks {
+		return object{"code": "invalid_request", "detail": fmt.Sprintf("expected 1 to %d locks", maxLocks)}, nil
 	}
 	until := time.Now().Add(time.Duration(body.WaitMS) * time.Millisecond)
 	c := t.table.add(&claim{

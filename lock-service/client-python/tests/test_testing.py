@@ -105,6 +105,20 @@ class Agreement:
             with self.subTest(wrong), self.assertRaisesRegex((TypeError, ValueError), "one_of"):
                 self.client.lock(**wrong)
 
+    def test_lock_refuses_empty_repeated_or_too_many_names(self):
+        for names in (["a", ""], ["a", "a"], [str(number) for number in range(1025)]):
+            with self.assertRaises(palisade.Refused) as caught:
+                self.client.lock(one_of=names, timeout=0).acquire()
+            self.assertEqual(caught.exception.code, "invalid_request")
+
+    def test_name_is_known_early_and_can_be_set(self):
+        lock = self.client.lock(self.name)
+        self.assertEqual(lock.name, self.name)
+        lock.name = "the program's own"
+        self.assertEqual(lock.name, "the program's own")
+        with self.assertRaises(palisade.LockLost):
+            _ = self.client.lock(one_of=["a", "b"]).name
+
     def test_lock_fails_while_somebody_else_holds_it(self):
         self.cluster.hold(self.name)
         for timeout in (0, 0.3):

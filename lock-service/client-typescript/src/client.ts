@@ -87,10 +87,16 @@ const LOCK_OPTIONS = [
   ...["throughOutages", "traceparent"],
 ];
 
+function hasOneOf(names: unknown): names is { oneOf: unknown } {
+  return typeof names === "object" && names !== null && "oneOf" in names;
+}
+
 /** Returns a copy of the list `oneOf`, if `names` has one. */
 function checkOneOf(names: unknown, hasMode: boolean): string[] | undefined {
-  if (typeof names !== "object" || names === null || !("oneOf" in names)) return undefined;
-  const { oneOf } = names;
+  if (!hasOneOf(names)) return undefined;
+  const { oneOf, ...others } = names;
+  const [other] = Object.keys(others);
+  if (other !== undefined) throw new TypeError(`\`${other}\` belongs in the options, not beside \`oneOf\``);
   if (!Array.isArray(oneOf) || !oneOf.every((name) => typeof name === "string")) {
     throw new TypeError("`oneOf` must be a list of names");
   }
@@ -225,6 +231,7 @@ export class Client {
     name: string,
     ...rest: [(leadership: Lock) => T] | [LeadOptions, (leadership: Lock) => T]
   ): Promise<Awaited<T>> {
+    if (hasOneOf(name)) throw new TypeError("`lead` cannot use `oneOf`: each of its locks would have a leader");
     const [{ onLeader, ...options }, work] = rest.length === 1 ? [{} as LeadOptions, rest[0]] : rest;
     const ownLeaseIds = new Set<string>();
     const end = new AbortController();

@@ -29,6 +29,8 @@ const forgotten = new FinalizationRegistry((lease: Lease) => {
  * process was paused.
  */
 export class Lock {
+  /** The name of the first lock that was acquired. With `oneOf`, this is the lock that you got. */
+  name: string;
   /** The lease refers to this controller. It must not refer to the `Lock`, or a forgotten `Lock` is never collected. */
   private aborting: AbortController | undefined;
   private releasing: Promise<void> | undefined;
@@ -39,12 +41,8 @@ export class Lock {
     private readonly lease: Lease,
     private readonly tokens: ReadonlyMap<string, number>,
   ) {
+    this.name = this.names[0] as string;
     forgotten.register(this, lease, lease);
-  }
-
-  /** The name of the first lock that was acquired. With `oneOf`, this is the lock that you got. */
-  get name(): string {
-    return this.names[0] as string;
   }
 
   /** @internal The locks that were acquired. */

@@ -82,6 +82,20 @@ onBoth("oneOf gets one lock of a pool", async (cluster, client) => {
   await assert.rejects(client.lock({ oneOf: [] }), /no locks/);
 });
 
+onBoth("oneOf is refused where it would mislead", async (_, client) => {
+  const withOption = { oneOf: ["a"], timeout: 0 };
+  await assert.rejects(client.lock(withOption), /`timeout` belongs in the options/);
+  const lead = client.lead({ oneOf: ["a", "b"] } as unknown as string, () => "led");
+  await assert.rejects(lead, /`lead` cannot use `oneOf`/);
+  const oneOf = Array.from({ length: 1025 }, (_, number) => String(number));
+  await assert.rejects(client.lock({ oneOf }), { code: "invalid_request" });
+});
+
+onBoth("a program can set a lock's name", async (_, client) => {
+  const name = await client.withLock("named", (lock) => Object.assign(lock, { name: "its own" }).name);
+  assert.equal(name, "its own");
+});
+
 onBoth("an aborted wait leaves the queue", async (cluster, client) => {
   await cluster.hold("aborted");
   const stopping = new AbortController();

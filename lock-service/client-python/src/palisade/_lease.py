@@ -146,6 +146,12 @@ class Lease:
             raise self.loss_error(self._loss)
         return left
 
+    def first_name(self) -> str:
+        """Raises `LockLost` if one of several locks is wanted, and none has been granted yet."""
+        if self._options.is_one_of and not self.tokens:
+            raise self.loss_error("it has not been acquired")
+        return str(self._options.locks[0]["name"])
+
     def loss_error(self, reason: str) -> LockLost:
         return LockLost(f"{self._options.names}: the lock is not held: {reason}")
 

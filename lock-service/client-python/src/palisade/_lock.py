@@ -74,12 +74,11 @@ class BaseLock:
             return False
         return True
 
-    @property
+    # Not a `property`, because programs for 0.1.0 may set an attribute with this name.
+    @functools.cached_property
     def name(self) -> str:
-        """The name of the first lock that was acquired. With `one_of`, this is the lock that you got."""
-        if not self._lease.tokens:
-            raise self._lease.loss_error("it has not been acquired")
-        return next(iter(self._lease.tokens))
+        """The name of the first lock. With `one_of`, this is the lock that you got."""
+        return self._lease.first_name()
 
     @property
     def token(self) -> int:

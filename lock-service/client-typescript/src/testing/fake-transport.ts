@@ -8,6 +8,7 @@ import { Claim, type Table } from "./table.js";
 
 /** The TTL in all answers. It is so long that a lock outlasts a stop in a debugger. */
 const TTL = 24 * 3600 * 1000;
+const MAX_LOCKS = 1024;
 
 /** The fields of all request bodies that the fake reads. */
 interface Body {
@@ -79,6 +80,7 @@ export class FakeTransport implements Transport {
     if (names.includes("") || new Set(names).size < names.length) {
       return { code: "invalid_request", detail: "the name of a lock is empty, or given twice" };
     }
+    if (names.length > MAX_LOCKS) return { code: "invalid_request", detail: `expected 1 to ${MAX_LOCKS} locks` };
     const claim =
       this.table.find(lease) ??
       this.table.add(new Claim(lease, names, body.owner, body.value, now() + wait_ms, one_of !== undefined));

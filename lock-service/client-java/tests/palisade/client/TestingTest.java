@@ -5,6 +5,7 @@ import static java.time.Duration.ofMillis;
 import static java.time.Duration.ofSeconds;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
@@ -20,6 +21,7 @@ import java.util.Map;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -80,7 +82,8 @@ class TestingTest {
     Stream<DynamicTest> the_fake_agrees_with_a_real_node() {
         Map<String, Story> stories = Map.of("held", TestingTest::held, "wait", TestingTest::waitUntilFree,
                 "loss", TestingTest::loss, "several", TestingTest::several, "tokens", TestingTest::tokens,
-                "interrupt", TestingTest::interrupt, "pool", TestingTest::pool);
+                "interrupt", TestingTest::interrupt, "pool", TestingTest::pool,
+                "wrong names", TestingTest::wrongNames, "own pool", TestingTest::ownPool);
         return stories.entrySet().stream().flatMap(story -> Stream.of(
                 DynamicTest.dynamicTest("real: " + story.getKey(), () -> story.getValue().play(real(), story.getKey())),
                 DynamicTest.dynamicTest("fake: " + story.getKey(), () -> {
@@ -119,6 +122,30 @@ class TestingTest {
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(pool).shared());
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(pool).lead(lock -> 0));
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(List.of()));
+    }
+
+    private static void wrongNames(World world, String name) {
+        List<String> tooMany = IntStream.rangeClosed(0, 1024).mapToObj(Integer::toString).toList();
+        for (List<String> names : List.of(List.of(name, name), tooMany)) {
+            var refused = assertThrows(RefusedException.class, () -> world.client.lockOneOf(names).acquire());
+            assertEquals("invalid_request", refused.code());
+        }
+    }
+
+    /** A thread holds the whole pool. It may wait, because another thread can close one of the locks. */
+    private static void ownPool(World world, String name) throws Exception {
+        // Which lease the client looks at first is left to chance.
+        for (int round = 0; round < 8; round++) {
+            List<String> pool = List.of(name + "/bound" + round, name + "/closable" + round);
+            world.client.lock(pool.get(0)).call(() -> {
+                try (var closable = world.client.lock(pool.get(1)).acquire()) {
+                    var refused = assertThrows(LockHeldException.class,
+                            () -> world.client.lockOneOf(pool).timeout(ofMillis(20)).acquire());
+                    assertNotEquals("already_held", refused.code());
+                    return closable.name();
+                }
+            });
+        }
     }
 
     /** Starts a thread that waits for the lock. Returns when that thread has found the lock held. */

@@ -22,6 +22,7 @@ ENDPOINT = "http://fake-cluster"
 # How long a request waits before the fake answers that it is still waiting.
 WAIT_STEP = 0.01
 SOMEBODY_ELSE = "0" * 32
+MAX_LOCKS = 1024
 
 
 @dataclass
@@ -128,8 +129,13 @@ class FakeCluster:
             return _not_imitated("shared locks and permits")
         if "minimum_hold_ms" in body:
             return _not_imitated("minimum_hold")
+        names = [lock["name"] for lock in locks]
+        if "" in names or len(set(names)) < len(names):
+            return {"code": "invalid_request", "detail": "the name of a lock is empty, or given twice"}
+        if len(names) > MAX_LOCKS:
+            return {"code": "invalid_request", "detail": f"expected 1 to {MAX_LOCKS} locks"}
         if not lease.tokens and not lease.wanted:
-            lease.wanted, lease.value = [lock["name"] for lock in locks], body.get("value")
+            lease.wanted, lease.value = names, body.get("value")
             lease.is_one_of = "one_of" in body
             lease.waits_until = now() + body["wait_ms"] / 1000
             self._leases[body["lease"]] = self._leases.pop(body["lease"])  # It goes to the end of the queue.

@@ -158,9 +158,9 @@ final class Cluster {
         }
     }
 
-    /** Returns the lease with which this thread already holds one of these locks, or null. */
-    Lease ownLease(List<Map<String, Object>> locks) {
-        return leases.stream().filter(lease -> lease.blocks(locks)).findFirst().orElse(null);
+    /** Returns the lease with which this thread already holds this lock, or null. */
+    Lease ownLease(Map<String, Object> lock) {
+        return leases.stream().filter(lease -> lease.blocks(List.of(lock))).findFirst().orElse(null);
     }
 
     /** Runs a release in the background. When the process ends, a shutdown hook waits up to 3 s for such releases. */

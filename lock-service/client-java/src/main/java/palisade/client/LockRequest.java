@@ -10,6 +10,7 @@ import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
@@ -267,15 +268,13 @@ public final class LockRequest {
      * Throws if this thread would wait for a lock that only it can release. Warns if another thread could release it.
      */
     private void checkNotHeldByThisThread() {
-        if (isOneOf && locks.stream().anyMatch(lock -> client.cluster.ownLease(List.of(lock)) == null)) {
-            return; // Somebody else can free that lock.
-        }
-        Lease lease = client.cluster.ownLease(locks);
-        if (lease != null && lease.isBoundToThread) {
+        List<Lease> own = locks.stream().map(client.cluster::ownLease).filter(Objects::nonNull).toList();
+        int needed = isOneOf ? locks.size() : 1; // So many own locks block the request.
+        if (own.stream().filter(lease -> lease.isBoundToThread).count() >= needed) {
             String detail = names() + ": this thread already holds the lock";
             throw new LockHeldException(Map.of("code", "already_held"), detail);
         }
-        if (lease != null) {
+        if (own.size() >= needed) {
             LOG.log(System.Logger.Level.WARNING, names() + ": this thread already holds the lock, and now waits until another"
                     + " thread closes it");
         }

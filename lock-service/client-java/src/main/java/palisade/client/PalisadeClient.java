@@ -70,7 +70,7 @@ public class PalisadeClient implements AutoCloseable {
 
     /**
      * Like {@link #lock}, but the request gets exactly one of up to 1,024 locks: the first that is free, or else the
-     * first that becomes free. {@link HeldLock#name} tells which.
+     * first that becomes free. Use {@link LockRequest#acquire}, whose {@link HeldLock#name} tells which.
      */
     public LockRequest lockOneOf(Collection<String> names) {
         if (names.isEmpty()) {

@@ -14,6 +14,7 @@ import palisade.client.Internals;
 final class FakeLocks {
     /** The secret of the lease of {@link FakeCluster#hold}. */
     private static final String SOMEBODY_ELSE = "0".repeat(32);
+    private static final int MAX_LOCKS = 1024;
 
     /** A request for locks. */
     private static final class Claim {
@@ -93,14 +94,21 @@ final class FakeLocks {
 
     private Map<String, Object> acquire(String lease, Map<String, Object> request, long until)
             throws InterruptedException {
-        List<Map<?, ?>> locks = request.get("one_of") instanceof List<?> names
-                ? names.stream().<Map<?, ?>>map(name -> Map.of("name", name)).toList()
+        List<Map<?, ?>> locks = request.get("one_of") instanceof List<?> oneOf
+                ? oneOf.stream().<Map<?, ?>>map(name -> Map.of("name", name)).toList()
                 : ((List<?>) request.get("locks")).stream().<Map<?, ?>>map(Map.class::cast).toList();
         if (request.containsKey("minimum_hold_ms") || locks.stream().anyMatch(lock -> lock.containsKey("mode"))) {
             return notImitated("shared locks, permits and a minimum hold");
         }
+        List<String> names = locks.stream().map(lock -> (String) lock.get("name")).toList();
+        if (names.contains("") || new HashSet<>(names).size() < names.size()) {
+            return problem("invalid_request", "the name of a lock is empty, or given twice");
+        }
+        if (names.size() > MAX_LOCKS) {
+            return problem("invalid_request", "expected 1 to " + MAX_LOCKS + " locks");
+        }
         if (!claimByLease.containsKey(lease) && !endedLeases.contains(lease)) {
-            Claim claim = new Claim(lease, locks.stream().map(lock -> (String) lock.get("name")).toList(), request);
+            Claim claim = new Claim(lease, names, request);
             ttlByLease.put(lease, (Long) request.get("ttl_ms"));
             claimByLease.put(lease, claim);
             queue.add(claim);
