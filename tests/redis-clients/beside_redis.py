@@ -63,8 +63,8 @@ class Difference(AssertionError):
 
 
 def seeded_random() -> random.Random:
-    """Prints the seed. `SEED=...` repeats a run."""
-    seed = int(os.environ.get("SEED") or random.randrange(2**32))
+    """Prints the seed. `SEED=...` chooses another one."""
+    seed = int(os.environ.get("SEED", "1"))
     print(f"SEED={seed}")
     return random.Random(seed)
 

@@ -1,6 +1,6 @@
 """What the Redis port accepts behaves as in Redis. The rest is refused, or is a difference that the handbook lists.
 
-`SEED=...` repeats a run, and `SEQUENCES=...` makes it longer.
+`SEED=...` generates other commands, and `SEQUENCES=...` more.
 """
 
 import os
@@ -96,7 +96,12 @@ class Sequence:
         ours = self.both.ask_palisade(*command, client=number)
         if self.both.is_refusal(ours, REFUSALS):
             self.counts["refused"] += 1
-            if isinstance(ours, Error):
+            if name == "WATCH" and client.queued is None:
+                # The next transaction must not run without its guard.
+                palisade.call("MULTI")
+                assert isinstance(palisade.call("EXEC"), Error), command
+                redis.call("UNWATCH")
+            elif isinstance(ours, Error):
                 redis.call(*REJECTED)
             # Otherwise this is EXEC, which has run the other commands.
             return isinstance(ours, Error)

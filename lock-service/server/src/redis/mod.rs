@@ -274,6 +274,7 @@ mod tests {
             MULTI; SET a you; SET b me NX; EXEC; GET b | +OK +QUEUED +QUEUED *2 -ERR +OK $2 me
             MULTI; DEL a b; LPUSH a 1; EXEC; EXISTS a b | +OK +QUEUED -ERR -EXECABORT :2
             MULTI; DEL a b; GET; EXEC; EXISTS a b | +OK +QUEUED -ERR -EXECABORT :2
+            WATCH a x@redis-db1; MULTI; DEL a b; EXEC; EXISTS a b | -ERR +OK +QUEUED -EXECABORT :2
             MULTI; DEL a b; DISCARD; EXISTS a b; EXEC; DISCARD | +OK +QUEUED +OK :2 -ERR -ERR
             MULTI; MULTI; WATCH a; DEL a b; EXEC | +OK -ERR -ERR +QUEUED *1 :2
             MULTI; EXEC; RESET | +OK *0 +RESET

@@ -95,6 +95,15 @@ impl Session {
                 self.transaction = Transaction::default();
                 Reply::Error(format!("EXECABORT Transaction discarded because of: {why}"))
             }
+            // The client may have sent its transaction already, and relies on these keys.
+            error
+                if request.name == "WATCH"
+                    && !request.arguments.is_empty()
+                    && !self.transaction.has_begun() =>
+            {
+                self.transaction.fail_watch();
+                error
+            }
             error => {
                 self.transaction.abort();
                 error
