@@ -78,6 +78,23 @@ class TestingTest {
                 .holders("unused"));
     }
 
+    @Test
+    void acquire_fails_if_any_own_hold_is_bound_to_the_thread() throws Exception {
+        PalisadeClient client = real().client;
+        // Which lease the client looks at first is left to chance.
+        for (int round = 0; round < 8; round++) {
+            String name = "read twice " + round;
+            client.lock(name).shared().call(() -> {
+                try (var closable = client.lock(name).shared().acquire()) {
+                    var refused = assertThrows(LockHeldException.class,
+                            () -> client.lock(name).timeout(ofSeconds(5)).acquire());
+                    assertEquals("already_held", refused.code());
+                    return closable.name();
+                }
+            });
+        }
+    }
+
     @TestFactory
     Stream<DynamicTest> the_fake_agrees_with_a_real_node() {
         Map<String, Story> stories = Map.of("held", TestingTest::held, "wait", TestingTest::waitUntilFree,

@@ -2,6 +2,7 @@ package palisade.client;
 
 import static palisade.client.BootClock.now;
 
+import java.util.Comparator;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -158,9 +159,10 @@ final class Cluster {
         }
     }
 
-    /** Returns the lease with which this thread already holds this lock, or null. */
+    /** Returns a lease with which this thread already holds this lock, or null. Prefers one that is bound to the thread. */
     Lease ownLease(Map<String, Object> lock) {
-        return leases.stream().filter(lease -> lease.blocks(List.of(lock))).findFirst().orElse(null);
+        return leases.stream().filter(lease -> lease.blocks(List.of(lock)))
+                .max(Comparator.comparing(lease -> lease.isBoundToThread)).orElse(null);
     }
 
     /** Runs a release in the background. When the process ends, a shutdown hook waits up to 3 s for such releases. */
