@@ -148,9 +148,6 @@ pub enum SyncPolicy {
     Always,
     /// Nothing is synced. Acknowledged writes are lost when the machine stops.
     Never,
-    /// Entries are synced, but votes are only kept in memory. A restarted node may vote twice in one term.
-    #[cfg(feature = "planted-bugs")]
-    ForgetVotes,
 }
 
 /// How peers' connections are protected.

@@ -6,7 +6,7 @@ use std::io;
 use crate::error::DataFault;
 use crate::machine::MachineFailure;
 use crate::membership::{MembershipError, MembershipVersion};
-use crate::runtime::spawn_blocking;
+use crate::simulated_host::spawn_blocking;
 use crate::types::{ClusterId, Member, NodeId};
 
 /// A node could not start.

@@ -43,7 +43,6 @@ mod node;
 mod released;
 mod runtime;
 mod sessions;
-mod shared;
 #[doc(hidden)]
 pub mod simulated_host;
 #[cfg(any(test, feature = "simulation"))]

@@ -7,9 +7,8 @@ use std::fmt::Debug;
 use std::io;
 
 use openraft::{AsyncRuntime, Instant};
-use tokio::task::JoinError;
 
-use crate::simulated_host;
+use crate::simulated_host::spawn_blocking;
 
 /// A runtime. It has no data, and is only used as a type parameter.
 pub(crate) trait Runtime: Copy + Default + Debug + Ord + Send + Sync + 'static {
@@ -59,14 +58,4 @@ impl Runtime for Tokio {
     ) -> io::Result<T> {
         spawn_blocking(work).await.map_err(io::Error::other)?
     }
-}
-
-/// Runs the work in another thread. A simulated host has only one thread.
-pub(crate) async fn spawn_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, JoinError> {
-    if simulated_host::current().is_some() {
-        return Ok(work());
-    }
-    tokio::task::spawn_blocking(work).await
 }

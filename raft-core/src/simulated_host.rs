@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::JoinError;
 
 /// One end of a simulated connection.
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -25,9 +26,6 @@ pub trait SimulatedHost: Send + Sync {
 
     /// Waits until the disk can write and sync one batch of the log.
     fn wait_for_disk(&self) -> BoxFuture<'_, ()>;
-
-    /// Whether to plant a bug: an old acknowledgement also counts for later appends, so reads can be stale.
-    fn trusts_late_acknowledgements(&self) -> bool;
 }
 
 thread_local! {
@@ -45,4 +43,14 @@ pub fn run_on<T>(host: Arc<dyn SimulatedHost>, work: impl FnOnce() -> T) -> T {
 /// The host on which this code runs. `None` outside of a simulation.
 pub(crate) fn current() -> Option<Arc<dyn SimulatedHost>> {
     CURRENT.with_borrow(Clone::clone)
+}
+
+/// Runs the work in another thread. A simulated host has only one thread.
+pub async fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    if current().is_some() {
+        return Ok(work());
+    }
+    tokio::task::spawn_blocking(work).await
 }

@@ -8,14 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{read_dir, read_to_string};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Each package, and the Palisade packages that it may use outside of its tests. A package that checks the lock service
 /// may use the specification and the types, but not the code that it checks.
 const PACKAGES: &[(&str, &str)] = &[
-    ("lock-service/user-input", ""),
-    ("lock-service/host-names", ""),
-    ("raft-core", ""),
+    ("raft-core/shared", ""),
+    ("lock-service/user-input", "raft-core-shared"),
+    ("raft-core", "raft-core-shared"),
     ("lock-service/api", ""),
     ("lock-service/model", "lock-api"),
     ("lock-service/specification", "lock-model"),
@@ -23,7 +23,10 @@ const PACKAGES: &[(&str, &str)] = &[
         "lock-service/server",
         "lock-api lock-model raft-core user-input",
     ),
-    ("lock-service/client", "host-names lock-api user-input"),
+    (
+        "lock-service/client",
+        "lock-api raft-core-shared user-input",
+    ),
     ("lock-service/load", ""),
     (
         "lock-service/cli",
@@ -40,7 +43,7 @@ const PACKAGES: &[(&str, &str)] = &[
 
 /// The layers of `raft-core`, from the top. A module may import the modules that follow it in this list.
 const RAFT_CORE: &str = "released sessions node cluster consensus network inspection storage config status metrics \
-                         failure machine membership types trace runtime simulated_host shared error";
+                         failure machine membership types trace runtime simulated_host error";
 
 /// This module supports tests and may import every other module, so it is not checked.
 const SIMULATION: &str = "simulation";
@@ -82,12 +85,6 @@ fn raft_core_imports_only_downwards() {
         let is_down = layer(&from).is_some() && layer(&from) < layer(&to);
         assert!(is_down, "{from} imports {to}, which is not below it");
     }
-}
-
-/// Other packages compile these files too.
-#[test]
-fn raft_core_shares_only_files_without_imports() {
-    assert!(!read("raft-core")["shared"].contains("crate::"));
 }
 
 /// Without this feature, the tests of power cuts and of the parsers would silently be left out.
@@ -141,7 +138,7 @@ fn raft_core_shows_no_type_of_openraft_or_rocksdb() {
 #[test]
 fn raft_core_does_not_speak_of_the_lock_service() {
     let mut found = Vec::new();
-    let mut paths = vec![Path::new("../raft-core/src").to_owned()];
+    let mut paths = Vec::from(["../raft-core/src", "../raft-core/shared/src"].map(PathBuf::from));
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             paths.extend(read_dir(path).unwrap().map(|entry| entry.unwrap().path()));

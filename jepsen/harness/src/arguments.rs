@@ -186,8 +186,7 @@ pub(crate) enum Language {
 /// Show that the harness finds planted bugs, and finds nothing without them
 #[derive(Debug, Args)]
 #[command(after_help = "\
-This needs a build with planted bugs: PALISADE_PLANTED_BUGS=yes cargo build --release --workspace
---features lock-service/planted-bugs --bin palisaded-planted
+This needs a build with planted bugs. In Palisade's source, `tests/planted-bugs/run build` makes one.
 
 Exit status:
   0  every bug was found, and nothing without a bug

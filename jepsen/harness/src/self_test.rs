@@ -134,8 +134,8 @@ fn find_sibling_program(name: &str) -> Result<PathBuf> {
         Ok(path)
     } else {
         Err(anyhow!(
-            "{} does not exist; build it: PALISADE_PLANTED_BUGS=yes cargo build --release --workspace \
-         --features lock-service/planted-bugs --bin {name}",
+            "{} does not exist; build it with `tests/planted-bugs/run build` in Palisade's source, \
+             and name it with --binary",
             path.display()
         ))
     }

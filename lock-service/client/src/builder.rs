@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use host_names::HostNames;
 use lock_api::DEFAULT_REQUEST_TIMEOUT_MS;
+use raft_core_shared::host_names::HostNames;
 use tokio_util::task::TaskTracker;
 use user_input::unquote;
 

@@ -1,12 +1,12 @@
-//! The resolver of the HTTP client. It uses the last address of a node while DNS fails: see [`host_names`].
+//! The resolver of the HTTP client. It uses the last address of a node while DNS fails: see [`HostNames`].
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use host_names::HostNames;
 use hyper_util::client::legacy::connect::dns::Name;
+use raft_core_shared::host_names::HostNames;
 use tower::service_fn;
 use tower::util::BoxCloneSyncService;
 

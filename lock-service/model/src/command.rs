@@ -359,18 +359,38 @@ impl Command {
     /// whose build is too old stops when it reads the command.
     pub fn since(&self) -> ModelVersion {
         match self {
+            Self::Bootstrap { .. }
+            | Self::Tick
+            | Self::OpenLease { .. }
+            | Self::Acquire(_)
+            | Self::Renew { .. }
+            | Self::Release { .. }
+            | Self::Cancel { .. }
+            | Self::Revoke { .. }
+            | Self::Update { .. }
+            | Self::ForceRelease { .. }
+            | Self::RevokeById { .. }
+            | Self::ChangeSettings { .. }
+            | Self::RaiseModelVersion { .. }
+            | Self::Restore { .. }
+            | Self::AcquireFor { .. }
+            | Self::OpenLeaseFor { .. }
+            | Self::CancelFor { .. }
+            | Self::EndDelay { .. }
+            | Self::ChangeQuota { .. }
+            | Self::CompareAndChange { .. } => ModelVersion::V1,
             Self::ChangeCompleteQuota { .. } => ModelVersion::V4,
             Self::ChangeTokens(_) | Self::EndRestoreHold => ModelVersion::V6,
-            Self::ReportAttempts {
-                state: AttemptState::Withdrawn,
-                ..
-            }
-            | Self::AcquireAt { .. }
+            Self::ReportAttempts { state, .. } => match state {
+                AttemptState::Ended | AttemptState::Abandoned | AttemptState::Lost => {
+                    ModelVersion::V7
+                }
+                AttemptState::Withdrawn => ModelVersion::V8,
+            },
+            Self::AcquireAt { .. }
             | Self::AcquireOneOf { .. }
             | Self::SetTokenLead { .. }
             | Self::RaiseTokens { .. } => ModelVersion::V8,
-            Self::ReportAttempts { .. } => ModelVersion::V7,
-            _ => ModelVersion::V1,
         }
     }
 

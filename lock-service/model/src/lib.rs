@@ -101,8 +101,6 @@ mod decided_requests;
 mod event;
 mod invariants;
 mod outcome;
-#[cfg(feature = "planted-bugs")]
-pub mod planted_bugs;
 mod quota;
 mod read;
 mod refusal;

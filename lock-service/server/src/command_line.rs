@@ -14,7 +14,6 @@ use crate::files::new_files::write_file;
 use crate::offline::restore::{RestoreArgs, restore};
 use crate::offline::survivor::{BackUpArgs, back_up};
 use crate::offline::verify::{self, VerifyArgs};
-use crate::planted_bugs;
 use crate::replica::advice::explain_error;
 use crate::settings::config::ServeArgs;
 use crate::settings::setting_values::{self, without_empty_variables};
@@ -41,7 +40,7 @@ const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10)
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = COMMIT.unwrap_or("built from source");
     let version = env!("CARGO_PKG_VERSION");
-    format!("{version} ({commit}){}", planted_bugs::WARNING)
+    format!("{version} ({commit})")
 });
 
 /// A distributed lock service: leases with fencing tokens, replicated by Raft
@@ -157,18 +156,6 @@ fn run(
     hangup: HeldHangup,
     dropped_lines: Option<ErrorCounter>,
 ) -> ExitCode {
-    #[cfg(feature = "planted-bugs")]
-    match planted_bugs::plant() {
-        Ok(bug) => {
-            let bug = bug.unwrap_or("none");
-            tracing::warn!(
-                version = VERSION.as_str(),
-                bug,
-                "this build has planted bugs"
-            );
-        }
-        Err(error) => return fail(USAGE, &error),
-    }
     if !matches!(command, Command::Serve(_)) {
         // Only a node reloads files. SIGHUP ends the other commands, as it ends any program.
         hangup.release();

@@ -26,7 +26,6 @@ mod events;
 mod files;
 mod http;
 mod offline;
-mod planted_bugs;
 mod redis;
 mod redis_lease;
 mod replica;

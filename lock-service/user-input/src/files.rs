@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-use crate::input_file::InputFile;
+use raft_core_shared::input_file::InputFile;
 
 const MAX_MEBIBYTES: u64 = 16;
 
@@ -35,9 +35,9 @@ mod tests {
     use std::time::Duration;
 
     use nix::sys::stat::Mode;
+    use raft_core_shared::input_file::WRITER_TIMEOUT_MS;
 
     use super::*;
-    use crate::input_file::WRITER_TIMEOUT_MS;
 
     /// The name under which a shell passes `<(...)`.
     fn path_of(pipe: &io::PipeReader) -> PathBuf {

@@ -4,22 +4,18 @@
 //!
 //! Error messages never quote a file, because the file could contain a secret.
 
-#[path = "../../../raft-core/src/shared/certificates.rs"]
-mod certificates;
 mod duration;
 mod files;
-#[path = "../../../raft-core/src/shared/input_file.rs"]
-mod input_file;
 mod number;
 mod pem;
 mod printable;
 mod text;
 
-pub use certificates::{InvalidCertificates, certificates, is_der, tidy_pem};
 pub use duration::duration;
 pub use files::read_file;
-pub use input_file::InputFile;
 pub use number::{AmbiguousNumber, check_unambiguous};
 pub use pem::to_pem;
 pub use printable::{is_hidden, printable, printable_except};
+pub use raft_core_shared::certificates::{InvalidCertificates, certificates, is_der, tidy_pem};
+pub use raft_core_shared::input_file::InputFile;
 pub use text::{NotText, UnreplacedTilde, decode_text, path, split_list, unquote};

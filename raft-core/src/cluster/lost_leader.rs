@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
+use raft_core_shared::host_names::HostNames;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::membership_coordinator::MembershipCoordinator;
-use crate::shared::host_names::HostNames;
 use crate::simulated_host;
 use crate::types::NodeId;
 
@@ -151,17 +151,18 @@ mod tests {
 
     #[tokio::test]
     async fn probe_distinguishes_listener_refusal_and_silence() {
-        let limit = Duration::from_millis(500);
+        // Only silence needs the limit to pass.
+        let (long, limit) = (Duration::from_secs(60), Duration::from_millis(500));
         let names = HostNames::with_resolver(|_| Err(ErrorKind::NotFound.into()));
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
         let text = address.to_string();
-        assert_eq!(probe(&names, &text, limit).await, Probe::NoListener);
+        assert_eq!(probe(&names, &text, long).await, Probe::NoListener);
 
         // This listener never accepts, so its queue fills up. Then the kernel does not answer.
         let _busy = socket.listen(16).unwrap();
-        assert_eq!(probe(&names, &text, limit).await, Probe::Listener);
+        assert_eq!(probe(&names, &text, long).await, Probe::Listener);
         let mut waiting = Vec::new();
         while let Ok(connected) = timeout(limit, TcpStream::connect(address)).await {
             waiting.push(connected.unwrap());

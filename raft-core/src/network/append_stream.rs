@@ -15,7 +15,6 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use parking_lot::Mutex;
 
 use crate::runtime::Runtime;
-use crate::simulated_host;
 use crate::types::{LogId, TypeConfig};
 
 /// The maximum number of appends in flight to one follower. Each append has at most about 1 MB. With a window of 1, an
@@ -41,14 +40,12 @@ where
         let unanswered = unanswered.clone();
         move |request| unanswered.add(request)
     });
-    let has_planted_bug =
-        simulated_host::current().is_some_and(|host| host.trusts_late_acknowledgements());
     let replies = stop_before_late_commit(requests)
         .then(send)
         .buffered(APPEND_WINDOW)
         .filter(move |reply| {
             ready(match reply {
-                Ok(Ok(matching)) => unanswered.acknowledge_oldest(*matching) || has_planted_bug,
+                Ok(Ok(matching)) => unanswered.acknowledge_oldest(*matching),
                 _ => true,
             })
         });

@@ -5,14 +5,13 @@
 use std::io::Read;
 use std::path::Path;
 
+use raft_core_shared::certificates::{self, is_der, tidy_pem};
+use raft_core_shared::input_file::InputFile;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{Error, InconsistentKeys};
-
-use crate::shared::certificates::{self, is_der, tidy_pem};
-use crate::shared::input_file::InputFile;
 
 const MAX_BYTES: u64 = 1 << 20;
 const P_521_OID: [u8; 7] = [0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];

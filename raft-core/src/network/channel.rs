@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core_shared::host_names::HostNames;
 use rustls::client::verify_server_name;
 use rustls::pki_types::CertificateDer;
 use rustls::server::ParsedCertificate;
@@ -17,7 +18,6 @@ use super::messages::Welcome;
 use super::tls::{Tls, server_name, with_explanation};
 use crate::config::PeerSecurity;
 use crate::failure::StartError;
-use crate::shared::host_names::HostNames;
 use crate::simulated_host::{self, Socket};
 
 /// The first byte of a TLS client. A plaintext handshake begins with a zero.

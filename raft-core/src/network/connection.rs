@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raft_core_shared::host_names::HostNames;
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -27,7 +28,6 @@ use super::messages::{Hello, MAGIC, Reply, Request, VERSION, Welcome};
 use super::spare_connections::SpareConnections;
 use super::tls;
 use crate::metrics::count_failed_connection;
-use crate::shared::host_names::HostNames;
 use crate::trace::TraceContext;
 use crate::types::{ClusterId, NodeId};
 

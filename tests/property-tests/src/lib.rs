@@ -1,26 +1,47 @@
 //! What the property tests of all packages share: their seed, and ways to damage and split input.
 #![forbid(unsafe_code)]
 
+use std::str::FromStr;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
 
-const SEED: &str = "PALISADE_TEST_SEED";
+/// The first seed of a random test: `PALISADE_SEED`, or else 1. Prints it.
+#[expect(clippy::print_stdout, reason = "only tests call this")]
+pub fn seed() -> u64 {
+    let seed = read_number("PALISADE_SEED").unwrap_or(1);
+    println!("repeat with PALISADE_SEED={seed}");
+    seed
+}
 
-/// The settings for a test with this many cases. Prints the seed, which `PALISADE_TEST_SEED` sets.
-#[expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
-pub fn config(cases: u32) -> ProptestConfig {
-    let seed = match std::env::var(SEED) {
-        Ok(text) => text
-            .parse()
-            .unwrap_or_else(|_| panic!("{SEED}={text} is not a number")),
-        Err(_) => rand::random(),
-    };
-    println!("repeat with {SEED}={seed}");
+/// How many cases a random test tries: `PALISADE_CASES`, or else `default`.
+pub fn cases(default: u32) -> u32 {
+    read_number("PALISADE_CASES").unwrap_or(default)
+}
+
+/// One seed for each of the [`cases`], beginning with [`seed`].
+pub fn seeds(default_cases: u32) -> impl Iterator<Item = u64> + Clone {
+    let first = seed();
+    (0..cases(default_cases)).map(move |case| first.wrapping_add(case.into()))
+}
+
+/// An empty variable counts as unset.
+#[expect(clippy::panic, reason = "only tests call this")]
+fn read_number<T: FromStr>(variable: &str) -> Option<T> {
+    let text = std::env::var(variable)
+        .ok()
+        .filter(|text| !text.is_empty())?;
+    let number = text.parse();
+    Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
+}
+
+/// The settings for a property test, with [`seed`] and [`cases`].
+pub fn config(default_cases: u32) -> ProptestConfig {
     ProptestConfig {
-        cases,
-        rng_seed: RngSeed::Fixed(seed),
+        cases: cases(default_cases),
+        rng_seed: RngSeed::Fixed(seed()),
         // The seed repeats a failure, so no file needs to remember it.
         failure_persistence: None,
         ..ProptestConfig::default()

@@ -10,7 +10,6 @@ use lock_model::{
 use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 
 use crate::cluster_clock::token_floor;
-use crate::planted_bugs;
 use crate::replica::node_context::NodeContext;
 use crate::replica::watched_locks::WatchedLocks;
 use crate::telemetry::metrics::EventCounters;
@@ -52,7 +51,7 @@ impl StateMachine for LockMachine {
             index: entry.index,
             now: Timestamp(entry.stamp),
         };
-        let outcome = planted_bugs::apply(&mut self.table, at, &command);
+        let outcome = self.table.apply(at, &command);
         if let Response::Refused(refusal @ Refusal::EntryOutOfOrder { .. }) = &outcome.response {
             return Err(MachineError(refusal.to_string()));
         }
@@ -139,15 +138,14 @@ impl StateMachine for LockMachine {
         (self.table.model_version() >= Some(command.since())).then_some(command)
     }
 
-    /// Before model version 8, members may run builds that cannot compare. A planted bug must not stop its node, because
-    /// the harness must find it.
+    /// Before model version 8, members may run builds that cannot compare.
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
         let can_compare = self.table.model_version() >= Some(ModelVersion::V8);
-        (can_compare && !planted_bugs::is_any_planted()).then(|| self.freeze())
+        can_compare.then(|| self.freeze())
     }
 
     fn freeze(&self) -> SnapshotWriter {
-        let frozen = planted_bugs::freeze(&self.table);
+        let frozen = self.table.freeze();
         Box::new(move |out| {
             let mut out = BufWriter::new(out);
             frozen.write(&mut out)?;

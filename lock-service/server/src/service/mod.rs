@@ -8,8 +8,6 @@
 mod acquire;
 mod attempts;
 mod compare;
-#[cfg(any(test, feature = "planted-bugs"))]
-mod faulty_node;
 mod leader_loss;
 mod lost_attempts;
 mod open_attempt;
@@ -50,13 +48,8 @@ pub fn unexpected(what: &dyn std::fmt::Debug) -> Failure {
     ))
 }
 
-#[cfg(not(any(test, feature = "planted-bugs")))]
-type ServiceNode = Arc<Node<LockMachine>>;
-#[cfg(any(test, feature = "planted-bugs"))]
-type ServiceNode = faulty_node::FaultyNode;
-
 pub struct Service {
-    node: ServiceNode,
+    node: Arc<Node<LockMachine>>,
     /// HTTP requests that wait on this node for their grant.
     pub waiters: Waiters,
     ended_attempts: EndedAttempts,
@@ -80,8 +73,6 @@ impl Service {
         events: EventBroadcaster,
         stopping: CancellationToken,
     ) -> Self {
-        #[cfg(any(test, feature = "planted-bugs"))]
-        let node = ServiceNode::new(node, stopping.clone());
         Self {
             node,
             waiters,

@@ -175,8 +175,6 @@ impl Writer {
             extension,
             marked_at: Instant::now(),
             sync: sync != SyncPolicy::Never,
-            #[cfg(feature = "planted-bugs")]
-            forget_votes: sync == SyncPolicy::ForgetVotes,
             written_committed: None,
             backlog: backlog.clone(),
         };
@@ -301,8 +299,6 @@ struct WriterThread {
     durable: Durable,
     marked_at: Instant,
     sync: bool,
-    #[cfg(feature = "planted-bugs")]
-    forget_votes: bool,
     written_committed: Option<LogId>,
     backlog: Arc<Backlog>,
 }
@@ -311,7 +307,7 @@ impl WriterThread {
     /// Writes until the log is closed, nobody can send a job, or a write fails.
     fn run(mut self, queue: Receiver<(Job, Callback)>) {
         loop {
-            if let Break(end) = self.write_next(&queue, MAX_MARK_LAG) {
+            if let Break(end) = self.write_next(next_group(&queue, MAX_MARK_LAG)) {
                 return self.finish(queue, end);
             }
         }
@@ -324,22 +320,24 @@ impl WriterThread {
         host: Arc<dyn SimulatedHost>,
     ) {
         loop {
-            let write = self.backlog.writes.begin();
-            host.wait_for_disk().await;
-            drop(write);
-            if let Break(end) = self.write_next(&queue, Duration::ZERO) {
+            let next = next_group(&queue, Duration::ZERO);
+            if next.is_ok() {
+                let (_write, began) = (self.backlog.writes.begin(), Instant::now());
+                host.wait_for_disk().await;
+                self.backlog.record_sync(began.elapsed());
+            } else {
+                // Nothing wakes a task when a job arrives.
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            if let Break(end) = self.write_next(next) {
                 return self.finish(queue, end);
             }
         }
     }
 
-    /// Writes the next group, if a job arrives within `limit`.
-    fn write_next(
-        &mut self,
-        queue: &Receiver<(Job, Callback)>,
-        limit: Duration,
-    ) -> ControlFlow<End> {
-        match next_group(queue, limit) {
+    /// Writes the result of [`next_group`].
+    fn write_next(&mut self, next: Result<Group, RecvTimeoutError>) -> ControlFlow<End> {
+        match next {
             Err(RecvTimeoutError::Disconnected) => return Break((Ok(()), None)),
             Err(RecvTimeoutError::Timeout) => {}
             Ok(mut group) => {
@@ -375,10 +373,6 @@ impl WriterThread {
     /// Writes a group, and returns when the group is durable.
     fn write(&mut self, group: &mut Group) -> io::Result<()> {
         let _write = self.backlog.writes.begin();
-        #[cfg(feature = "planted-bugs")]
-        if self.forget_votes {
-            group.voted = None;
-        }
         if let Some(first_removed) = group.truncated_from {
             // Lower the mark first, because it must never list entries that are gone.
             self.durable.synced_below = self.durable.synced_below.min(first_removed);
@@ -464,6 +458,8 @@ impl WriterThread {
 mod tests {
     use super::*;
 
+    const LONG: Duration = Duration::from_secs(60);
+
     #[tokio::test]
     async fn send_fails_if_the_thread_ended_with_a_full_queue() {
         let (jobs, queue) = sync_channel(1);
@@ -481,24 +477,21 @@ mod tests {
             last: None,
         };
         let sent = writer.send(job, IOFlushed::noop());
-        let sent = tokio::time::timeout(Duration::from_secs(10), sent).await;
+        let sent = tokio::time::timeout(LONG, sent).await;
         assert!(sent.expect("it does not wait for room").is_err());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn dropping_the_last_handle_blocks_no_other_task() {
         let (end, ended) = sync_channel(1);
-        let thread = thread::spawn(move || {
-            let ended = ended.recv_timeout(Duration::from_secs(10));
-            ended.expect("the other task ran while this thread was joined");
-        });
+        let (report, has_other_task_run) = sync_channel(1);
+        let thread = thread::spawn(move || report.send(ended.recv_timeout(LONG).is_ok()).unwrap());
         let joined = Arc::new(JoinOnDrop(Some(thread)));
         let dropped = tokio::spawn(async move {
             tokio::spawn(async move { end.send(()).unwrap() });
-            let begun = Instant::now();
             drop(joined);
-            begun.elapsed()
         });
-        assert!(dropped.await.unwrap() < Duration::from_secs(10));
+        dropped.await.unwrap();
+        assert_eq!(has_other_task_run.try_recv(), Ok(true));
     }
 }

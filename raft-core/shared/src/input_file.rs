@@ -12,7 +12,7 @@ use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, poll};
 
 /// How long a named pipe may be without a writer, in milliseconds.
-pub(crate) const WRITER_TIMEOUT_MS: u16 = 2_000;
+pub const WRITER_TIMEOUT_MS: u16 = 2_000;
 /// How long the writer of a pipe may take. It may first ask somebody for a password.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
