@@ -154,7 +154,7 @@ impl Preload {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     use super::*;
 
@@ -165,23 +165,31 @@ mod tests {
         seconds.parse().unwrap()
     }
 
+    /// Reads the monotonic clock and the uptime. Reads again if this thread was interrupted between them.
+    fn read_both_clocks() -> (Instant, f64) {
+        loop {
+            let (before, now) = (uptime_s(), Instant::now());
+            if uptime_s() == before {
+                return (now, before);
+            }
+        }
+    }
+
     #[test]
     #[ignore = "it is the process that the next test starts"]
     fn monotonic_clock_rate_is_measured() {
-        let (began, real) = (Instant::now(), uptime_s());
+        let (began, real) = read_both_clocks();
         while uptime_s() - real < 0.5 {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(10));
         }
-        let rate = began.elapsed().as_secs_f64() / (uptime_s() - real);
+        let (ended, real_end) = read_both_clocks();
+        let rate = (ended - began).as_secs_f64() / (real_end - real);
         println!("runs at {rate}");
     }
 
     #[test]
     fn clock_rate_applies_to_the_next_start() {
-        if let Err(why) = find_faketime() {
-            eprintln!("SKIPPED: {why}");
-            return;
-        }
+        find_faketime().unwrap();
         let folder = tempfile::tempdir().unwrap();
         let mut preload = Preload::new(&folder.path().join("data"), false, true).unwrap();
         let run = |preload: &Preload| {
@@ -227,10 +235,7 @@ mod tests {
 
     #[test]
     fn power_cut_and_wrong_clocks_work_together() {
-        if let Err(why) = find_faketime() {
-            eprintln!("SKIPPED: {why}");
-            return;
-        }
+        find_faketime().unwrap();
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data");
         std::fs::create_dir(&data).unwrap();

@@ -278,14 +278,7 @@ pub fn is_machine_overloaded() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    async fn until(mut condition: impl FnMut() -> bool) {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while !condition() {
-            assert!(Instant::now() < deadline);
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
+    use crate::tests::{LONG, until};
 
     #[tokio::test]
     async fn start_keeps_the_output_of_earlier_starts() {
@@ -302,7 +295,7 @@ mod tests {
         assert_eq!(process.state(), ProcessState::Paused);
         until(|| process.has_stopped()).await;
         // A paused process is resumed first, so that it can react to SIGTERM.
-        let status = process.terminate(Duration::from_secs(20)).await.unwrap();
+        let status = process.terminate(LONG).await.unwrap();
         assert!(!status.success());
         assert_eq!(process.state(), ProcessState::Down);
 
@@ -319,33 +312,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn is_late_gives_starving_processes_more_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let start = |name: String, script: &str| {
-            let mut process = Process::new(&*name, folder.path().join(&name));
-            // All processes share one processor.
-            let mut command = Command::new("taskset");
-            command.args(["-c", "0", "sh", "-c", script]);
-            process.start(&mut command).unwrap();
-            process
-        };
-        let mut idle = start("idle".to_owned(), "exec sleep 60");
-        let mut busy: Vec<Process> = (0..4)
-            .map(|number| start(format!("busy{number}"), "while :; do :; done"))
-            .collect();
-        let began = Instant::now();
-        let is_clear = || began.elapsed() > Duration::from_secs(1) && !idle.starves();
-        until(|| is_clear() && busy.iter().all(Process::starves)).await;
-        let limit = began.elapsed().mul_f64(0.9);
-        assert!(idle.is_late(began, limit));
-        assert!(!busy[0].is_late(began, limit));
-        assert!(busy[0].is_late(began, limit / MAX_SLOWDOWN));
-        for process in busy.iter_mut().chain([&mut idle]) {
-            process.kill().unwrap();
-        }
-    }
-
-    #[tokio::test]
     async fn terminate_kills_a_process_that_ignores_sigterm() {
         let folder = tempfile::tempdir().unwrap();
         let mut process = Process::new("n1", folder.path().join("log"));
@@ -356,5 +322,37 @@ mod tests {
         let error = process.terminate(Duration::from_millis(50)).await;
         assert!(error.unwrap_err().to_string().contains("was killed"));
         assert_eq!(process.state(), ProcessState::Down);
+    }
+
+    mod real_time {
+        use super::*;
+
+        #[tokio::test]
+        #[ignore = "real time: `make campaigns` runs it"]
+        async fn is_late_gives_starving_processes_more_time() {
+            let folder = tempfile::tempdir().unwrap();
+            let start = |name: String, script: &str| {
+                let mut process = Process::new(&*name, folder.path().join(&name));
+                // All processes share one processor.
+                let mut command = Command::new("taskset");
+                command.args(["-c", "0", "sh", "-c", script]);
+                process.start(&mut command).unwrap();
+                process
+            };
+            let mut idle = start("idle".to_owned(), "exec sleep 60");
+            let mut busy: Vec<Process> = (0..4)
+                .map(|number| start(format!("busy{number}"), "while :; do :; done"))
+                .collect();
+            let began = Instant::now();
+            let is_clear = || began.elapsed() > Duration::from_secs(1) && !idle.starves();
+            until(|| is_clear() && busy.iter().all(Process::starves)).await;
+            let limit = began.elapsed().mul_f64(0.9);
+            assert!(idle.is_late(began, limit));
+            assert!(!busy[0].is_late(began, limit));
+            assert!(busy[0].is_late(began, limit / MAX_SLOWDOWN));
+            for process in busy.iter_mut().chain([&mut idle]) {
+                process.kill().unwrap();
+            }
+        }
     }
 }

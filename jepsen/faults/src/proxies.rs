@@ -397,6 +397,7 @@ impl Pump {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tests::{in_time, until};
 
     /// Starts an echo server with a link from client 0. Returns the proxies and the address that the client dials.
     async fn echo() -> (Proxies, SocketAddr) {
@@ -435,7 +436,7 @@ mod tests {
     async fn expect_word(stream: &mut TcpStream, word: &[u8; 4]) -> io::Result<()> {
         let mut heard = [0; 4];
         let read = stream.read_exact(&mut heard);
-        tokio::time::timeout(Duration::from_secs(10), read).await??;
+        in_time(read).await?;
         assert_eq!(&heard, word);
         Ok(())
     }
@@ -444,11 +445,6 @@ mod tests {
         let mut nothing = [0];
         let quiet = tokio::time::timeout(Duration::from_millis(200), stream.read(&mut nothing));
         assert!(quiet.await.is_err());
-    }
-
-    async fn in_time<T>(future: impl Future<Output = T>) -> T {
-        let limit = Duration::from_secs(10);
-        tokio::time::timeout(limit, future).await.unwrap()
     }
 
     const TO_NODE: (End, End) = (End::Client(0), End::Node(0));
@@ -469,34 +465,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_by_one_delivers_connections_in_any_order() {
-        let (network, listen) = echo().await;
-        let mut streams = Vec::new();
-        for _ in 0..12 {
-            let mut stream = dial(listen).await;
-            send_word(&mut stream, b"one ").await.unwrap();
-            streams.push(stream);
-        }
-        let (from, within) = (std::time::Instant::now(), Duration::from_secs(1));
-        network.set(&Rules::from([(TO_CLIENT, Rule::OneByOne { from, within })]));
-        let mut echoes = JoinSet::new();
-        for (number, mut stream) in streams.into_iter().enumerate() {
-            echoes.spawn(async move {
-                send_word(&mut stream, b"two ").await.unwrap();
-                (number, from.elapsed())
-            });
-        }
-        let echoes = echoes.join_all().await;
-        assert!(!echoes.is_sorted_by_key(|(number, _)| number), "{echoes:?}");
-        assert!(echoes[11].1 > within / 8, "{echoes:?}");
-    }
-
-    #[tokio::test]
     async fn small_only_stops_a_connection_at_a_large_piece() {
         let (network, listen) = echo().await;
         network.set(&Rules::from([(TO_NODE, Rule::SmallOnly { max_bytes: 4 })]));
         let (mut large, mut small) = (dial(listen).await, dial(listen).await);
         large.write_all(b"one two ").await.unwrap();
+        until(|| network.large_pieces() > 0).await;
         hears_nothing(&mut large).await;
         send_word(&mut small, b"one ").await.unwrap();
         assert_eq!(network.large_pieces(), 1);
@@ -579,5 +553,33 @@ mod tests {
             }
         })
         .await;
+    }
+
+    mod real_time {
+        use super::*;
+
+        #[tokio::test]
+        #[ignore = "real time: `make campaigns` runs it"]
+        async fn one_by_one_delivers_connections_in_any_order() {
+            let (network, listen) = echo().await;
+            let mut streams = Vec::new();
+            for _ in 0..12 {
+                let mut stream = dial(listen).await;
+                send_word(&mut stream, b"one ").await.unwrap();
+                streams.push(stream);
+            }
+            let (from, within) = (std::time::Instant::now(), Duration::from_secs(1));
+            network.set(&Rules::from([(TO_CLIENT, Rule::OneByOne { from, within })]));
+            let mut echoes = JoinSet::new();
+            for (number, mut stream) in streams.into_iter().enumerate() {
+                echoes.spawn(async move {
+                    send_word(&mut stream, b"two ").await.unwrap();
+                    (number, from.elapsed())
+                });
+            }
+            let echoes = echoes.join_all().await;
+            assert!(!echoes.is_sorted_by_key(|(number, _)| number), "{echoes:?}");
+            assert!(echoes[11].1 > within / 8, "{echoes:?}");
+        }
     }
 }

@@ -166,8 +166,9 @@ mod tests {
         assert!(stamp >= 5_020);
         assert!(stamp <= 5_000 + whole_ms(start.elapsed()) + 1);
         applied.record_applied(Timestamp(5_001));
+        let start = Instant::now();
         clock.rebase();
-        assert!(clock.stamp() < 5_020);
+        assert!(clock.stamp() <= 5_001 + whole_ms(start.elapsed()) + 1);
     }
 
     #[test]

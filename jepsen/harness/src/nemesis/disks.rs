@@ -287,12 +287,18 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let preload = Preload::new(&folder.path().join("data"), true, false).unwrap();
         let mut node = std::process::Command::new("sh");
-        node.args(["-c", "(sleep 2; :) &"]);
+        // The child ends with its input.
+        let (input, end_of_input) = std::io::pipe().unwrap();
+        node.args(["-c", "exec 3<&0; cat <&3 &"]).stdin(input);
         preload.prepare(&mut node);
         assert!(node.status().unwrap().success());
         let disk = preload.disk().unwrap();
         assert!(disk.apply().is_err(), "the child still runs");
-        let report = lose_unsynced(disk, |_| 0).await.unwrap();
-        assert_eq!(describe_loss(&report), "all was synced, no file changed");
+        let end_child = async { drop(end_of_input) };
+        let (report, ()) = tokio::join!(biased; lose_unsynced(disk, |_| 0), end_child);
+        assert_eq!(
+            describe_loss(&report.unwrap()),
+            "all was synced, no file changed"
+        );
     }
 }

@@ -164,25 +164,29 @@ mod tests {
     use axum::routing::get;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
+    use tokio::sync::Barrier;
     use tokio::time::{sleep, timeout};
 
     use super::*;
     use crate::connections::client_connections::ClientListener;
+    use crate::service::tests::PATIENCE;
 
     const MAX_CONNECTIONS: usize = 8;
-
-    const IDLE_TIMEOUT: Duration = Duration::from_millis(600);
     const LARGE_BODY: usize = 32 << 20;
 
-    async fn start() -> std::net::SocketAddr {
+    /// Returns the address, and a barrier that a request for `/slow` passes twice: when it begins, and before it ends.
+    async fn start(idle_timeout: Option<Duration>) -> (std::net::SocketAddr, Arc<Barrier>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let never_alone = async |Extension(connection): Extension<Arc<Activity>>| {
             connection.set_user("somebody else");
             pending::<()>().await;
         };
-        let slow = async || {
-            sleep(Duration::from_secs(1)).await;
+        let barrier = Arc::new(Barrier::new(2));
+        let shared = barrier.clone();
+        let slow = move || async move {
+            shared.wait().await;
+            shared.wait().await;
             "slow"
         };
         let router = Router::new()
@@ -195,10 +199,10 @@ mod tests {
             listener,
             certificate: None,
             max_connections: MAX_CONNECTIONS,
-            idle_timeout: Some(IDLE_TIMEOUT),
+            idle_timeout,
         };
         tokio::spawn(run(listener, router, CancellationToken::new()));
-        address
+        (address, barrier)
     }
 
     async fn request(address: std::net::SocketAddr, path: &str) -> String {
@@ -214,26 +218,27 @@ mod tests {
 
     #[tokio::test]
     async fn silent_connections_are_closed_for_new_ones() {
-        let address = start().await;
+        let (address, barrier) = start(None).await;
         let slow = tokio::spawn(request(address, "/slow"));
-        sleep(Duration::from_millis(100)).await;
+        barrier.wait().await;
         let mut silent = Vec::new();
         for _ in 0..5 * MAX_CONNECTIONS {
             let mut stream = TcpStream::connect(address).await.unwrap();
             stream.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
             silent.push(stream);
         }
-        let answered = timeout(Duration::from_secs(5), request(address, "/"));
+        let answered = timeout(PATIENCE, request(address, "/"));
         assert!(answered.await.unwrap().ends_with("ok"));
+        barrier.wait().await;
         assert!(slow.await.unwrap().ends_with("slow"));
         let mut buffer = [0; 1];
-        let closed = timeout(Duration::from_secs(5), silent[0].read(&mut buffer));
+        let closed = timeout(PATIENCE, silent[0].read(&mut buffer));
         assert!(matches!(closed.await.unwrap(), Ok(0) | Err(_)));
     }
 
     #[tokio::test]
     async fn user_with_most_connections_loses_one_to_a_new_client() {
-        let address = start().await;
+        let (address, _) = start(None).await;
         let others = (0..MAX_CONNECTIONS - 1).map(|_| request(address, "/never"));
         let others = tokio::spawn(futures::future::join_all(others));
         let alone = tokio::spawn(request(address, "/never-alone"));
@@ -242,7 +247,7 @@ mod tests {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        timeout(Duration::from_secs(20), answered).await.unwrap();
+        timeout(PATIENCE, answered).await.unwrap();
         assert!(!alone.is_finished());
         others.abort();
     }
@@ -260,7 +265,7 @@ mod tests {
 
     #[tokio::test]
     async fn request_head_of_32_kib_is_rejected_and_8_kib_accepted() {
-        let address = start().await;
+        let (address, _) = start(None).await;
         let small = request(address, &format!("/?{}", "a".repeat(8 << 10))).await;
         assert!(small.starts_with("HTTP/1.1 200"), "{small}");
         let mut stream = TcpStream::connect(address).await.unwrap();
@@ -271,19 +276,25 @@ mod tests {
         assert_eq!(&response, b"HTTP/1.1 431");
     }
 
-    #[tokio::test]
-    async fn slow_reader_gets_the_whole_response() {
-        let address = start().await;
-        let mut stream = TcpStream::connect(address).await.unwrap();
-        let request = b"GET /large HTTP/1.1\r\nhost: a\r\n\r\n";
-        stream.write_all(request).await.unwrap();
-        let mut part = vec![0; LARGE_BODY / 16];
-        for _ in 0..16 {
-            sleep(IDLE_TIMEOUT / 6).await;
-            stream.read_exact(&mut part).await.unwrap();
+    mod real_time {
+        use super::*;
+
+        #[tokio::test]
+        #[ignore = "real time: `make campaigns` runs it"]
+        async fn slow_reader_gets_the_whole_response() {
+            const IDLE_TIMEOUT: Duration = Duration::from_millis(600);
+            let (address, _) = start(Some(IDLE_TIMEOUT)).await;
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            let request = b"GET /large HTTP/1.1\r\nhost: a\r\n\r\n";
+            stream.write_all(request).await.unwrap();
+            let mut part = vec![0; LARGE_BODY / 16];
+            for _ in 0..16 {
+                sleep(IDLE_TIMEOUT / 6).await;
+                stream.read_exact(&mut part).await.unwrap();
+            }
+            // After that, the connection is idle.
+            let closed = timeout(10 * IDLE_TIMEOUT, stream.read_to_end(&mut part));
+            assert!(closed.await.is_ok());
         }
-        // After that, the connection is idle.
-        let closed = timeout(10 * IDLE_TIMEOUT, stream.read_to_end(&mut part));
-        assert!(closed.await.is_ok());
     }
 }
