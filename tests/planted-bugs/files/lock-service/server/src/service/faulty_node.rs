@@ -1,0 +1,142 @@
+//! Plants bugs between the service and its node, so that the handlers need not know of them.
+//!
+//! The methods of [`FaultyNode`] hide those of the real node. Without a planted bug, they only pass their calls on.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Instant;
+
+use lock_model::{
+    Attempt, AttemptState, Command, EntryOutcome, LeaseId, LockTable, NodeNumber, Renewal, Renewed,
+    Response,
+};
+use raft_core::planted_bugs::is_planted;
+use raft_core::{Applied, Node, ProposeError, ReadError, TraceContext};
+use tokio_util::sync::CancellationToken;
+
+use crate::replica::machine::LockMachine;
+
+type Proposed = Result<Applied<EntryOutcome>, ProposeError>;
+
+pub struct FaultyNode {
+    node: Arc<Node<LockMachine>>,
+    stopping: CancellationToken,
+}
+
+impl Deref for FaultyNode {
+    type Target = Arc<Node<LockMachine>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.node
+    }
+}
+
+impl FaultyNode {
+    pub fn new(node: Arc<Node<LockMachine>>, stopping: CancellationToken) -> Self {
+        Self { node, stopping }
+    }
+
+    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), ReadError> {
+        if is_planted("reads-without-read-index") {
+            return Ok(());
+        }
+        self.node.read_barrier(deadline).await
+    }
+
+    pub async fn propose(&self, command: &Command, deadline: Instant) -> Proposed {
+        self.propose_traced(command, deadline, None).await
+    }
+
+    pub async fn propose_traced(
+        &self,
+        command: &Command,
+        deadline: Instant,
+        trace: Option<TraceContext>,
+    ) -> Proposed {
+        match command {
+            Command::Renew { leases } if is_planted("renewal-before-commit") => {
+                if let Some(predicted) = self
+                    .node
+                    .read(|machine| predict_renewals(&machine.table, leases))
+                {
+                    let (node, command) = (self.node.clone(), command.clone());
+                    tokio::spawn(async move { node.propose(&command, deadline).await.is_ok() });
+                    return Ok(predicted);
+                }
+            }
+            Command::ReportAttempts {
+                attempts,
+                state: AttemptState::Withdrawn,
+            } if self.cancels_withdrawn_requests() => {
+                for &Attempt { lease, request, .. } in attempts {
+                    self.node
+                        .propose(&Command::Cancel { lease, request }, deadline)
+                        .await?;
+                }
+            }
+            Command::ReportAttempts {
+                state: AttemptState::Lost,
+                ..
+            } if is_planted("broken-queue") && self.node.is_leader() => {
+                self.node
+                    .propose(&self.report_of_all_other_nodes(), deadline)
+                    .await?;
+            }
+            _ => {}
+        }
+        self.node.propose_traced(command, deadline, trace).await
+    }
+
+    fn cancels_withdrawn_requests(&self) -> bool {
+        if self.stopping.is_cancelled() {
+            is_planted("cancel-at-stop")
+        } else {
+            is_planted("cancel-after-token-removal")
+        }
+    }
+
+    /// Returns a command that reports every attempt at another node as lost.
+    fn report_of_all_other_nodes(&self) -> Command {
+        let this_node = Some(NodeNumber(self.node.id().0));
+        let attempts = self.node.read(|machine| {
+            machine
+                .table
+                .waiting_attempts()
+                .filter(|(_, node)| *node != this_node)
+                .map(|(attempt, _)| attempt)
+                .collect()
+        });
+        Command::ReportAttempts {
+            attempts,
+            state: AttemptState::Lost,
+        }
+    }
+}
+
+/// Returns the answer that the model will probably give, before anything is committed.
+fn predict_renewals(table: &LockTable, leases: &[LeaseId]) -> Option<Applied<EntryOutcome>> {
+    let predict = |lease: &LeaseId| {
+        let view = table.lease(*lease)?;
+        Some(Renewal {
+            lease: *lease,
+            position: table.last_position(),
+            result: Ok(Renewed {
+                ttl_ms: view.ttl_ms,
+                remaining_ms: view.ttl_ms,
+                holds: view.holds,
+                waits: view.waits.into_iter().map(|wait| wait.request).collect(),
+            }),
+        })
+    };
+    let renewals = leases.iter().map(predict).collect::<Option<_>>()?;
+    let position = table.last_position();
+    Some(Applied {
+        index: position.index,
+        response: EntryOutcome {
+            position,
+            response: Response::Renewed(renewals),
+            events: Vec::new(),
+            more_due: false,
+        },
+    })
+}
