@@ -14,10 +14,14 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	palisade "example.invalid/palisade/lock-service/client-go"
 )
 
-// Only a test that has failed waits this long.
-const patience = time.Minute
+const patience = palisade.Patience
+
+// With this TTL, a client learns of a forced release within 4 s, and a busy machine loses no lock.
+const shortTTL = 12 * time.Second
 
 var palisaded = func() string {
 	if program := os.Getenv("PALISADED"); program != "" {
@@ -26,15 +30,7 @@ var palisaded = func() string {
 	return "palisaded"
 }()
 
-// eventually waits until isTrue returns true.
-func eventually(t testing.TB, promise string, isTrue func() bool) {
-	t.Helper()
-	for until := time.Now().Add(patience); !isTrue(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(until) {
-			t.Fatalf("never came true: %s", promise)
-		}
-	}
-}
+var eventually = palisade.Eventually
 
 // freePorts returns ports that outgoing connections do not use, so they stay free until the nodes listen.
 func freePorts(t testing.TB, count int) []int {
@@ -120,7 +116,9 @@ func startNode(t testing.TB, log string, arguments ...string) *exec.Cmd {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	node := exec.Command(palisaded, append([]string{"serve", "--stop-with-stdin"}, arguments...)...)
+	// The election timeout is so long that a busy machine causes no election.
+	serve := []string{"serve", "--stop-with-stdin", "--election-timeout-ms", "2000"}
+	node := exec.Command(palisaded, append(serve, arguments...)...)
 	node.Stdout, node.Stderr = file, file
 	for _, variable := range os.Environ() {
 		if !strings.HasPrefix(variable, "PALISADE_") {

@@ -1,5 +1,23 @@
 package palisade
 
+import (
+	"testing"
+	"time"
+)
+
+// Patience is so long that only a test that has failed waits for it.
+const Patience = time.Minute
+
+// Eventually waits until isTrue returns true.
+func Eventually(t testing.TB, promise string, isTrue func() bool) {
+	t.Helper()
+	for until := time.Now().Add(Patience); !isTrue(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(until) {
+			t.Fatalf("never came true: %s", promise)
+		}
+	}
+}
+
 // BeginWith makes the client ask this node first, instead of a random one.
 func (c *Client) BeginWith(node int) { c.first = node }
 

@@ -123,7 +123,7 @@ func TestALossEndsTheContextTheTokenAndTheWork(t *testing.T) {
 			t.Error(lock.Token(), lock.Check())
 		}
 		return failure
-	}, palisade.TTL(3*time.Second))
+	}, palisade.TTL(shortTTL))
 	if !errors.Is(err, palisade.ErrLost) || !errors.Is(err, failure) || !strings.Contains(err.Error(), "the cluster ended its lease") {
 		t.Error(err)
 	}
@@ -173,7 +173,7 @@ func TestTheLeaderLeadsAgainAfterALoss(t *testing.T) {
 			<-ctx.Done()
 		}
 		return nil
-	}, palisade.TTL(3*time.Second))
+	}, palisade.TTL(shortTTL))
 	if err != nil || len(terms) != 2 || terms[1] <= terms[0] {
 		t.Error(terms, err)
 	}
@@ -209,7 +209,7 @@ func TestALockOutlastsItsTTLAndTheLeaderOfTheCluster(t *testing.T) {
 	own := ownCluster(t)
 	c := newClient(t, palisade.Config{Endpoints: own.urls})
 	// Long enough for an election on a busy machine.
-	ttl := 6 * time.Second
+	ttl := 2 * shortTTL
 	lock := take(t, c, "a", palisade.TTL(ttl))
 	waiting := make(chan error)
 	go func() {

@@ -65,21 +65,12 @@ func (d *fakeDNS) connect(host string) error {
 // connectUntil opens connections until isDone. Each must succeed.
 func (d *fakeDNS) connectUntil(t *testing.T, host string, isDone func() bool) {
 	t.Helper()
-	waitUntil(t, func() bool {
+	Eventually(t, "enough connections were opened", func() bool {
 		if err := d.connect(host); err != nil {
 			t.Fatal(err)
 		}
 		return isDone()
 	})
-}
-
-func waitUntil(t *testing.T, isDone func() bool) {
-	t.Helper()
-	for began := time.Now(); !isDone(); time.Sleep(5 * time.Millisecond) {
-		if time.Since(began) > 20*time.Second {
-			t.Fatal("the condition never came true")
-		}
-	}
 }
 
 func TestDialReachesAnUnusedNodeWhileNamesFail(t *testing.T) {
@@ -114,7 +105,7 @@ func TestDialUsesAChangedAddress(t *testing.T) {
 		t.Fatal("nothing listens at the first address")
 	}
 	dns.address.Store("127.0.0.1")
-	waitUntil(t, func() bool { return dns.connect("a.test") == nil })
+	Eventually(t, "the new address is used", func() bool { return dns.connect("a.test") == nil })
 }
 
 func TestDialReportsAnUnknownNameAsNotSent(t *testing.T) {

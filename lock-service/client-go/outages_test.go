@@ -197,12 +197,12 @@ func TestAReleaseGoesOnInTheBackgroundUntilItIsConfirmed(t *testing.T) {
 
 func TestAMaximumHoldFreesTheLockOfWorkThatHangs(t *testing.T) {
 	c, name := client(t)
-	lock := take(t, c, name, palisade.MaximumHold(300*time.Millisecond), palisade.StopTime(100*time.Millisecond))
+	lock := take(t, c, name, palisade.TTL(time.Hour), palisade.MaximumHold(300*time.Millisecond), palisade.StopTime(100*time.Millisecond))
 	<-lock.Context().Done()
 	if err := lock.Check(); !errors.Is(err, palisade.ErrLost) || !strings.Contains(err.Error(), "maximum hold of 300ms") {
 		t.Error(err)
 	}
-	unlock(t, take(t, c, name, palisade.Wait(5*time.Second)))
+	unlock(t, take(t, c, name, palisade.Wait(patience)))
 }
 
 func TestATaskThatAlreadyHoldsTheLockDoesNotWaitForItself(t *testing.T) {
@@ -278,7 +278,7 @@ func TestTheLossOfAnotherLockDoesNotRestartTheLeader(t *testing.T) {
 			shared.endLease(t, name+"/other")
 			<-ctx.Done()
 			return nil
-		}, palisade.TTL(3*time.Second))
+		}, palisade.TTL(shortTTL))
 	})
 	if !errors.Is(err, palisade.ErrLost) || terms != 1 {
 		t.Error(terms, err)

@@ -165,7 +165,7 @@ func TestTheExamplesOfTheHandbookAreTested(t *testing.T) {
 		}
 	}
 	page, err := os.ReadFile("../../docs/reference/go.md")
-	if errors.Is(err, os.ErrNotExist) {
+	if errors.Is(err, os.ErrNotExist) && os.Getenv("CI") != "true" {
 		t.Skip("the handbook is not here")
 	}
 	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(string(page), -1)

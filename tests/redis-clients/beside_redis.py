@@ -1,6 +1,7 @@
 """Sends the same commands to Palisade and to a real Redis, and compares their replies and their keys.
 
-A test imports the fixture `beside`, and calls `beside.run(...)` for each command. A command ends in one of two ways:
+A test imports the fixtures `beside` and `node`, and calls `beside.run(...)` for each command. A command ends in one
+of two ways:
 
 - Both servers give the same reply. Errors are the same if they have the same code, such as `ERR`.
 - Palisade *refuses* it, with one of the errors that the test has named. Redis then does not get the command.
@@ -8,19 +9,17 @@ A test imports the fixture `beside`, and calls `beside.run(...)` for each comman
 Everything else raises `Difference`. `beside.counts` lets a test check that Palisade has not refused too much.
 """
 
-import os
-import random
 import re
 import socket
-import subprocess
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import pytest
-from servers import TIMEOUT_SECONDS, eventually, free_port
+from cluster import PATIENCE, Cluster, free_ports, serving
 
 HOST = "127.0.0.1"
 # Generated TTLs are multiples of this time. So no key expires during a test, and remaining times can be compared
@@ -62,13 +61,6 @@ class Difference(AssertionError):
     pass
 
 
-def seeded_random() -> random.Random:
-    """Prints the seed. `SEED=...` chooses another one."""
-    seed = int(os.environ.get("SEED", "1"))
-    print(f"SEED={seed}")
-    return random.Random(seed)
-
-
 def as_bytes(word: Word) -> bytes:
     return word if isinstance(word, bytes) else str(word).encode()
 
@@ -92,7 +84,7 @@ class Connection:
     """A client that keeps the type of each reply, which libraries do not."""
 
     def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection((HOST, port), TIMEOUT_SECONDS)
+        self.socket = socket.create_connection((HOST, port), PATIENCE)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
 
@@ -207,42 +199,17 @@ class Beside:
         }
 
 
-def start_palisade(folder: Path, port: int) -> subprocess.Popen[bytes]:
-    """A cluster of one node."""
-    http, peer = (f"{HOST}:{free_port([HOST])}" for _ in range(2))
-    arguments = ["--data-dir", str(folder / "palisade"), "--listen-http", http, "--listen-peer", peer]
-    program = os.environ["PALISADED"]
-    with open(folder / "palisade.log", "w") as log:
-        subprocess.run([program, "init", *arguments], stderr=log, check=True, timeout=TIMEOUT_SECONDS)
-        return subprocess.Popen([program, "serve", *arguments, "--listen-redis", f"{HOST}:{port}"], stderr=log)
-
-
-def start_redis(folder: Path, port: int) -> subprocess.Popen[bytes]:
-    """Fails if Redis is not installed: a comparison that is skipped would show nothing."""
-    arguments = ["--bind", HOST, "--port", str(port), "--dir", str(folder), "--save", ""]
-    return subprocess.Popen(["redis-server", *arguments], stdout=subprocess.DEVNULL)
-
-
-def is_serving(port: int) -> bool:
-    connection = Connection(port)
-    try:
-        return bool(connection.call("EXISTS", "any") == 0)
-    finally:
-        connection.close()
+@pytest.fixture
+def node() -> Iterator[Cluster]:
+    with closing(Cluster(1)) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-def beside(tmp_path: Path) -> Iterator[Beside]:
-    servers, ports = [], []
-    try:
-        for start in [start_palisade, start_redis]:
-            ports.append(free_port([HOST]))
-            servers.append(start(tmp_path, ports[-1]))
-            eventually(f"{start.__name__} serves", lambda: is_serving(ports[-1]))
-        both = Beside(*ports)
+def beside(node: Cluster, tmp_path: Path) -> Iterator[Beside]:
+    (port,) = free_ports(1)
+    redis = ["redis-server", "--bind", HOST, "--port", str(port), "--dir", str(tmp_path), "--save", ""]
+    with serving(redis, tmp_path / "redis.log", port):
+        both = Beside(node.redis_ports[0], port)
         yield both
         both.close_clients()
-    finally:
-        for server in servers:
-            server.kill()
-            server.wait()

@@ -25,18 +25,18 @@ def pytest_collection_modifyitems(items):
 
 
 @pytest.fixture(scope="session")
-def palisade(tmp_path_factory):
-    cluster = Palisade(tmp_path_factory.mktemp("palisade"))
+def palisade():
+    cluster = Palisade()
     yield cluster
-    cluster.stop()
+    cluster.close()
 
 
 @pytest.fixture
-def fresh_palisade(tmp_path):
+def fresh_palisade():
     """For tests that kill nodes."""
-    cluster = Palisade(tmp_path)
+    cluster = Palisade()
     yield cluster
-    cluster.stop()
+    cluster.close()
 
 
 def _get_client(cls, request, **options):

@@ -16,7 +16,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from servers import Palisade, eventually
+from cluster import eventually, get
+from servers import Palisade
 
 HERE = Path(__file__).parent
 WORKERS = 3
@@ -84,19 +85,18 @@ def url_of_all_nodes(cluster: Palisade, database: int = 0) -> str:
 
 
 def make_leader(cluster: Palisade, number: int) -> None:
-    host = cluster.hosts[number]
+    name, url = f"n{number}", cluster.urls[number]
 
     def transfer() -> bool:
         if cluster.leader() == number:
             return True
-        members = cluster.get(host, "/v1/cluster")["members"]
-        body = json.dumps({"to_node_id": next(it["node_id"] for it in members if it["name"] == host)}).encode()
-        url = f"http://{host}:{cluster.http}/v1/cluster/transfer"
-        request = urllib.request.Request(url, body, {"content-type": "application/json"})
+        members = get(f"{url}/v1/cluster")["members"]
+        body = json.dumps({"to_node_id": next(it["node_id"] for it in members if it["name"] == name)}).encode()
+        request = urllib.request.Request(f"{url}/v1/cluster/transfer", body, {"content-type": "application/json"})
         urllib.request.urlopen(request, timeout=10).close()
         return False
 
-    eventually(f"{host} is the leader", transfer)
+    eventually(f"{name} is the leader", transfer)
 
 
 def check_one_holder(cluster: Palisade, holds: Holds, command: Command) -> None:

@@ -1,4 +1,4 @@
-"""Runs Laravel and Gitea, which are slow to install. Only `make test-redis-programs` runs this file."""
+"""Runs Laravel and Gitea, which are slow to install. Only the campaign `redis-programs` runs this file."""
 
 import os
 import subprocess
@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 import redis
+from cluster import PATIENCE, eventually, free_ports
 from contention import HERE, Holds, check_databases_are_apart, check_one_holder, url_of_all_nodes, workers
-from servers import TIMEOUT_SECONDS, Palisade, eventually, free_port
+from servers import Palisade
 
 LARAVEL_WORKER = ["php", str(HERE / "worker.php")]
 GITEA_TTL_SECONDS = 30
@@ -58,7 +59,7 @@ def test_laravel_keeps_databases_apart(fresh_palisade: Palisade, tmp_path: Path)
 class Gitea:
     def __init__(self, folder: Path, url_of_locks: str) -> None:
         self.folder = folder
-        port = free_port(["127.0.0.1"])
+        (port,) = free_ports(1)
         self.api = f"http://127.0.0.1:{port}/api/v1"
         (folder / "custom/conf").mkdir(parents=True)
         (folder / "custom/conf/app.ini").write_text(GITEA_SETTINGS.format(url=url_of_locks, port=port))
@@ -72,12 +73,12 @@ class Gitea:
 
     def run(self, *arguments: str) -> str:
         command = [*self.program, *arguments]
-        return subprocess.check_output(command, env=self.environment, text=True, timeout=TIMEOUT_SECONDS)
+        return subprocess.check_output(command, env=self.environment, text=True, timeout=PATIENCE)
 
     def request(self, path: str, body: bytes | None = None) -> bytes:
         headers = {"authorization": f"token {self.token}", "content-type": "application/json"}
         request = urllib.request.Request(self.api + path, body, headers)
-        with urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS) as response:
+        with urllib.request.urlopen(request, timeout=PATIENCE) as response:
             return response.read()
 
 

@@ -1,99 +1,26 @@
 """A cluster of Palisade, and a Redis with a replica, as processes on loopback."""
 
-import json
-import os
 import signal
 import socket
 import subprocess
 import threading
-import time
-import urllib.request
 
-TIMEOUT_SECONDS = 60
+from cluster import Cluster, free_ports
 
 
-def eventually(what, probe):
-    """Calls `probe` until it returns a true value, and returns that value."""
-    end = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < end:
-        try:
-            if value := probe():
-                return value
-        except OSError:
-            pass
-        time.sleep(0.05)
-    raise AssertionError(f"{what} did not happen within {TIMEOUT_SECONDS} s")
-
-
-def free_port(hosts):
-    """A port that is free on all these addresses."""
-    while True:
-        with socket.socket() as first:
-            first.bind((hosts[0], 0))
-            port = first.getsockname()[1]
-            try:
-                for host in hosts[1:]:
-                    with socket.socket() as other:
-                        other.bind((host, port))
-                return port
-            except OSError:
-                continue
-
-
-class Palisade:
+class Palisade(Cluster):
     """Three nodes with different IP addresses and the same ports, as on three machines."""
 
-    hosts = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
-
-    def __init__(self, folder):
-        self.http, self.peer, self.port = (free_port(self.hosts) for _ in range(3))
-        peers = ",".join(f"{host}:{self.peer}" for host in self.hosts)
-        program = os.environ["PALISADED"]
-        self.nodes = []
-        for host in self.hosts:
-            log = open(folder / f"{host}.log", "w")
-            arguments = [
-                *["serve", "--name", host, "--data-dir", folder / host, "--initial-peers", peers],
-                *["--listen-http", f"{host}:{self.http}", "--listen-peer", f"{host}:{self.peer}"],
-                *["--listen-redis", f"{host}:{self.port}"],
-            ]
-            self.nodes.append(subprocess.Popen([program, *arguments], stderr=log))
-        for host in self.hosts:
-            eventually(f"{host} is ready", lambda: self.get(host, "/readyz"))
-            eventually(f"{host} serves Redis", lambda: socket.create_connection((host, self.port)))
-
-    def get(self, host, path):
-        with urllib.request.urlopen(f"http://{host}:{self.http}{path}", timeout=5) as answer:
-            return json.load(answer)
-
-    def leader(self):
-        """The number of the leader."""
-        living = [host for host, node in zip(self.hosts, self.nodes) if node.poll() is None]
-
-        def find():
-            cluster = self.get(living[0], "/v1/cluster")
-            name = (cluster["leader"] or {}).get("name")
-            return name if name in living else None
-
-        return self.hosts.index(eventually("a leader is elected", find))
-
-    def kill(self, number):
-        self.nodes[number].kill()
-        self.nodes[number].wait()
+    def __init__(self):
+        super().__init__(hosts=["127.0.0.2", "127.0.0.3", "127.0.0.4"], real_time=True)
+        self.port = self.redis_ports[0]
 
     def cut_off(self, number):
         """Pauses the node, so that it acknowledges nothing."""
-        self.nodes[number].send_signal(signal.SIGSTOP)
+        self.processes[number].send_signal(signal.SIGSTOP)
 
     def reconnect(self, number):
-        self.nodes[number].send_signal(signal.SIGCONT)
-
-    def stop(self):
-        for node in self.nodes:
-            if node.poll() is None:
-                node.send_signal(signal.SIGCONT)
-                node.kill()
-                node.wait()
+        self.processes[number].send_signal(signal.SIGCONT)
 
 
 class Link:
@@ -131,7 +58,7 @@ class RedisWithReplica:
     hosts = ["127.0.0.2", "127.0.0.3"]
 
     def __init__(self, folder):
-        self.port = free_port(self.hosts)
+        (self.port,) = free_ports(1)
         self.link = Link(self.hosts[0], self.port)
         of_primary = f"{self.hosts[0]} {self.link.port}"
         self.nodes = []
@@ -152,4 +79,10 @@ class RedisWithReplica:
     def reconnect(self, number):
         pass
 
-    kill, stop = Palisade.kill, Palisade.stop
+    def kill(self, number):
+        self.nodes[number].kill()
+        self.nodes[number].wait()
+
+    def close(self):
+        for number in range(len(self.nodes)):
+            self.kill(number)

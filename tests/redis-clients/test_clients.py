@@ -1,20 +1,19 @@
 """Runs Redis clients that take locks against Palisade. Only their URL is changed."""
 
-import os
-import shutil
-import socket
 import subprocess
 import threading
 import time
 import uuid
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import redis
+from cluster import PALISADED, Cluster, eventually
 from redis.backoff import NoBackoff
 from redis.exceptions import LockNotOwnedError
 from redis.retry import Retry
-from servers import RedisWithReplica, eventually, free_port
+from servers import RedisWithReplica
 
 HERE = Path(__file__).parent
 
@@ -105,48 +104,25 @@ def test_a_client_that_gives_up_first_gets_its_lock(fresh_palisade):
         lock.release()
 
 
-@pytest.mark.skipif(
-    not (shutil.which("dotnet") and Path(os.environ["STACKEXCHANGE"]).exists()), reason=".NET or NuGet is missing"
-)
-def test_stackexchange_redis(palisade):
-    address = f"{palisade.hosts[1]}:{palisade.port}"
-    run = subprocess.run(
-        ["dotnet", os.environ["STACKEXCHANGE"], address], timeout=60, capture_output=True, text=True
-    )
-    assert run.returncode == 0, run.stdout + run.stderr
-
-
 def test_tls_and_a_token_as_the_password(tmp_path):
-    program = os.environ["PALISADED"]
-    http, peer, port = (free_port(["127.0.0.1"]) for _ in range(3))
-
     def run(*command):
         subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
 
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", "a.key"]
     run("openssl", "req", "-x509", *key, "-subj", "/CN=a", "-addext", "subjectAltName=DNS:localhost", "-out", "a.crt")
-    entry = [program, "token", "--name", "billing", "--role", "lock", "--prefixes", "billing/"]
+    entry = [PALISADED, "token", "--name", "billing", "--role", "lock", "--prefixes", "billing/"]
     made = subprocess.run(entry, capture_output=True, text=True, check=True)
     (tmp_path / "tokens.toml").write_text(made.stdout)
     token = made.stderr.split()[-1]
-    run(program, "init", "--data-dir", "a")
-    arguments = [
-        *["serve", "--data-dir", "a", "--http-cert", "a.crt", "--http-key", "a.key", "--auth-file", "tokens.toml"],
-        *["--listen-http", f"127.0.0.1:{http}", "--listen-peer", f"127.0.0.1:{peer}"],
-        *["--listen-redis", f"127.0.0.1:{port}"],
-    ]
-    with open(tmp_path / "a.log", "w") as log:
-        node = subprocess.Popen([program, *arguments], cwd=tmp_path, stderr=log)
-    try:
-        eventually("it serves Redis", lambda: socket.create_connection(("localhost", port)))
-        locks = redis.Redis.from_url(f"rediss://:{token}@localhost:{port}", ssl_ca_certs=str(tmp_path / "a.crt"))
+    files = {"--auth-file": "tokens.toml", "--http-cert": "a.crt", "--http-key": "a.key"}
+    options = [word for option, file in files.items() for word in (option, tmp_path / file)]
+    with closing(Cluster(1, options=options)) as node:
+        url = f"rediss://:{token}@localhost:{node.redis_ports[0]}"
+        locks = redis.Redis.from_url(url, ssl_ca_certs=str(tmp_path / "a.crt"))
         with locks.lock("billing/a", timeout=30) as lock:
             assert lock.owned()
         with pytest.raises(redis.exceptions.NoPermissionError):
             locks.lock("other", timeout=30).acquire()
-    finally:
-        node.kill()
-        node.wait()
 
 
 def lock_in_a_failover(cluster, promote):
@@ -164,8 +140,6 @@ def lock_in_a_failover(cluster, promote):
 def test_redis_loses_a_lock_in_a_failover_and_palisade_does_not(tmp_path, fresh_palisade):
     assert not lock_in_a_failover(fresh_palisade, promote=lambda _: None)
 
-    if not shutil.which("redis-server"):
-        pytest.skip("redis-server is not installed")
     redis_server = RedisWithReplica(tmp_path)
     try:
         replica = client(redis_server, 1)
@@ -179,7 +153,7 @@ def test_redis_loses_a_lock_in_a_failover_and_palisade_does_not(tmp_path, fresh_
         eventually("the replica follows", is_linked)
         assert lock_in_a_failover(redis_server, promote=lambda it: it.replicaof("NO", "ONE"))
     finally:
-        redis_server.stop()
+        redis_server.close()
 
 
 def test_django_and_its_cache_lock(palisade):
@@ -205,7 +179,7 @@ def test_redlock_and_ioredis(fresh_palisade, dies):
     number, host = (leader, cluster.hosts[(leader + 1) % 3])
     if dies == "the node of the client":
         number, host = (0, "palisade")
-    process = str(cluster.nodes[number].pid)
+    process = str(cluster.processes[number].pid)
     arguments = ["node", HERE / "clients.js", host, str(cluster.port), process]
     run = subprocess.run(arguments, timeout=60, capture_output=True, text=True)
     assert run.returncode == 0, run.stdout + run.stderr

@@ -1,6 +1,6 @@
 """What the Redis port accepts behaves as in Redis. The rest is refused, or is a difference that the handbook lists.
 
-`SEED=...` generates other commands, and `SEQUENCES=...` more.
+`PALISADE_SEED` chooses other commands, and `PALISADE_CASES` the number of sequences.
 """
 
 import os
@@ -19,11 +19,12 @@ from beside_redis import (
     as_bytes,
     beside,  # noqa: F401
     in_ttl_steps,
-    seeded_random,
+    node,  # noqa: F401
 )
+from cluster import seeded_random
 from redis_commands import DATABASES, KEYS, SCRIPTS, Command, Commands
 
-SEQUENCES = int(os.environ.get("SEQUENCES", 150))
+SEQUENCES = int(os.environ.get("PALISADE_CASES", 150))
 STEPS = 40
 # What Palisade may refuse. Each is on the page docs/recipes/from-redis.md.
 REFUSALS = [

@@ -1,14 +1,12 @@
-"""Runs generated Lua scripts in Palisade and in a real Redis. `SEED=... SCRIPTS=...` runs other scripts, or more."""
+"""Runs generated Lua scripts in Palisade and in a real Redis. `PALISADE_SEED` and `PALISADE_CASES` choose them."""
 
 import json
 import os
-import random
 from collections import Counter
-from pathlib import Path
 
-from beside_redis import Beside, Error, Nil, beside  # noqa: F401
+from beside_redis import Beside, Error, Nil, beside, node  # noqa: F401
+from cluster import Cluster, eventually, seeded_random
 from lua_scripts import ARGUMENTS, KEYS, Script
-from servers import eventually
 
 UNSUPPORTED_SYNTAX = "supports only a part of Lua"
 UNSUPPORTED = ["is not supported", "not in its KEYS"]
@@ -40,9 +38,7 @@ def compare(beside: Beside, script: Script) -> str:  # noqa: F811
 
 
 def test_scripts_do_as_in_redis_or_are_refused(beside: Beside) -> None:  # noqa: F811
-    seed, count = int(os.environ.get("SEED", "1")), int(os.environ.get("SCRIPTS", "2000"))
-    print(f"SEED={seed}")
-    chance = random.Random(seed)
+    chance, count = seeded_random(), int(os.environ.get("PALISADE_CASES", "2000"))
     ends: Counter[str] = Counter()
     for _ in range(count):
         beside.history.clear()
@@ -57,12 +53,12 @@ def test_scripts_do_as_in_redis_or_are_refused(beside: Beside) -> None:  # noqa:
     assert ends["same error"] and ends["bad syntax"] and ends["refused"]
 
 
-def test_redis_log_writes_a_few_short_lines(beside: Beside, tmp_path: Path) -> None:  # noqa: F811
+def test_redis_log_writes_a_few_short_lines(beside: Beside, node: Cluster) -> None:  # noqa: F811
     script = "for i = 1, 200 do redis.log(redis.LOG_WARNING, i, ARGV[1]) end"
     assert beside.run("EVAL", script, 0, 'a\n{"level":"ERROR"}\x1b[2J' + "x" * 1000) == Nil("$")
 
     def texts() -> list[str]:
-        whole_lines = (tmp_path / "palisade.log").read_text().split("\n")[:-1]
+        whole_lines = node.log(0).read_text().split("\n")[:-1]
         return [line for line in whole_lines if "redis.log" in line]
 
     eventually("the messages are in the log", lambda: len(texts()) >= 60)

@@ -1,4 +1,4 @@
-"""Clusters of real `palisaded` processes on loopback, for these tests."""
+"""How all tests in Python start a cluster, wait, and choose ports and seeds. The scripts in `tests/` use it too."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ import os
 import random
 import shutil
 import socket
+import ssl
 import subprocess
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Callable, TypeVar
 
@@ -20,6 +21,25 @@ T = TypeVar("T")
 PALISADED = os.environ.get("PALISADED") or shutil.which("palisaded") or "palisaded"
 # Only a test that has failed waits this long.
 PATIENCE = 60.0
+# With this TTL, a client learns of a forced release within 4 s, and a busy machine loses no lock.
+SHORT_TTL = 12
+SEED = int(os.environ.get("PALISADE_SEED", "1"))
+# These tests ask their own nodes, whose certificates they have just made.
+ANY_CERTIFICATE = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+ANY_CERTIFICATE.check_hostname = False
+ANY_CERTIFICATE.verify_mode = ssl.CERT_NONE
+
+
+def seeded_random() -> random.Random:
+    print(f"PALISADE_SEED={SEED}")
+    return random.Random(SEED)
+
+
+def skip(what: str, why: str) -> None:
+    """Says that a check is left out. In CI and in campaigns, everything must run, so there it fails instead."""
+    if os.environ.get("CI") == "true":
+        raise AssertionError(f"{what} cannot run: {why}")
+    print(f"SKIPPED  {what}: {why}")
 
 
 def eventually(promise: str, condition: Callable[[], T]) -> T:
@@ -37,13 +57,13 @@ def eventually(promise: str, condition: Callable[[], T]) -> T:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that outgoing connections do not use, so they stay free until the nodes listen."""
+    """Ports that are free on all addresses. Outgoing connections do not use them, so they stay free."""
     found: list[int] = []
     while len(found) < count:
         port = random.randrange(10_000, 32_000)
         with socket.socket() as probe:
             try:
-                probe.bind(("127.0.0.1", port))
+                probe.bind(("", port))
             except OSError:
                 continue
         if port not in found:
@@ -71,24 +91,40 @@ def serving(command: list[str], log: Path, port: int) -> Iterator[None]:
 class Cluster:
     """A set of `palisaded` processes, which end when the test process ends.
 
-    With `apart`, each node is on its own host (a network namespace), whose cable can be pulled. The test process must
-    then be in its own network and mount namespace.
+    `options` are for each `palisaded serve`, and `program` is the command before `serve`. With `hosts`, the nodes have
+    these addresses and the same ports. With `apart`, each node is on its own host (a network namespace), whose cable
+    can be pulled. The test process must then be in its own network and mount namespace.
+
+    The election timeout is so long that a busy machine causes no election. `real_time` keeps the default instead, for
+    campaigns that measure what users see.
     """
 
-    def __init__(self, nodes: int = 3, apart: bool = False) -> None:
+    def __init__(
+        self,
+        nodes: int = 3,
+        *,
+        options: Sequence[str | Path] = (),
+        program: Sequence[str | Path] = (PALISADED,),
+        hosts: Sequence[str] = (),
+        apart: bool = False,
+        real_time: bool = False,
+    ) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="palisade-python-"))
-        ports = free_ports(2 * nodes)
-        hosts = [f"10.9.0.{node + 1}" if apart else "127.0.0.1" for node in range(nodes)]
-        http = [f"{host}:{port}" for host, port in zip(hosts, ports)]
-        peers = [f"{host}:{port}" for host, port in zip(hosts, ports[nodes:])]
-        self.urls = [f"http://{address}" for address in http]
+        ports = free_ports(3) * nodes if hosts else free_ports(3 * nodes)
+        self.hosts = list(hosts) or [f"10.9.0.{node + 1}" if apart else "127.0.0.1" for node in range(nodes)]
+        self.redis_ports = ports[2::3]
+        http, peers, redis = ([f"{host}:{port}" for host, port in zip(self.hosts, ports[n::3])] for n in range(3))
+        self.urls = [f"{'https' if '--http-cert' in options else 'http'}://{address}" for address in http]
+        start = ["--alone"] if nodes == 1 else ["--initial-peers", ",".join(peers)]
+        timing = [] if real_time else ["--election-timeout-ms", "2000"]
         self._commands = [
-            [PALISADED, "serve", "--stop-with-stdin", "--name", f"n{node}", "--data-dir", str(self.folder / f"n{node}")]
-            + ["--listen-http", http[node], "--listen-peer", peers[node], "--initial-peers", ",".join(peers)]
+            [*program, "serve", "--stop-with-stdin", "--name", f"n{node}", "--data-dir", self.folder / f"n{node}"]
+            + ["--listen-http", http[node], "--listen-peer", peers[node], "--listen-redis", redis[node]]
+            + [*start, *timing, *options]
             for node in range(nodes)
         ]
         if apart:
-            lay_cables(hosts)
+            lay_cables(self.hosts)
             self._commands = [
                 ["ip", "netns", "exec", f"n{node}", *command, "--insecure"]
                 for node, command in enumerate(self._commands)
@@ -103,15 +139,18 @@ class Cluster:
 
     def _start(self, node: int) -> subprocess.Popen[bytes]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PALISADE_")}
-        with open(self.folder / f"n{node}.log", "ab") as log:
+        with self.log(node).open("ab") as log:
             return subprocess.Popen(
                 self._commands[node], stdin=subprocess.PIPE, stdout=log, stderr=log, env=environment
             )
 
+    def log(self, node: int) -> Path:
+        return self.folder / f"n{node}.log"
+
     def wait_ready(self, node: int) -> None:
         def ready() -> bool:
             if self.processes[node].poll() is not None:
-                raise AssertionError((self.folder / f"n{node}.log").read_text())
+                raise AssertionError(self.log(node).read_text())
             return get(f"{self.urls[node]}/readyz") is not None
 
         eventually(f"node {node} is ready", ready)
@@ -169,7 +208,7 @@ def lay_cables(hosts: list[str]) -> None:
         subprocess.run(command.split(), check=True)
 
 
-def get(url: str) -> Any:
+def get(url: str, timeout: float = PATIENCE) -> Any:
     """Reads JSON, with a client that is not the one under test."""
-    with urllib.request.urlopen(url, timeout=2) as answer:
+    with urllib.request.urlopen(url, timeout=timeout, context=ANY_CERTIFICATE) as answer:
         return json.loads(answer.read() or "null")

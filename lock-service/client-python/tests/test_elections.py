@@ -9,7 +9,7 @@ import unittest
 from typing import Any
 
 import palisade
-from cluster import PATIENCE, Cluster, eventually
+from cluster import PATIENCE, SHORT_TTL, Cluster, eventually
 from palisade._sockets import run
 from test_locks import revoke
 
@@ -42,7 +42,7 @@ class Elections(unittest.TestCase):
                 leadership.check()
             return "resigned"
 
-        self.assertEqual(self.client.lead(self.name, work, ttl=3), "resigned")
+        self.assertEqual(self.client.lead(self.name, work, ttl=SHORT_TTL), "resigned")
         self.assertEqual(len(terms), 2)
 
     def test_lead_reports_the_loss_of_another_lock(self) -> None:
@@ -179,12 +179,11 @@ class Work(unittest.TestCase):
 
     def test_a_maximum_hold_ends_the_lock(self) -> None:
         reported: list[palisade.LockLost] = []
-        lock = self.client.lock(self.name, maximum_hold=1, stop_time=1, lost=reported.append).acquire()
+        lock = self.client.lock(self.name, ttl=3600, maximum_hold=1, stop_time=1, lost=reported.append).acquire()
         eventually("the loss is reported", lambda: reported)
         self.assertIn("longer than its maximum hold of 1 s", str(reported[0]))
-        begin = time.monotonic()
-        with self.other.lock(self.name):
-            self.assertLess(time.monotonic() - begin, 10, "before the end of its TTL")
+        # It is free long before the end of its TTL.
+        self.other.lock(self.name, timeout=PATIENCE).acquire().release()
         with self.assertRaises(palisade.LockLost):
             lock.release()
 

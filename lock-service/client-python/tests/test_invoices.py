@@ -12,7 +12,7 @@ from contextlib import closing
 from pathlib import Path
 
 import palisade
-from cluster import Cluster, eventually
+from cluster import Cluster, eventually, skip
 
 
 class Office:
@@ -67,7 +67,7 @@ class Invoices(unittest.TestCase):
     def test_no_invoice_is_mailed_twice_and_the_loss_is_reported(self) -> None:
         if "PALISADE_OWN_NETWORK" not in os.environ:
             return self.run_in_own_network()
-        cluster = Cluster(apart=True)
+        cluster = Cluster(apart=True, real_time=True)
         self.addCleanup(cluster.close)
         office = Office(cluster, "guarded", "pause-10", "freeze-20", "pause-40")
         self.addCleanup(office.close)
@@ -105,7 +105,7 @@ class Invoices(unittest.TestCase):
         if os.geteuid() != 0:
             unshare += ["--user", "--map-root-user"]
         if subprocess.run([*unshare, "true"], capture_output=True).returncode != 0:
-            self.skipTest("this system allows no network namespaces here")
+            return skip("the test of invoices", "this system allows no network namespaces here")
         environment = {**os.environ, "PALISADE_OWN_NETWORK": "1"}
         program = [*unshare, sys.executable, __file__]
         done = subprocess.run(program, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)

@@ -20,7 +20,7 @@ from pathlib import Path
 from unittest import mock
 
 import palisade
-from cluster import PALISADED, PATIENCE, Cluster, eventually, free_ports, get
+from cluster import PALISADED, PATIENCE, SHORT_TTL, Cluster, eventually, get
 from palisade import _background, _lease
 
 cluster: Cluster
@@ -95,8 +95,8 @@ class Locks(unittest.TestCase):
         self.assertEqual(got, [0, 1, 2])
 
     def test_it_is_renewed_while_it_is_held_and_while_it_is_waited_for(self) -> None:
-        with self.client.lock(self.name, ttl=6) as holder:
-            waiter = self.client.lock(self.name, ttl=6)
+        with self.client.lock(self.name, ttl=SHORT_TTL) as holder:
+            waiter = self.client.lock(self.name, ttl=SHORT_TTL)
             thread = threading.Thread(target=waiter.acquire)
             thread.start()
             first = holder._lease.deadline
@@ -138,7 +138,7 @@ class Locks(unittest.TestCase):
     def test_a_loss_is_reported_by_the_callback_by_every_use_and_at_the_end(self) -> None:
         reported: list[palisade.LockLost] = []
         with self.assertRaises(palisade.LockLost):
-            with self.client.lock(self.name, ttl=3, lost=reported.append) as lock:
+            with self.client.lock(self.name, ttl=SHORT_TTL, lost=reported.append) as lock:
                 lease = view(self.name)["holders"][0]["lease_id"]
                 revoke(cluster, lease)
                 eventually("the loss is reported", lambda: reported)
@@ -152,16 +152,13 @@ class Locks(unittest.TestCase):
 
     def test_a_holder_that_reaches_no_node_learns_it(self) -> None:
         reported: list[palisade.LockLost] = []
-        lock = self.client.lock(self.name, ttl=6, lost=reported.append).acquire()
-        for node in cluster.processes:
-            node.send_signal(signal.SIGSTOP)
-        try:
-            eventually("the loss is reported", lambda: reported)
-            # On a busy machine, the renewal gives up too late for the report to have its reason.
-            eventually("the renewal has failed", lambda: "no answer" in lock._lease._failure)
-        finally:
-            for node in cluster.processes:
-                node.send_signal(signal.SIGCONT)
+        own = Cluster(1)
+        self.addCleanup(own.close)
+        lock = palisade.Client(own.urls).lock(self.name, ttl=SHORT_TTL, lost=reported.append).acquire()
+        own.processes[0].send_signal(signal.SIGSTOP)
+        eventually("the loss is reported", lambda: reported)
+        # On a busy machine, the renewal gives up too late for the report to have its reason.
+        eventually("the renewal has failed", lambda: "no answer" in lock._lease._failure)
         self.assertRegex(str(reported[0]), "no node confirmed a renewal in time($|.*no answer)")
         with self.assertRaises(palisade.LockLost):
             lock.release()
@@ -203,7 +200,7 @@ class Locks(unittest.TestCase):
 
     def test_a_waiter_leaves_the_queue_when_it_is_interrupted_or_at_the_latest_after_its_ttl(self) -> None:
         with self.client.lock(self.name):
-            for number, ttl in ((signal.SIGINT, 3600), (signal.SIGKILL, 3)):
+            for number, ttl in ((signal.SIGINT, 3600), (signal.SIGKILL, SHORT_TTL)):
                 waiter = program(f"client.lock({self.name!r}, ttl={ttl}).acquire()")
                 self.addCleanup(waiter.kill)
                 eventually("it waits", lambda: view(self.name)["queue"])
@@ -254,7 +251,7 @@ class Locks(unittest.TestCase):
             except RuntimeError as error:
                 wrong.append(type(error))
 
-        with self.client.lock(self.name, ttl=6) as lock:
+        with self.client.lock(self.name, ttl=SHORT_TTL) as lock:
             for call in (lock.acquire, lock.__enter__):
                 with self.assertRaisesRegex(RuntimeError, "for one use"):
                     call()
@@ -279,12 +276,11 @@ class Locks(unittest.TestCase):
             waiter.release()
 
     def test_a_forgotten_lock_stays_held_and_is_logged(self) -> None:
-        ttl = 3
         with self.assertLogs("palisade", "WARNING") as logs:
-            self.client.lock(self.name, ttl=ttl).acquire()
+            self.client.lock(self.name, ttl=SHORT_TTL).acquire()
             eventually("it is logged", lambda: logs.records)
         self.assertIn(f"{self.name} was forgotten without a release", logs.output[0])
-        time.sleep(1.5 * ttl)
+        time.sleep(SHORT_TTL + 2)
         self.assertTrue(view(self.name)["holders"])
 
     def test_a_block_without_its_end_frees_the_lock(self) -> None:
@@ -315,7 +311,7 @@ class Locks(unittest.TestCase):
         log.addHandler(handler)
         self.addCleanup(log.removeHandler, handler)
         reported: list[palisade.LockLost] = []
-        with self.client.lock(self.name, ttl=6) as lock:
+        with self.client.lock(self.name, ttl=SHORT_TTL) as lock:
             handler.acquire()  # An interrupted caller can leave it like this.
             try:
                 other = self.client.lock(f"{self.name}/other", lost=reported.append).acquire()
@@ -466,7 +462,7 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(stopped, [True] * 6)
 
     async def test_a_blocked_loop_keeps_its_locks(self) -> None:
-        async with self.client.lock(self.name, ttl=6) as lock:
+        async with self.client.lock(self.name, ttl=SHORT_TTL) as lock:
             first = lock._lease.deadline
             eventually("it is renewed while this blocks", lambda: lock._lease.deadline > first)
 
@@ -480,7 +476,7 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
             finally:
                 stopped.append(True)
 
-        lock = await self.client.lock(self.name, ttl=3, lost=reported.append).acquire()
+        lock = await self.client.lock(self.name, ttl=SHORT_TTL, lost=reported.append).acquire()
         lease = view(self.name)["holders"][0]["lease_id"]
         revoke(cluster, lease)
         with self.assertRaises(palisade.LockLost):
@@ -513,19 +509,11 @@ class Security(unittest.TestCase):
         made = do(PALISADED, "token", "--name", "billing", "--role", "lock", "--prefixes", "billing/")
         (folder / "tokens.toml").write_text(made.stdout)
         token = made.stderr.split()[-1]
-        port, peer = free_ports(2)
-        do(PALISADED, "init", "--data-dir", "secure")
-        node = subprocess.Popen(
-            [PALISADED, "serve", "--data-dir", "secure", "--auth-file", "tokens.toml", "--stop-with-stdin"]
-            + ["--http-cert", "a.crt", "--http-key", "a.key"]
-            + ["--listen-http", f"127.0.0.1:{port}", "--listen-peer", f"127.0.0.1:{peer}"],
-            cwd=folder,
-            stdin=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-        )
-        try:
-            url, ca = f"https://localhost:{port}", str(folder / "ca.crt")
-            with palisade.Client(url, token=token, ca=ca, timeout=30).lock("billing/a") as lock:
+        files = {"--auth-file": "tokens.toml", "--http-cert": "a.crt", "--http-key": "a.key"}
+        options = [word for option, file in files.items() for word in (option, folder / file)]
+        with contextlib.closing(Cluster(1, options=options)) as secured:
+            url, ca = secured.urls[0].replace("127.0.0.1", "localhost"), str(folder / "ca.crt")
+            with palisade.Client(url, token=token, ca=ca, timeout=PATIENCE).lock("billing/a") as lock:
                 self.assertGreater(lock.token, 0)
                 with self.assertRaisesRegex(palisade.Refused, "forbidden"):
                     palisade.Client(url, token=token, ca=ca).lock("other").acquire()
@@ -534,13 +522,10 @@ class Security(unittest.TestCase):
             with self.assertRaisesRegex(palisade.Unavailable, "name the CA"):
                 palisade.Client(url, timeout=2).lock("billing/a").acquire()
             with self.assertRaisesRegex(palisade.Unavailable, "connection was closed|perhaps the node serves https"):
-                palisade.Client(f"http://localhost:{port}", timeout=2).lock("billing/a").acquire()
+                palisade.Client(url.replace("https:", "http:"), timeout=2).lock("billing/a").acquire()
             with self.assertRaisesRegex(palisade.Unavailable, "http, not https"):
                 https = cluster.urls[0].replace("http:", "https:")
                 palisade.Client(https, timeout=2).lock("billing/a").acquire()
-        finally:
-            node.kill()
-            node.communicate()
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ import threading
 import unittest
 from unittest import mock
 
-from cluster import PATIENCE, eventually
+from cluster import PATIENCE, SHORT_TTL, eventually
 from palisade import _observer
 from palisade.testing import FakeCluster
 
@@ -32,7 +32,7 @@ class Observers(unittest.TestCase):
     def test_observer_that_hangs_delays_no_renewal_and_no_loss(self):
         async def main():
             client = self.cluster.async_client(observer=self.hang)
-            async with client.lock("kept", ttl=6) as kept:
+            async with client.lock("kept", ttl=SHORT_TTL) as kept:
                 losses = asyncio.Queue()
                 lost = await client.lock("lost", lost=losses.put_nowait).acquire()
                 self.cluster.lose("lost")

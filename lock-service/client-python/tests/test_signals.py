@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import signal
 import sys
 import threading
@@ -12,7 +11,7 @@ from concurrent import futures
 from typing import Callable
 
 import palisade
-from cluster import PATIENCE, Cluster, eventually, get
+from cluster import PATIENCE, Cluster, eventually, get, seeded_random
 from palisade import _background
 from palisade.testing import FakeCluster
 
@@ -34,18 +33,17 @@ class Interrupted(unittest.TestCase):
     def setUp(self) -> None:
         self.client = palisade.Client(self.cluster.urls)
         self.name = self.id().rpartition(".")[2]
-        self.seed = random.randrange(2**32)
         self.begin = 0.0
         self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, self.interrupt))
 
     def interrupt(self, *_: object) -> None:
         if time.monotonic() - self.begin > PATIENCE:
-            raise AssertionError(f"the call hangs; seed {self.seed}")
+            raise AssertionError("the call hangs")
         raise SoftLimit
 
     def hit(self, call: Callable[[str], object]) -> list[str]:
         """Interrupts calls at random moments, and returns the names that they were given."""
-        moments, hits = random.Random(self.seed), 0
+        moments, hits = seeded_random(), 0
         names: list[str] = []
         while hits < HITS:
             names.append(f"{self.name}/{len(names)}")
@@ -70,7 +68,7 @@ class Interrupted(unittest.TestCase):
             self.client.lead(name, lambda leadership: leadership.token, ttl=3600)
 
         for call in (take, lead):
-            with self.subTest(call.__name__, seed=self.seed):
+            with self.subTest(call.__name__):
                 self.hit(call)
                 url = f"{self.cluster.urls[0]}/v1/locks?prefix={self.name}"
                 eventually("all are free", lambda url=url: not get(url)["locks"])  # type: ignore[misc]
@@ -80,13 +78,13 @@ class Interrupted(unittest.TestCase):
             with self.client.lock(self.name, ttl=3600):
                 self.fail("it is taken")
 
-        with self.subTest(seed=self.seed), palisade.Client(self.cluster.urls).lock(self.name):
+        with palisade.Client(self.cluster.urls).lock(self.name):
             self.hit(wait)
             url = f"{self.cluster.urls[0]}/v1/locks?name={self.name}"
             eventually("the queue is empty", lambda: not get(url)["queue"])
 
     def test_other_threads_keep_their_locks(self) -> None:
-        with futures.ThreadPoolExecutor() as pool, self.subTest(seed=self.seed):
+        with futures.ThreadPoolExecutor() as pool:
             lock = pool.submit(self.client.lock(self.name, ttl=2 * PATIENCE).acquire).result()
             # A short TTL would make a renewal due just as soon, but a busy machine could then lose the lock.
             first, lock._lease._renew_at = lock._lease.deadline, _background.now() + 2

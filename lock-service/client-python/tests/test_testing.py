@@ -16,7 +16,7 @@ from pathlib import Path
 from unittest import mock
 
 import palisade
-from cluster import PATIENCE, eventually, get
+from cluster import PATIENCE, SHORT_TTL, eventually, get
 from palisade.testing import FakeCluster, TestNode, _node
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
@@ -154,7 +154,9 @@ class Agreement:
 
     def test_loss_reaches_the_program_and_then_the_observer(self):
         with self.assertRaisesRegex(palisade.LockLost, "the cluster ended its lease"):
-            with self.client.lock(self.name, ttl=9, lost=lambda _: self.seen.append(mock.Mock(kind="told"))) as lock:
+            with self.client.lock(
+                self.name, ttl=SHORT_TTL, lost=lambda _: self.seen.append(mock.Mock(kind="told"))
+            ) as lock:
                 token = lock.token
                 self.kinds(2)
                 self.cluster.lose(self.name)
@@ -172,7 +174,7 @@ class Agreement:
                 self.cluster.lose(self.name)
                 eventually("it is lost", lambda: not leadership.held)
 
-        self.client.lead(self.name, work, ttl=9)
+        self.client.lead(self.name, work, ttl=SHORT_TTL)
         self.assertLess(*tokens)
         self.assertEqual(self.kinds(6), ["waiting", "acquired", "lost", "waiting", "acquired", "released"])
 
@@ -184,7 +186,7 @@ class Agreement:
 
         async def main():
             client = self.cluster.async_client(timeout=PATIENCE, observer=self.seen.append)
-            async with client.lock(self.name, ttl=9) as lock:
+            async with client.lock(self.name, ttl=SHORT_TTL) as lock:
                 await lock.run(work())
 
         self.assertRaises(palisade.LockLost, asyncio.run, main())

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import time
 import unittest
 from typing import Any
 
 from opentelemetry import trace
 
 import palisade
+from cluster import eventually
 from test_retries import GRANT, LEASE, Nodes, Request
 
 PARENT = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01"
@@ -29,10 +29,7 @@ class Traces(unittest.TestCase):
         nodes = Nodes(self, 1, answer)
         client = palisade.Client(nodes.urls)
         with trace.use_span(SPAN), client.lock("a"):
-            deadline = time.monotonic() + 60
-            while "/v1/renew" not in dict(nodes.traces):
-                self.assertLess(time.monotonic(), deadline, "the lease is not renewed")
-                time.sleep(0.01)
+            eventually("the lease is renewed", lambda: "/v1/renew" in dict(nodes.traces))
         expected = {"/v1/acquire": PARENT, "/v1/renew": None, "/v1/leases/revoke": PARENT}
         self.assertEqual(dict(nodes.traces), expected)
 

@@ -11,6 +11,8 @@ export const PALISADED =
   process.env["PALISADED"] ?? assert.fail("PALISADED must be the path of the program to test with");
 /** A timeout in milliseconds that is so long that only a failing test reaches it. */
 export const TEST_TIMEOUT = 60_000;
+/** With this TTL, a client learns of a forced release within 4 s, and a busy machine loses no lock. */
+export const SHORT_TTL = 12_000;
 
 /** Waits until `condition` returns a truthy value. If it throws, it is called again. */
 export async function eventually<T>(description: string, condition: () => T | Promise<T>): Promise<NonNullable<T>> {
@@ -53,7 +55,7 @@ export async function freePorts(count: number): Promise<number[]> {
 
 /** Gets JSON with `fetch`, independently of the client under test. */
 export async function get(url: string): Promise<Record<string, unknown>> {
-  const response = await fetch(url, { signal: AbortSignal.timeout(2000) });
+  const response = await fetch(url, { signal: AbortSignal.timeout(TEST_TIMEOUT) });
   assert.ok(response.ok, `${url}: HTTP ${response.status}`);
   return JSON.parse((await response.text()) || "{}") as Record<string, unknown>;
 }
@@ -83,11 +85,11 @@ export class Cluster {
     return cluster;
   }
 
-  /** Starts a node in the cluster's folder. */
+  /** Starts a node in the cluster's folder. Its election timeout is so long that a busy machine causes no election. */
   serve(...options: string[]): ChildProcess {
     const environment = Object.entries(process.env).filter(([name]) => !name.startsWith("PALISADE_"));
     const log = openSync(path.join(this.folder, "log"), "a");
-    const node = spawn(PALISADED, ["serve", "--stop-with-stdin", ...options], {
+    const node = spawn(PALISADED, ["serve", "--stop-with-stdin", "--election-timeout-ms", "2000", ...options], {
       cwd: this.folder,
       env: Object.fromEntries(environment),
       stdio: ["pipe", log, log],

@@ -9,7 +9,7 @@ import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, RefusedError, type Lock } from "../src/index.js";
-import { Cluster, eventually, freePorts, get, PALISADED, TEST_TIMEOUT } from "./cluster.js";
+import { Cluster, eventually, freePorts, get, PALISADED, SHORT_TTL, TEST_TIMEOUT } from "./cluster.js";
 
 let cluster: Cluster;
 let client: Client;
@@ -107,7 +107,7 @@ void test("an interrupted wait throws the signal's reason and leaves the queue",
 });
 
 void test("a loss aborts the signal, and is thrown at the end unless the work failed for another reason", async () => {
-  const options = { ttl: 6000 };
+  const options = { ttl: SHORT_TTL };
   const lost = client.withLock("loss/1", options, async (lock) => {
     const { signal } = lock;
     await revoke("loss/1");
@@ -142,11 +142,10 @@ void test("the first use of a lock after a blocked event loop notices the loss",
       assert.equal(signal.aborted, false);
     },
   ];
-  const options = { ttl: 2000, stopTime: 500 };
+  const options = { ttl: 6000, stopTime: 500 };
   const locks = await Promise.all(uses.map((_, number) => client.lock(`blocked/${number}`, options)));
   const signals = locks.map((lock) => lock.signal);
-  const until = performance.now() + 2000;
-  while (performance.now() < until);
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, options.ttl);
   for (const [number, use] of uses.entries()) {
     assert.throws(() => use(locks[number] as Lock, signals[number] as AbortSignal));
   }
@@ -158,18 +157,17 @@ void test("a program that forgets a lock, or loses one, ends by itself and quiet
     import { Client } from ${JSON.stringify(new URL("../src/index.js", import.meta.url).href)};
     const client = new Client(${JSON.stringify(cluster.urls)});
     await client.lock("forgotten");
-    const lost = await client.lock("quiet", { ttl: 2000, stopTime: 500 });
-    const until = performance.now() + 1500;
-    while (performance.now() < until);
+    const lost = await client.lock("quiet", { ttl: 6000, stopTime: 500 });
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5500);
     await new Promise((resolve) => setTimeout(resolve, 100));
     process.exitCode = lost.held ? 1 : 0;`;
-  const options = { encoding: "utf8", timeout: 30_000 } as const;
+  const options = { encoding: "utf8", timeout: TEST_TIMEOUT } as const;
   assert.equal(execFileSync(process.execPath, ["--input-type=module", "--eval", program], options), "");
 });
 
 void test("the leader is called again after a loss, and resigns by returning", async () => {
   const terms: number[] = [];
-  const result = await client.lead("leader", { ttl: 6000 }, async (leadership) => {
+  const result = await client.lead("leader", { ttl: SHORT_TTL }, async (leadership) => {
     terms.push(leadership.token);
     if (terms.length === 1) {
       await revoke("leader");
@@ -225,7 +223,7 @@ void test("https needs the CA, and an access token can be replaced while locks a
   writeFileSync(file("old.token"), `\ufeff${readFileSync(file("old.token"), "utf8")}`, "utf16le");
   const options = { ca: file("ca.crt"), tokenFile: file("old.token"), timeout: 30_000 };
   const secure = new Client(url, options);
-  const lockOptions = { ttl: 6000 };
+  const lockOptions = { ttl: SHORT_TTL };
   const first = await secure.lock("billing/a", lockOptions);
   const waiting = secure.lock("billing/a", lockOptions);
 
@@ -258,8 +256,8 @@ void test("https needs the CA, and an access token can be replaced while locks a
 });
 
 void test("holders and waiters are not affected when the leader is killed", async () => {
-  const lock = await client.lock("leader killed", { ttl: 6000 });
-  const waiting = client.lock("leader killed", { ttl: 6000 });
+  const lock = await client.lock("leader killed", { ttl: 2 * SHORT_TTL });
+  const waiting = client.lock("leader killed", { ttl: 2 * SHORT_TTL });
   await eventually("it waits", () => queueLength("leader killed"));
   const leader = await cluster.leader();
   leader.kill("SIGKILL");

@@ -86,13 +86,13 @@ void test("a renewal does not queue behind other requests", async (t) => {
 void test("a release that no node confirms continues in the background", async (t) => {
   let isBack = false;
   const nodes = await ScriptedNodes.start(t, 2, ({ path }) =>
-    path === "/v1/acquire" || isBack ? [200, GRANT] : undefined,
+    path === "/v1/acquire" || isBack ? [200, { ...GRANT, ttl_ms: 10 * TEST_TIMEOUT }] : undefined,
   );
   const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
-  const lock = await client.lock("a");
+  const lock = await client.lock("a", { ttl: 10 * TEST_TIMEOUT });
   const begin = performance.now();
   await lock.release();
-  assert.ok(performance.now() - begin < 10_000, "release returns before the TTL of 15 s is over");
+  assert.ok(performance.now() - begin < TEST_TIMEOUT, "release returns long before the TTL is over");
   const asked = nodes.requests.length;
   isBack = true;
   await client.close();
@@ -116,7 +116,7 @@ void test("hundreds of waits share a signal without a warning, and an aborted wa
   for (let count = 0; count < 100; count += 1) {
     const stop = new AbortController();
     const aborted = client.lock(`again/${count}`, { signal: stop.signal });
-    if (count % 2) await sleep(Math.random() * 3);
+    if (count % 2) await sleep(count % 3);
     stop.abort();
     // The lock may have been acquired before the abort.
     await aborted.then((lock) => lock.release()).catch(() => undefined);
@@ -200,6 +200,6 @@ void test("a warning names a forgotten lock", async (t) => {
     await forget();
     setInterval(() => globalThis.gc(), 100);`;
   const options = ["--expose-gc", "--input-type=module", "--eval", program];
-  const printed = execFileSync(process.execPath, options, { encoding: "utf8", timeout: 30_000, stdio: "pipe" });
+  const printed = execFileSync(process.execPath, options, { encoding: "utf8", timeout: TEST_TIMEOUT, stdio: "pipe" });
   assert.match(printed, /forgotten was forgotten without a release/);
 });

@@ -8,6 +8,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockLostError, UnavailableError, type ClientOptions, type LockOptions } from "../src/index.js";
+import { eventually } from "./cluster.js";
 import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
 const NO_LEADER = { code: "no_leader", retryable: true, outcome: "not_applied", detail: "no leader" };
@@ -137,7 +138,7 @@ void test("the trace of the caller is passed on, but not with renewals", async (
   const traceparent = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
   const nodes = await ScriptedNodes.start(t, 1, () => [200, { ...GRANT, renew_after_ms: 10 }]);
   await new Client(nodes.urls).withLock("a", { traceparent }, async () => {
-    while (nodes.to("/v1/renew").length === 0) await sleep(5);
+    await eventually("it is renewed", () => nodes.to("/v1/renew").length > 0);
   });
   const traces = new Map(nodes.requests.map(({ path, headers }) => [path, headers["traceparent"]]));
   assert.equal(traces.get("/v1/acquire"), traceparent);

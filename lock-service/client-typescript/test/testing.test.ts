@@ -10,10 +10,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { LockHeldError, LockLostError, type Client, type Lock } from "../src/index.js";
 import { FakeCluster, TestNode } from "../src/testing.js";
-import { TEST_TIMEOUT } from "./cluster.js";
+import { SHORT_TTL, TEST_TIMEOUT } from "./cluster.js";
 
-/** With this TTL, the client learns of a forced release within 4 s, and a busy machine loses no lock. */
-const ttl = 12_000;
+const ttl = SHORT_TTL;
 const PATIENT = { timeout: TEST_TIMEOUT };
 
 /** Does with a real node what a `FakeCluster` can do. */
@@ -140,12 +139,12 @@ void test("FakeCluster keeps a wait that needs several requests", async () => {
   const cluster = new FakeCluster();
   cluster.hold("a");
   const client = cluster.client();
-  const order: string[] = [];
-  const waits = [3000, 60_000].map((ttl) => client.withLock("a", { ttl }, () => order.push(`TTL ${ttl}`)));
-  await sleep(3000);
+  const order: number[] = [];
+  const waits = [SHORT_TTL, 10 * SHORT_TTL].map((ttl) => client.withLock("a", { ttl }, () => order.push(ttl)));
+  await sleep(SHORT_TTL);
   cluster.free("a");
   await Promise.all(waits);
-  assert.deepEqual(order, ["TTL 3000", "TTL 60000"]);
+  assert.deepEqual(order, [SHORT_TTL, 10 * SHORT_TTL]);
 });
 
 void test("FakeCluster refuses what it does not imitate", async () => {

@@ -99,6 +99,7 @@ def run_cases(cluster: Cluster, proxies: Proxies, commands: dict[str, str], only
         ("an egress proxy and a gateway", uses_locks, {**gateway, **one_file, "proxy": proxies.egress}),
         ("a frozen follower", waits_while_a_follower_is_frozen, {"endpoints": proxies.balancer, **ca}),
     ]
+    assert any(only in case for case, _, _ in cases), f"no case has {only!r} in its name"
     has_passed = True
     for case, test, settings in cases:
         for name, command in commands.items() if only in case else []:
@@ -116,7 +117,8 @@ def main() -> None:
     parser.add_argument("commands", nargs="+", metavar="NAME=COMMAND")
     arguments = parser.parse_args()
     commands = dict(argument.split("=", 1) for argument in arguments.commands)
-    with contextlib.closing(Cluster()) as cluster, start_proxies(cluster.folder, cluster.urls) as proxies:
+    cluster = Cluster(real_time=True)
+    with contextlib.closing(cluster), start_proxies(cluster.folder, cluster.urls) as proxies:
         sys.exit(0 if run_cases(cluster, proxies, commands, arguments.only) else 1)
 
 

@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
+import static palisade.client.TestCluster.SHORT_TTL;
 import static palisade.client.TestCluster.TEST_TIMEOUT;
 import static palisade.client.TestCluster.eventually;
 
@@ -110,9 +111,10 @@ class LocksTest {
     @Test
     void the_leases_of_holders_and_waiters_are_renewed() throws Exception {
         Future<HeldLock> waiter;
-        try (var holder = client.lock(name).ttl(ofSeconds(3)).acquire()) {
-            waiter = THREADS.submit(() -> client.lock(name).ttl(ofSeconds(3)).timeout(ChronoUnit.FOREVER.getDuration()).acquire());
-            Thread.sleep(4_000);
+        try (var holder = client.lock(name).ttl(SHORT_TTL).acquire()) {
+            waiter = THREADS.submit(() -> client.lock(name).ttl(SHORT_TTL).timeout(ChronoUnit.FOREVER.getDuration()).acquire());
+            eventually("it waits", () -> cluster.waiters(name) == 1);
+            Thread.sleep(SHORT_TTL.toMillis() + 1_000);
             holder.check();
             assertEquals(1, cluster.waiters(name));
         }
@@ -155,7 +157,7 @@ class LocksTest {
     @Test
     void a_loss_is_reported_once_by_the_listener_and_by_every_use_and_at_the_end() throws Exception {
         List<LockLostException> reported = Collections.synchronizedList(new ArrayList<>());
-        var lock = client.lock(name).ttl(ofSeconds(3)).onLost(reported::add).acquire();
+        var lock = client.lock(name).ttl(SHORT_TTL).onLost(reported::add).acquire();
         cluster.revoke(name);
         eventually("the loss is reported", () -> !reported.isEmpty());
         assertFalse(lock.isHeld());
@@ -181,7 +183,7 @@ class LocksTest {
         List<LockLostException> reported = Collections.synchronizedList(new ArrayList<>());
         try (var others = new TestCluster(1).ready()) {
             PalisadeClient client = PalisadeClient.builder(others.urls.get(0)).timeout(ofSeconds(1)).build();
-            client.lock(name).ttl(ofSeconds(3)).onLost(reported::add).acquire();
+            PalisadeClient.of(others.urls.get(0)).lock(name).ttl(SHORT_TTL).onLost(reported::add).acquire();
             TestCluster.signal(others.nodes.get(0), "STOP");
             String error = assertThrows(UnavailableException.class, () -> client.lock("other").acquire()).getMessage();
             assertTrue(error.contains(others.urls.get(0) + ": no answer in time"), error);
@@ -252,9 +254,9 @@ class LocksTest {
     @Test
     void a_lock_outlives_the_leader_of_the_cluster() throws Exception {
         try (var others = new TestCluster(3).ready()) {
-            PalisadeClient client = PalisadeClient.of(others.urls.toArray(String[]::new));
-            var lock = client.lock(name).acquire();
-            Future<HeldLock> waiter = THREADS.submit(() -> client.lock(name).acquire());
+            PalisadeClient client = PalisadeClient.builder(String.join(",", others.urls)).timeout(ofMillis(TEST_TIMEOUT)).build();
+            var lock = client.lock(name).ttl(ofHours(1)).acquire();
+            Future<HeldLock> waiter = THREADS.submit(() -> client.lock(name).ttl(ofHours(1)).acquire());
             eventually("it waits", () -> others.waiters(name) == 1);
             others.killLeader();
             long token = lock.token();
@@ -288,7 +290,7 @@ class LocksTest {
     @Test
     void the_leader_is_called_again_after_a_loss() throws Exception {
         List<Long> terms = new ArrayList<>();
-        String result = client.lock(name).ttl(ofSeconds(3)).lead(leadership -> {
+        String result = client.lock(name).ttl(SHORT_TTL).lead(leadership -> {
             terms.add(leadership.token());
             if (terms.size() == 1) {
                 cluster.revoke(name);
@@ -307,7 +309,7 @@ class LocksTest {
         List<Long> terms = new ArrayList<>();
         assertThrows(LockLostException.class, () -> client.lock(name).lead(leadership -> {
             terms.add(leadership.token());
-            try (var other = client.lock(name + "/other").ttl(ofSeconds(3)).acquire()) {
+            try (var other = client.lock(name + "/other").ttl(SHORT_TTL).acquire()) {
                 cluster.revoke(name + "/other");
                 eventually("the loss is noticed", () -> !other.isHeld());
             }
@@ -319,10 +321,10 @@ class LocksTest {
     @Test
     void the_leader_is_called_again_if_another_lock_is_lost_as_well() throws Exception {
         List<Long> terms = new ArrayList<>();
-        client.lock(name).ttl(ofSeconds(3)).lead(leadership -> {
+        client.lock(name).ttl(SHORT_TTL).lead(leadership -> {
             terms.add(leadership.token());
             if (terms.size() == 1) {
-                try (var other = client.lock(name + "/other").ttl(ofSeconds(3)).acquire()) {
+                try (var other = client.lock(name + "/other").ttl(SHORT_TTL).acquire()) {
                     cluster.revoke(name);
                     cluster.revoke(name + "/other");
                     eventually("both losses are noticed", () -> !other.isHeld() && !leadership.isHeld());
@@ -362,8 +364,10 @@ class LocksTest {
     @Test
     void a_maximum_hold_frees_the_lock_of_work_that_hangs() throws Exception {
         List<LockLostException> reported = Collections.synchronizedList(new ArrayList<>());
-        var lock = client.lock(name).maximumHold(ofMillis(300)).stopTime(ofMillis(100)).onLost(reported::add).acquire();
-        client.lock(name).timeout(ofSeconds(10)).acquire().close();
+        var lock = client.lock(name).ttl(ofHours(1)).maximumHold(ofMillis(300)).stopTime(ofMillis(100))
+                .onLost(reported::add).acquire();
+        client.lock(name).timeout(ofMillis(TEST_TIMEOUT)).acquire().close();
+        eventually("the loss is reported", () -> !reported.isEmpty());
         assertTrue(reported.get(0).getMessage().contains("longer than its maximum hold of 300 ms"), reported.get(0).getMessage());
         assertThrows(LockLostException.class, lock::close);
     }
@@ -384,8 +388,8 @@ class LocksTest {
 
     @Test
     void a_forgotten_lock_stays_held() throws Exception {
-        client.lock(name).ttl(ofSeconds(6)).acquire();
-        for (int second = 0; second < 8; second++) {
+        client.lock(name).ttl(SHORT_TTL).acquire();
+        for (int second = 0; second < SHORT_TTL.toSeconds() + 2; second++) {
             System.gc();
             Thread.sleep(1_000);
         }

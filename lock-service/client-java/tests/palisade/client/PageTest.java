@@ -45,12 +45,16 @@ class PageTest {
             }
 
             public class Application {
+                static final java.util.concurrent.CountDownLatch REPORTED = new java.util.concurrent.CountDownLatch(1);
+
                 public static void main(String[] endpoints) throws Exception {
                     System.setProperty("palisade.endpoints", endpoints[0]);
                     Class<?>[] beans = {Locks.class, LockedAspect.class, Reports.class, ScheduledAnnotationBeanPostProcessor.class,
                             org.springframework.aop.aspectj.annotation.AnnotationAwareAspectJAutoProxyCreator.class};
                     try (var one = new AnnotationConfigApplicationContext(beans);
                             var two = new AnnotationConfigApplicationContext(beans)) {
+                        REPORTED.await(60, java.util.concurrent.TimeUnit.SECONDS);
+                        // Both instances try again each second, and must not make a second report.
                         Thread.sleep(3_000);
                     }
                 }
@@ -83,9 +87,11 @@ class PageTest {
 
     @Test
     void the_annotation_for_spring_runs_a_method_on_one_instance(@TempDir Path folder) throws Exception {
-        assumeTrue(System.getProperty("java.class.path").contains("spring"), "Spring is not installed");
+        assumeTrue(System.getProperty("java.class.path").contains("spring") || "true".equals(System.getenv("CI")),
+                "Spring is not installed");
         String example = examples.stream().filter(block -> block.contains("springframework")).findFirst().orElseThrow();
         String service = example.replaceAll("@Configuration\n|@Enable.*\n", "").replace("0 0 3 * * *", "* * * * * *")
+                .replace("the report\");", "the report\"); Application.REPORTED.countDown();")
                 .replace("class Reports", "class Reports implements Job") + SERVICE;
         try (var cluster = new TestCluster(1).ready()) {
             assertEquals("this instance makes the report\n", run(folder, "Application", service, cluster.urls.get(0)));

@@ -24,6 +24,8 @@ final class TestCluster implements AutoCloseable {
     static final String PALISADED = System.getenv().getOrDefault("PALISADED", "palisaded");
     /** A timeout in milliseconds that is so long that only a failing test reaches it. */
     static final long TEST_TIMEOUT = 60_000;
+    /** With this TTL, a client learns of a forced release within 4 s, and a busy machine loses no lock. */
+    static final Duration SHORT_TTL = Duration.ofSeconds(12);
     private static final HttpClient HTTP = HttpClient.newHttpClient();
 
     final Path folder = Files.createTempDirectory("palisade-java-");
@@ -43,11 +45,9 @@ final class TestCluster implements AutoCloseable {
             String data = folder.resolve("n" + node).toString();
             List<String> command = new ArrayList<>(List.of(PALISADED, "serve", "--stop-with-stdin", "--name", "n" + node,
                     "--data-dir", data, "--listen-http", http, "--listen-peer", peers.get(node)));
-            if (count == 1) {
-                new ProcessBuilder(PALISADED, "init", "--data-dir", data).start().waitFor();
-            } else {
-                command.addAll(List.of("--initial-peers", String.join(",", peers)));
-            }
+            command.addAll(count == 1 ? List.of("--alone") : List.of("--initial-peers", String.join(",", peers)));
+            // So long that a busy machine causes no election.
+            command.addAll(List.of("--election-timeout-ms", "2000"));
             command.addAll(List.of(options));
             ProcessBuilder builder = new ProcessBuilder(command).redirectErrorStream(true)
                     .redirectOutput(new File(folder.toFile(), "n" + node + ".log"));
@@ -106,7 +106,7 @@ final class TestCluster implements AutoCloseable {
     }
 
     static Map<String, Object> get(String url) throws Exception {
-        HttpRequest request = HttpRequest.newBuilder(URI.create(url)).timeout(Duration.ofSeconds(2)).build();
+        HttpRequest request = HttpRequest.newBuilder(URI.create(url)).timeout(Duration.ofMillis(TEST_TIMEOUT)).build();
         return Json.readObject(HTTP.send(request, BodyHandlers.ofString()).body());
     }
 

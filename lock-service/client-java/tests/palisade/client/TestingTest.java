@@ -197,7 +197,7 @@ class TestingTest {
 
     private static void loss(World world, String name) throws Exception {
         var reported = new CountDownLatch(1);
-        HeldLock lock = world.client.lock(name).ttl(ofSeconds(9)).onLost(why -> reported.countDown()).acquire();
+        HeldLock lock = world.client.lock(name).ttl(TestCluster.SHORT_TTL).onLost(why -> reported.countDown()).acquire();
         world.lose.on(name);
         assertTrue(reported.await(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
         assertThrows(LockLostException.class, lock::token);
