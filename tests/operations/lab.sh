@@ -12,26 +12,14 @@ export PALISADE_CA=$PWD/palisade-cluster/operator/http-ca.crt
 export PALISADE_TOKEN_FILE=$PWD/palisade-cluster/operator/admin.token
 unset XDG_CONFIG_HOME
 
-step() { echo "  $1"; }
+# shellcheck source=tests/common.sh
+. "$REPOSITORY/tests/common.sh"
 
 fail() {
     echo "FAILED: $1" >&2
     tail -n 12 ./*.log | cut -c 1-400 >&2 || true
     exit 1
 }
-
-# within SECONDS WHAT COMMAND...: repeats the command until it succeeds.
-within() {
-    local limit=$1 what=$2 end=$((SECONDS + $1))
-    shift 2
-    until "$@"; do
-        ((SECONDS < end)) || fail "not within $limit s: $what"
-        sleep 0.2
-    done
-    step "$what"
-}
-
-eventually() { within 60 "$@"; }
 
 # on MACHINE COMMAND...
 on() { ip netns exec "$@"; }
@@ -152,6 +140,3 @@ has_scraped() {
     curl --silent http://127.0.0.1:9090/api/v1/query --data-urlencode "query=up{instance='${ADDRESS[$1]}:7101'} == 1" |
         jq --exit-status '.data.result[0]' >/dev/null
 }
-
-quietly() { "$@" >/dev/null 2>&1; }
-not() { ! "$@"; }
