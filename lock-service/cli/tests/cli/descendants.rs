@@ -121,17 +121,20 @@ impl Job {
         self.assert_daemon_runs();
     }
 
-    /// Checks that the steps end before a real cluster could grant the lock again.
+    /// Waits until the steps have ended. Returns for how long after the last renewal they were seen alive.
     #[track_caller]
-    fn assert_steps_end_within_ttl(&self) {
+    fn wait_for_steps(&self) -> Duration {
+        let mut alive_for = Duration::ZERO;
         wait_until("the steps end", || {
-            let renewed = self.state.lock().unwrap().renewed.unwrap();
-            let is_late = renewed.elapsed() > TTL;
-            let alive = living_steps(self.folder.path());
-            assert!(alive.is_empty() || !is_late, "still alive: {alive:?}");
-            alive.is_empty()
+            let since_renewal = self.state.lock().unwrap().renewed.unwrap().elapsed();
+            let have_ended = living_steps(self.folder.path()).is_empty();
+            if !have_ended {
+                alive_for = since_renewal;
+            }
+            have_ended
         });
         self.assert_daemon_runs();
+        alive_for
     }
 
     #[track_caller]
@@ -164,13 +167,6 @@ fn living_steps(folder: &Path) -> Vec<&'static str> {
 }
 
 #[test]
-fn maximum_hold_stops_all_steps_before_the_release() {
-    let mut job = Job::start_steps(&["--maximum-hold", "3s"]);
-    job.assert_ends(70, &["--maximum-hold"]);
-    job.assert_released_after_steps();
-}
-
-#[test]
 fn sigterm_stops_all_steps_before_the_release() {
     let mut job = Job::start_steps(&[]);
     send(Signal::SIGTERM, job.id);
@@ -194,50 +190,50 @@ fn killed_watchdog_stops_all_steps_before_the_release() {
     job.assert_released_after_steps();
 }
 
-#[test]
-fn loss_stops_all_steps_within_the_ttl() {
+/// The ways to lose a lock without a release. Each returns the result of [`Job::wait_for_steps`].
+const LOSSES: [fn() -> Duration; 4] = [
+    revoke_lease,
+    kill_palisade,
+    kill_group,
+    stop_group_and_watchdog,
+];
+
+fn revoke_lease() -> Duration {
     let mut job = Job::start_steps(&[]);
     job.state.lock().unwrap().is_revoked = true;
-    job.assert_steps_end_within_ttl();
+    let alive_for = job.wait_for_steps();
     job.assert_ends(70, &["LOCK LOST"]);
+    alive_for
 }
 
-#[test]
-fn watchdog_stops_all_steps_if_palisade_is_killed() {
+fn kill_palisade() -> Duration {
     let job = Job::start_steps(&[]);
     send(Signal::SIGKILL, job.id);
-    job.assert_steps_end_within_ttl();
+    job.wait_for_steps()
 }
 
-#[test]
-fn watchdog_stops_all_steps_if_the_group_is_killed() {
+fn kill_group() -> Duration {
     let job = Job::start_steps(&[]);
     job.signal_group(Signal::SIGKILL);
-    job.assert_steps_end_within_ttl();
+    job.wait_for_steps()
 }
 
-#[test]
-fn watchdog_stops_all_steps_although_it_is_stopped_too() {
+fn stop_group_and_watchdog() -> Duration {
     let mut job = Job::start_steps(&[]);
     let watchdog = job.watchdog();
     job.signal_group(Signal::SIGSTOP);
     send(Signal::SIGSTOP, watchdog);
-    job.assert_steps_end_within_ttl();
+    let alive_for = job.wait_for_steps();
     job.signal_group(Signal::SIGCONT);
     job.assert_ends(70, &["LOCK LOST"]);
+    alive_for
 }
 
 #[test]
-fn lock_stops_a_step_that_forks_and_exits_for_ever() {
-    // Each process lives for a moment only, and in a new group. All of them keep `busy` locked.
-    let script = r#"exec 9> busy; flock 9; trap '' TERM
-        hop() { set -m; [ -e "$PWD/step" ] && { hop & }; }
-        hop; sleep 600"#;
-    let mut job = Job::start(&["--maximum-hold", "1s"], script);
-    job.assert_ends(70, &["--maximum-hold"]);
-    let busy = std::fs::File::open(job.file("busy")).unwrap();
-    assert!(busy.try_lock().is_ok(), "a process has survived");
-    assert!(job.state.lock().unwrap().alive_at_release.is_some());
+fn every_loss_stops_all_steps() {
+    for lose in LOSSES {
+        lose();
+    }
 }
 
 #[test]
@@ -257,17 +253,52 @@ fn lock_stops_the_steps_of_a_nested_lock() {
     job.assert_released_after_steps();
 }
 
-#[test]
-fn maximum_hold_does_not_release_while_on_lost_runs() {
-    // The hook notes its id under the name of a step.
-    for (on_lost, is_released) in [
-        ("echo $$ > job; sleep 0.1", true),
-        ("exec sh step job >/dev/null 2>&1", false),
-    ] {
-        let options = ["--maximum-hold", "100ms", "--on-lost", on_lost];
-        let mut job = Job::start(&options, "sleep 600");
-        job.assert_ends(70, &[]);
-        let alive = job.state.lock().unwrap().alive_at_release.clone();
-        assert_eq!(alive, is_released.then(Vec::new), "{on_lost}");
+mod real_time {
+    use super::*;
+
+    /// After the TTL, a real cluster could grant the lock again.
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn every_loss_stops_all_steps_within_the_ttl() {
+        let alive_for = LOSSES.map(|lose| lose());
+        assert!(alive_for.iter().all(|time| *time <= TTL), "{alive_for:?}");
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn maximum_hold_stops_all_steps_before_the_release() {
+        let mut job = Job::start_steps(&["--maximum-hold", "3s"]);
+        job.assert_ends(70, &["--maximum-hold"]);
+        job.assert_released_after_steps();
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn lock_stops_a_step_that_forks_and_exits_for_ever() {
+        // Each process lives for a moment only, and in a new group. All of them keep `busy` locked.
+        let script = r#"exec 9> busy; flock 9; trap '' TERM
+        hop() { set -m; [ -e "$PWD/step" ] && { hop & }; }
+        hop; sleep 600"#;
+        let mut job = Job::start(&["--maximum-hold", "1s"], script);
+        job.assert_ends(70, &["--maximum-hold"]);
+        let busy = std::fs::File::open(job.file("busy")).unwrap();
+        assert!(busy.try_lock().is_ok(), "a process has survived");
+        assert!(job.state.lock().unwrap().alive_at_release.is_some());
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn maximum_hold_does_not_release_while_on_lost_runs() {
+        // The hook notes its id under the name of a step.
+        for (on_lost, is_released) in [
+            ("echo $$ > job; sleep 0.1", true),
+            ("exec sh step job >/dev/null 2>&1", false),
+        ] {
+            let options = ["--maximum-hold", "100ms", "--on-lost", on_lost];
+            let mut job = Job::start(&options, "sleep 600");
+            job.assert_ends(70, &[]);
+            let alive = job.state.lock().unwrap().alive_at_release.clone();
+            assert_eq!(alive, is_released.then(Vec::new), "{on_lost}");
+        }
     }
 }

@@ -17,7 +17,7 @@ use crate::fake_server::{
     renewed,
 };
 use crate::support::{
-    Family, assert_ends, descendants, is_alive, lock, palisade, send, start, stderr, stdout,
+    Family, assert_ends, descendants, is_alive, lock, palisade, send, skip, start, stderr, stdout,
     wait_until,
 };
 
@@ -325,7 +325,11 @@ fn lock_gives_the_group_time_after_a_sigterm() {
                 while :; do sleep 0.01; done' & wait",
         got.display()
     );
-    let palisade = start(&server, &[], &["sh", "-c", &script]);
+    let palisade = start(
+        &server,
+        &["--ttl", "5m", "--grace", "1m"],
+        &["sh", "-c", &script],
+    );
     wait_until("the command runs", || got.exists());
     send(Signal::SIGTERM, palisade.id());
     assert_ends(&palisade.wait_with_output(), 143, &[]);
@@ -367,27 +371,27 @@ fn lock_ignores_the_same_signals_as_its_command() {
 
 #[test]
 fn lock_cancels_its_wait_after_a_signal() {
-    let server = cluster_with_handlers(queued, |_| renewed(15_000));
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
-        let before = server.requests("/v1/cancel").len();
+        let server = cluster_with_handlers(queued, |_| renewed(15_000));
         let child = start(&server, &["--wait", "1h"], &["true"]);
-        let acquires = server.requests("/v1/acquire").len();
-        server.wait_for("/v1/acquire", acquires + 1);
+        wait_until("palisade waits", || {
+            !server.requests("/v1/acquire").is_empty()
+        });
         send(signal, child.id());
         let output = child.wait_with_output();
         let died_of = output.status.signal();
         assert_eq!(died_of, Some(signal as i32), "{}", stderr(&output));
         let cancels = server.requests("/v1/cancel");
-        assert_eq!(cancels.len(), before + 1);
+        assert_eq!(cancels.len(), 1);
         let last = server.requests("/v1/acquire").pop().unwrap();
-        assert_eq!(cancels[before].body["request_id"], last.body["request_id"]);
-        assert_eq!(cancels[before].body["lease"], last.body["lease"]);
+        assert_eq!(cancels[0].body["request_id"], last.body["request_id"]);
+        assert_eq!(cancels[0].body["lease"], last.body["lease"]);
     }
 }
 
 #[test]
 fn signal_to_the_parent_of_the_command_is_passed_on() {
-    let script = "trap 'exit 5' TERM; kill $PPID; sleep 20 & wait";
+    let script = "trap 'exit 5' TERM; kill $PPID; while :; do sleep 0.01; done";
     let output = lock(&healthy(), &[], &["sh", "-c", script]);
     assert_ends(&output, 5, &[]);
 }
@@ -397,7 +401,7 @@ fn lock_stops_steps_with_the_proc_of_an_outer_namespace() {
     let options = ["--map-root-user", "--pid", "--fork"];
     let tried = Command::new("unshare").args(options).arg("true").status();
     if !tried.is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: this user cannot make namespaces");
+        return skip("this user cannot make namespaces");
     }
     let server = healthy();
     // The end of the namespace would kill the step, too. So the shell looks for it before that.

@@ -12,7 +12,8 @@ use crate::fake_server::{
     FakeServer, Reaction, TOKEN, cluster, cluster_with_handlers, granted, problem, renewed,
 };
 use crate::support::{
-    Family, Running, assert_ends, is_alive, lock, send, start, wait_until, wall_clock,
+    Family, Running, assert_ends, command_line, is_alive, lock, send, skip, start, wait_until,
+    wall_clock,
 };
 
 const TTL_MS: u64 = 5_000;
@@ -33,37 +34,39 @@ fn deaf_cluster() -> (FakeServer, Arc<Mutex<u128>>) {
     (server, came)
 }
 
-#[test]
-fn loss_kills_a_stubborn_group_before_the_ttl() {
-    for is_palisade_stopped in [false, true] {
-        let (server, came) = deaf_cluster();
-        let (family, child, pids) = Family::start(&server, &OPTIONS, true);
-        if is_palisade_stopped {
-            // Then the watchdog kills the group.
-            send(Signal::SIGSTOP, child.id());
-            wait_until("the group is dead", || pids.map(is_alive) == [false, false]);
-            send(Signal::SIGCONT, child.id());
+/// Starts a cluster that renews the lease until the test sets the flag.
+fn revocable_cluster() -> (FakeServer, Arc<AtomicBool>) {
+    let is_revoked = Arc::new(AtomicBool::new(false));
+    let shared = Arc::clone(&is_revoked);
+    let server = cluster(move |_| {
+        if shared.load(Ordering::SeqCst) {
+            problem("lease_ended")
+        } else {
+            renewed(TTL_MS)
         }
-        assert_ends(&child.wait_with_output(), 70, &["LOCK LOST"]);
-        assert_eq!(pids.map(is_alive), [false, false]);
-        let ran_ms = (family.last_beat() - *came.lock().unwrap()) / 1_000_000;
-        assert!(ran_ms < u128::from(TTL_MS), "it ran for {ran_ms} ms");
-        assert!(server.requests("/v1/release").is_empty());
+    });
+    (server, is_revoked)
+}
+
+/// Lets a group that ignores SIGTERM lose its lock. Returns how long it ran after the acquire, in milliseconds.
+fn lose_with_a_stubborn_group(is_palisade_stopped: bool) -> u128 {
+    let (server, came) = deaf_cluster();
+    let (family, child, pids) = Family::start(&server, &OPTIONS, true);
+    if is_palisade_stopped {
+        // Then the watchdog kills the group.
+        send(Signal::SIGSTOP, child.id());
+        wait_until("the group is dead", || pids.map(is_alive) == [false, false]);
+        send(Signal::SIGCONT, child.id());
     }
+    assert_ends(&child.wait_with_output(), 70, &["LOCK LOST"]);
+    assert_eq!(pids.map(is_alive), [false, false]);
+    assert!(server.requests("/v1/release").is_empty());
+    (family.last_beat() - *came.lock().unwrap()) / 1_000_000
 }
 
 #[test]
-fn loss_does_not_kill_a_command_that_obeys_sigterm() {
-    let (server, _) = deaf_cluster();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("cleaned");
-    let script = format!(
-        "trap ': > {}; exit 0' TERM; while :; do sleep 0.01; done",
-        file.display()
-    );
-    let child = start(&server, &OPTIONS, &["sh", "-c", &script]);
-    assert_ends(&child.wait_with_output(), 70, &[]);
-    assert!(file.exists(), "it had no time to clean up");
+fn loss_kills_a_stubborn_group() {
+    lose_with_a_stubborn_group(false);
 }
 
 #[test]
@@ -79,8 +82,9 @@ fn on_lost_runs_only_after_a_loss() {
     assert_ends(&lock(&well, &options, &["true"]), 0, &[]);
     assert!(!file.exists(), "nothing was lost");
 
-    let ended = cluster(|_| problem("lease_ended"));
+    let (ended, is_revoked) = revocable_cluster();
     let (_family, child, pids) = Family::start(&ended, &options, true);
+    is_revoked.store(true, Ordering::SeqCst);
     assert_ends(&child.wait_with_output(), 70, &["lease_ended"]);
     assert_eq!(pids.map(is_alive), [false, false]);
     // After a loss, palisade does not wait for the command of --on-lost.
@@ -92,10 +96,9 @@ fn on_lost_runs_only_after_a_loss() {
 #[test]
 fn loss_reports_a_command_that_cannot_be_stopped() {
     if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root can start a command as another user");
-        return;
+        return skip("only root can start a command as another user");
     }
-    let server = cluster(|_| problem("lease_ended"));
+    let (server, is_revoked) = revocable_cluster();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pid");
     let script = format!(
@@ -111,37 +114,16 @@ fn loss_reports_a_command_that_cannot_be_stopped() {
         .env("PALISADE_ENDPOINTS", &server.endpoint)
         .stderr(Stdio::piped())
         .spawn();
-    let output = Running::new(child.unwrap()).wait_with_output();
-    let pid = std::fs::read_to_string(&file).unwrap();
-    send(Signal::SIGKILL, pid.trim().parse().unwrap());
+    let palisade = Running::new(child.unwrap());
+    let pid = || std::fs::read_to_string(&file).ok()?.trim().parse().ok();
+    wait_until("the command has another user", || {
+        pid().is_some_and(|pid| command_line(pid).starts_with("sleep"))
+    });
+    is_revoked.store(true, Ordering::SeqCst);
+    let output = palisade.wait_with_output();
+    send(Signal::SIGKILL, pid().unwrap());
     let said = ["`sudo palisade lock", "belongs to another user"];
     assert_ends(&output, 70, &said);
-}
-
-#[test]
-fn maximum_hold_keeps_the_lock_of_an_unstoppable_command() {
-    if !nix::unistd::geteuid().is_root() {
-        eprintln!("skipped: only root can start a command as another user");
-        return;
-    }
-    let server = cluster(|_| renewed(TTL_MS));
-    let (input, end_of_input) = std::io::pipe().unwrap();
-    let child = Command::new("setpriv")
-        .args(["--bounding-set", "-kill", env!("CARGO_BIN_EXE_palisade")])
-        .args(["lock", "a", "--maximum-hold", "1s"])
-        .args(OPTIONS)
-        .args(["--", "setpriv", "--reuid", "65534", "cat"])
-        .env("PALISADE_ENDPOINTS", &server.endpoint)
-        .stdin(input)
-        .stderr(Stdio::piped())
-        .spawn();
-    let palisade = Running::new(child.unwrap());
-    // Eight renewals take 4 s. SIGKILL has failed by then.
-    server.wait_for("/v1/renew", 8);
-    assert!(server.requests("/v1/release").is_empty());
-    drop(end_of_input);
-    assert_ends(&palisade.wait_with_output(), 70, &["keeps the lock"]);
-    assert_eq!(server.requests("/v1/release").len(), 1);
 }
 
 #[test]
@@ -161,4 +143,58 @@ fn stopped_command_keeps_its_lock_without_job_control() {
     send(Signal::SIGCONT, pids[0]);
     send(Signal::SIGTERM, child.id());
     assert_ends(&child.wait_with_output(), 143, &[]);
+}
+
+mod real_time {
+    use super::*;
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn loss_kills_a_stubborn_group_before_the_ttl() {
+        for is_palisade_stopped in [false, true] {
+            let ran_ms = lose_with_a_stubborn_group(is_palisade_stopped);
+            assert!(ran_ms < u128::from(TTL_MS), "it ran for {ran_ms} ms");
+        }
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn loss_does_not_kill_a_command_that_obeys_sigterm() {
+        let (server, _) = deaf_cluster();
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("cleaned");
+        let script = format!(
+            "trap ': > {}; exit 0' TERM; while :; do sleep 0.01; done",
+            file.display()
+        );
+        let child = start(&server, &OPTIONS, &["sh", "-c", &script]);
+        assert_ends(&child.wait_with_output(), 70, &[]);
+        assert!(file.exists(), "it had no time to clean up");
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn maximum_hold_keeps_the_lock_of_an_unstoppable_command() {
+        if !nix::unistd::geteuid().is_root() {
+            return skip("only root can start a command as another user");
+        }
+        let server = cluster(|_| renewed(TTL_MS));
+        let (input, end_of_input) = std::io::pipe().unwrap();
+        let child = Command::new("setpriv")
+            .args(["--bounding-set", "-kill", env!("CARGO_BIN_EXE_palisade")])
+            .args(["lock", "a", "--maximum-hold", "1s"])
+            .args(OPTIONS)
+            .args(["--", "setpriv", "--reuid", "65534", "cat"])
+            .env("PALISADE_ENDPOINTS", &server.endpoint)
+            .stdin(input)
+            .stderr(Stdio::piped())
+            .spawn();
+        let palisade = Running::new(child.unwrap());
+        // Eight renewals take 4 s. SIGKILL has failed by then.
+        wait_until("eight renewals", || server.requests("/v1/renew").len() >= 8);
+        assert!(server.requests("/v1/release").is_empty());
+        drop(end_of_input);
+        assert_ends(&palisade.wait_with_output(), 70, &["keeps the lock"]);
+        assert_eq!(server.requests("/v1/release").len(), 1);
+    }
 }

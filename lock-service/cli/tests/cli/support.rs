@@ -180,6 +180,12 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
+/// Says that a test cannot run on this machine. In CI, that is a failure.
+pub fn skip(why: &str) {
+    assert!(std::env::var_os("CI").is_none(), "{why}");
+    eprintln!("SKIPPED: {why}");
+}
+
 /// A command of two processes: a shell and its child. It writes both process ids into files. Then both
 /// processes append the time to files again and again. They can be made to ignore SIGTERM.
 pub struct Family {

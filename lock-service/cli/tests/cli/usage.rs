@@ -370,7 +370,9 @@ fn backup_leaves_no_file_if_it_is_interrupted() {
         let mut palisade = palisade(&server.endpoint);
         let backup = palisade.arg("backup").arg(folder.path().join("backup"));
         let backup = Running::new(backup.spawn().unwrap());
-        server.wait_for(lock_api::path::BACKUP, before + 1);
+        wait_until("palisade asks for the backup", || {
+            server.requests(lock_api::path::BACKUP).len() > before
+        });
         send(signal, backup.id());
         let ended = backup.wait_with_output().status;
         assert_eq!(exit_status(ended), Some(status));

@@ -2,7 +2,7 @@
 //! tokio's paused clock and a simulated server. The faults are clocks with different rates, partitions, messages that
 //! are lost, late or repeated, and clients that are paused for longer than their TTL.
 //!
-//! `PALISADE_SEED=N` runs only one seed. A replay is not exact, because the client's jitter does not use the seed.
+//! `PALISADE_SEED=N PALISADE_CASES=1` runs only one seed. A replay is not exact, because the client's jitter does not use the seed.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -126,24 +126,21 @@ async fn disturb(machine: Machine, seen: Arc<Mutex<Seen>>, mut random: StdRng) {
 
 #[test]
 fn check_succeeds_for_one_of_two_guards() {
-    let seeds: Vec<u64> = match std::env::var("PALISADE_SEED") {
-        Ok(seed) => vec![seed.parse().unwrap()],
-        Err(_) => (0..400).collect(),
-    };
+    let seeds: Vec<u64> = property_tests::seeds(400).collect();
     let mut all = Seen::default();
     for seed in &seeds {
         // Rates within 1% of each other, which is what is assumed of real machines.
         let seen = run(*seed, 0.9905, 1.0);
         assert_eq!(
             seen.violations, 0,
-            "two believed at once; replay with PALISADE_SEED={seed}: {seen:?}"
+            "two believed at once; replay with PALISADE_SEED={seed} PALISADE_CASES=1: {seen:?}"
         );
         all.grants += seen.grants;
         all.losses += seen.losses;
         all.freezes += seen.freezes;
     }
     eprintln!("{} runs: {all:?}", seeds.len());
-    if seeds.len() > 1 {
+    if seeds.len() >= 100 {
         // Otherwise, the runs would have tested nothing.
         assert!(all.grants > 3 * seeds.len(), "{all:?}");
         assert!(all.losses > seeds.len(), "{all:?}");

@@ -1,6 +1,6 @@
 //! A small HTTP/1.1 server for tests, on a free loopback port. The test decides how each request is answered. The
 //! server can also send no answer, or close the connection. It records all requests. Shared by the tests of lock-client
-//! and palisade-cli.
+//! and palisade-cli. Tests on a paused clock leave out the network, and call [`FakeServer::handle`].
 
 #![allow(dead_code, reason = "not every test uses all of it")]
 
@@ -8,7 +8,7 @@ use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::Response;
@@ -18,6 +18,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 
 pub enum Reaction {
     /// Answer with this status and body.
@@ -37,8 +38,8 @@ pub struct Request {
     pub timeout_ms: u64,
     pub authorization: Option<String>,
     pub at: Instant,
-    /// The client's end of the connection.
-    pub from: SocketAddr,
+    /// The client's end of the connection, if there is one.
+    pub from: Option<SocketAddr>,
 }
 
 type Handler = dyn Fn(&Request) -> Reaction + Send + Sync;
@@ -50,9 +51,11 @@ struct Log {
 }
 
 /// A running server. Its thread ends with the test process.
+#[derive(Clone)]
 pub struct FakeServer {
     pub endpoint: String,
     log: Arc<Log>,
+    handler: Arc<Handler>,
 }
 
 impl FakeServer {
@@ -60,14 +63,46 @@ impl FakeServer {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let log = Arc::new(Log::default());
-        let serving = serve(listener, Arc::clone(&log), Arc::new(handler));
+        let server = Self {
+            endpoint,
+            log: Arc::default(),
+            handler: Arc::new(handler),
+        };
+        let serving = serve(listener, server.clone());
         // The server needs its own thread, because some tests have no runtime and others block their runtime.
         std::thread::spawn(|| {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             runtime.enable_all().build().unwrap().block_on(serving);
         });
-        Self { endpoint, log }
+        server
+    }
+
+    /// Records a request, and returns the status and the body of its answer. `None` closes the connection.
+    pub async fn handle(&self, request: Request) -> Option<(u16, Value)> {
+        if self.log.frozen.load(Ordering::SeqCst) {
+            return pending().await;
+        }
+        let mut reaction = match request.path.as_str() {
+            // Clients also ask whether the node is healthy. These requests are not recorded.
+            "/healthz" => Reaction::Answer(200, Value::Null),
+            "/readyz" => Reaction::Answer(503, Value::Null),
+            _ => {
+                self.log.requests.lock().unwrap().push(request.clone());
+                (self.handler)(&request)
+            }
+        };
+        if let Reaction::Later(delay, then) = reaction {
+            tokio::time::sleep(delay).await;
+            reaction = *then;
+        }
+        match reaction {
+            Reaction::Answer(status, mut body) => {
+                fill_in(&mut body, &request, &self.log);
+                Some((status, body))
+            }
+            Reaction::Drop | Reaction::Later(..) => None,
+            Reaction::Hang => pending().await,
+        }
     }
 
     /// Makes the server hang: it still accepts connections and requests, but answers nothing.
@@ -83,20 +118,6 @@ impl FakeServer {
             .filter(|request| request.path == path)
             .cloned()
             .collect()
-    }
-
-    /// Waits until the server has received `count` requests for this path.
-    pub fn wait_for(&self, path: &str, count: usize) -> Vec<Request> {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let requests = self.requests(path);
-            if requests.len() >= count {
-                return requests;
-            }
-            let asked = requests.len();
-            assert!(Instant::now() < deadline, "{path}: {asked} of {count}");
-            std::thread::sleep(Duration::from_millis(5));
-        }
     }
 }
 
@@ -125,12 +146,12 @@ pub fn healthy() -> FakeServer {
     cluster(|_| renewed(15_000))
 }
 
-async fn serve(listener: std::net::TcpListener, log: Arc<Log>, handler: Arc<Handler>) {
+async fn serve(listener: std::net::TcpListener, server: FakeServer) {
     let listener = TcpListener::from_std(listener).unwrap();
     loop {
         let (connection, from) = listener.accept().await.unwrap();
-        let (log, handler) = (Arc::clone(&log), Arc::clone(&handler));
-        let service = service_fn(move |request| react(request, from, log.clone(), handler.clone()));
+        let server = server.clone();
+        let service = service_fn(move |request| react(request, from, server.clone()));
         tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(connection), service));
     }
 }
@@ -139,8 +160,7 @@ async fn serve(listener: std::net::TcpListener, log: Arc<Log>, handler: Arc<Hand
 async fn react(
     request: hyper::Request<Incoming>,
     from: SocketAddr,
-    log: Arc<Log>,
-    handler: Arc<Handler>,
+    server: FakeServer,
 ) -> Result<Response<String>, &'static str> {
     let (head, body) = request.into_parts();
     let body = body
@@ -158,33 +178,13 @@ async fn react(
         timeout_ms: header("palisade-timeout-ms").map_or(0, |ms| ms.parse().unwrap()),
         authorization: header("authorization"),
         at: Instant::now(),
-        from,
+        from: Some(from),
     };
-    if log.frozen.load(Ordering::SeqCst) {
-        return pending().await;
-    }
-    let mut reaction = match request.path.as_str() {
-        // Clients also ask whether the node is healthy. These requests are not recorded.
-        "/healthz" => Reaction::Answer(200, Value::Null),
-        "/readyz" => Reaction::Answer(503, Value::Null),
-        _ => {
-            log.requests.lock().unwrap().push(request.clone());
-            handler(&request)
-        }
-    };
-    if let Reaction::Later(delay, then) = reaction {
-        tokio::time::sleep(delay).await;
-        reaction = *then;
-    }
-    match reaction {
-        Reaction::Answer(status, mut body) => {
-            fill_in(&mut body, &request, &log);
-            let answer = Response::builder().status(status);
-            Ok(answer.body(body.to_string()).unwrap())
-        }
-        Reaction::Drop | Reaction::Later(..) => Err("closed by the test"),
-        Reaction::Hang => pending().await,
-    }
+    let (status, body) = server.handle(request).await.ok_or("closed by the test")?;
+    Ok(Response::builder()
+        .status(status)
+        .body(body.to_string())
+        .unwrap())
 }
 
 /// Fills in what a scripted answer leaves open: a `lease_id` of zeros becomes that of the request's lease, and a first

@@ -1,13 +1,15 @@
 //! Tests how the client keeps a lock, and how it notices the loss.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use lock_client::{Error, HoldState, LockGuard, LockRequest, Loss};
+use lock_client::{Clock, Error, HoldState, LockGuard, LockRequest, Loss};
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use crate::fake_server::{FakeServer, Reaction, answer, cluster, granted, problem, renewed};
-use crate::outages::client;
+use crate::simulation::Machine;
+use crate::support::{builder, client, clock, wait_until};
 
 const TTL: Duration = Duration::from_millis(3_000);
 
@@ -18,7 +20,7 @@ fn server(renew: impl Fn(usize) -> Reaction + Send + Sync + 'static) -> FakeServ
 }
 
 fn request(server: &FakeServer) -> LockRequest {
-    client(&[&server.endpoint])
+    client(&[&server])
         .lock("a")
         .ttl(TTL)
         .stop_time(Duration::from_millis(800))
@@ -28,56 +30,57 @@ async fn take(server: &FakeServer) -> LockGuard {
     request(server).acquire().await.unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn maximum_hold_ends_a_lock() {
     let server = server(|_| renewed(3_000));
-    let hold = Duration::from_millis(1_200);
+    let (hold, clock) = (Duration::from_millis(1_200), clock(&Machine::default()));
     let held = request(&server).maximum_hold(hold).acquire().await.unwrap();
     let mut watch = held.watch();
     let HoldState::Held { deadline } = watch.next().await else {
         panic!("not held")
     };
     assert_eq!(held.lost().await, Loss::HeldTooLong);
-    assert!(deadline.is_reached());
+    assert!(clock.now() >= deadline);
     assert_eq!(held.token(), Err(Loss::HeldTooLong));
     while let HoldState::Held { .. } = watch.next().await {}
     // The client releases the lock although the holder does not call `release`.
-    while server.requests("/v1/release").is_empty() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait_until(|| !server.requests("/v1/release").is_empty()).await;
     assert!(server.requests("/v1/release")[0].at > server.requests("/v1/acquire")[0].at + hold);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_returns_before_the_ttl_without_renewals() {
     let late: fn() -> Reaction = || Reaction::Later(TTL, Box::new(renewed(3_000)));
     for renewal in [late, || Reaction::Hang] {
         let server = server(move |_| renewal());
-        let begun = Instant::now();
+        let (begun, clock) = (Instant::now(), clock(&Machine::default()));
         let held = take(&server).await;
         let deadline = held.check().unwrap();
         let loss = held.lost().await;
         assert!(begun.elapsed() < TTL, "lost after {:?}", begun.elapsed());
-        assert!(deadline.is_reached(), "lost before the local deadline");
+        assert!(clock.now() >= deadline, "lost before the local deadline");
         assert!(matches!(loss, Loss::NotRenewed { .. }), "{loss}");
         // An answer that arrives after the loss must not move the deadline.
-        tokio::time::sleep(TTL).await;
+        sleep(TTL).await;
         assert!(!held.is_held());
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn check_fails_in_time_if_the_runtime_is_blocked() {
     let server = server(|_| Reaction::Hang);
-    let held = take(&server).await;
+    let machine = Machine::default();
+    let client = builder(&[&server]).clock(clock(&machine)).build().unwrap();
+    let held = client.lock("a").ttl(TTL).acquire().await.unwrap();
     assert!(held.is_held());
-    // This blocks the runtime's only thread, so no task runs, as in a paused process.
-    std::thread::sleep(TTL);
+    // No timer of the client ends, as in a paused process.
+    machine.freeze(2 * TTL);
+    sleep(TTL).await;
     assert!(!held.is_held());
     assert!(held.token().is_err(), "its first use is refused");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_returns_if_the_lease_no_longer_holds_the_lock() {
     let server = server(|_| {
         answer(json!({
@@ -89,22 +92,23 @@ async fn lost_returns_if_the_lease_no_longer_holds_the_lock() {
     assert_eq!(held.lost().await, Loss::NotHeld);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_renewals_are_tried_again_until_one_is_confirmed() {
     let server = server(|n| match n % 3 {
         0 => Reaction::Drop,
         1 => problem("no_leader"),
         _ => renewed(3_000),
     });
+    let clock = clock(&Machine::default());
     let held = take(&server).await;
     let (first, mut watch) = (held.check().unwrap(), held.watch());
-    while !first.is_reached() {
+    while clock.now() < first {
         assert!(matches!(watch.next().await, HoldState::Held { .. }));
     }
     assert!(held.is_held(), "the renewals did not move the deadline");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_refuses_a_ttl_without_room_for_the_stop_time() {
     let server = server(|_| renewed(3_000));
     let request = request(&server).stop_time(Duration::from_secs(3));
@@ -121,7 +125,7 @@ async fn acquire_refuses_a_ttl_without_room_for_the_stop_time() {
     assert!(server.requests("/v1/acquire").is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn work_under_a_guard_is_dropped_when_the_lock_is_lost() {
     let server = server(|_| problem("lease_ended"));
     let held = take(&server).await;
@@ -133,7 +137,7 @@ async fn work_under_a_guard_is_dropped_when_the_lock_is_lost() {
     assert_eq!(held.run(async { 7 }).await, Ok(7));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_renews_all_its_guards_together() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/leases" => answer(json!({
@@ -147,7 +151,7 @@ async fn session_renews_all_its_guards_together() {
         })),
         other => panic!("nobody should ask for {other}"),
     });
-    let session = client(&[&server.endpoint])
+    let session = client(&[&server])
         .session()
         .ttl(TTL)
         .stop_time(Duration::from_millis(100))

@@ -10,3 +10,4 @@ mod one_holder;
 mod outages;
 mod retries;
 mod simulation;
+mod support;

@@ -1,21 +1,20 @@
 //! Tests that a guard believes in no more than the cluster gave, and that the client ends no lock that is still in use.
 
 use std::collections::HashSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use lock_client::{Client, Error, HoldState, Loss, Session};
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::fake_server::{
     FakeServer, Reaction, Request, TOKEN, answer, cancelled, granted, problem_with, released,
     renewed,
 };
-use crate::outages::client;
+use crate::simulation::Machine;
+use crate::support::{PATIENCE, builder, client, clock, http_builder, wait_until};
 
-const PATIENCE: Duration = Duration::from_secs(20);
 const TTL_MS: u64 = 3_000;
 
 /// Starts a healthy cluster, except that `change` can change each answer to a request for `path`.
@@ -46,18 +45,22 @@ fn healthy_answer(request: &Request) -> Reaction {
 }
 
 async fn open(server: &FakeServer, ttl_ms: u64) -> (Client, Session) {
-    let client = client(&[&server.endpoint]);
-    let session = client
+    let client = client(&[&server]);
+    let session = open_session(&client, ttl_ms).await;
+    (client, session)
+}
+
+async fn open_session(client: &Client, ttl_ms: u64) -> Session {
+    client
         .session()
         .ttl(Duration::from_millis(ttl_ms))
         .stop_time(Duration::from_millis(300))
         .open()
         .await
-        .unwrap();
-    (client, session)
+        .unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_in_a_session_follows_a_lease_made_anew() {
     let server = server("/v1/acquire", |grant| grant["ttl_ms"] = json!(TTL_MS));
     let (_, session) = open(&server, 180_000).await;
@@ -67,7 +70,7 @@ async fn acquire_in_a_session_follows_a_lease_made_anew() {
     assert_eq!(server.requests("/v1/acquire")[0].body["ttl_ms"], 180_000);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_believes_no_grant_of_another_request() {
     for (field, other) in [
         ("/lease", "1".repeat(32)),
@@ -79,7 +82,7 @@ async fn acquire_believes_no_grant_of_another_request() {
         let server = server("/v1/acquire", move |grant| {
             *grant.pointer_mut(field).unwrap() = json!(other)
         });
-        let client = client(&[&server.endpoint]).with_timeout(Duration::from_millis(300));
+        let client = client(&[&server]).with_timeout(Duration::from_millis(300));
         let result = client.lock("a").acquire().await;
         assert!(
             matches!(result, Err(Error::Unknown { .. })),
@@ -88,12 +91,12 @@ async fn acquire_believes_no_grant_of_another_request() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn renew_believes_no_answer_for_another_lease() {
     let server = server("/v1/renew", |renewal| {
         renewal["lease_id"] = json!("1".repeat(32))
     });
-    let client = client(&[&server.endpoint]).with_timeout(Duration::from_millis(300));
+    let client = client(&[&server]).with_timeout(Duration::from_millis(300));
     let result = client.renew(&"2".repeat(32).parse().unwrap()).await;
     assert!(matches!(result, Err(Error::Unknown { .. })), "{result:?}");
 }
@@ -106,26 +109,25 @@ async fn renew_leaves_the_connection_of_a_foreign_answer() {
         renewal["lease_id"] = json!("1".repeat(32))
     });
     for server in [refusing, renewing] {
-        let client = client(&[&server.endpoint]).with_timeout(PATIENCE);
+        let client = http_builder(&[&server.endpoint]).build().unwrap();
         let renewal =
             tokio::spawn(async move { client.renew(&"2".repeat(32).parse().unwrap()).await });
-        let requests = spawn_blocking(move || server.wait_for("/v1/renew", 3))
-            .await
-            .unwrap();
+        wait_until(|| server.requests("/v1/renew").len() >= 3).await;
         renewal.abort();
+        let requests = server.requests("/v1/renew");
         let connections: HashSet<_> = requests.iter().map(|request| request.from).collect();
         assert_eq!(connections.len(), requests.len());
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_returns_if_renewals_get_only_old_answers() {
     // The grant has the position 7.0. So the first answer is older than the grant, and the second is repeated.
     let tests = ["6.0", "8.0"].map(async |position| {
         let server = server("/v1/renew", move |renewal| {
             renewal["position"] = json!(position)
         });
-        let client = client(&[&server.endpoint]);
+        let client = client(&[&server]);
         let request = client.lock("a").ttl(Duration::from_millis(TTL_MS));
         let guard = request.acquire().await.unwrap();
         let loss = timeout(PATIENCE, guard.lost()).await;
@@ -137,7 +139,7 @@ async fn lost_returns_if_renewals_get_only_old_answers() {
     join_all(tests).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_in_a_session_follows_the_log_of_a_restore() {
     let server = FakeServer::start(|request| {
         let mut reaction = healthy_answer(request);
@@ -152,7 +154,7 @@ async fn acquire_in_a_session_follows_the_log_of_a_restore() {
     assert!(session.lock("a").acquire().await.unwrap().is_held());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_cancels_its_wait_if_the_session_is_lost() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/acquire" | "/v1/renew" => Reaction::Hang,
@@ -165,7 +167,7 @@ async fn acquire_cancels_its_wait_if_the_session_is_lost() {
     assert!(!server.requests("/v1/cancel").is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_returns_if_a_renewal_names_another_lock() {
     let server = server("/v1/renew", |renewal| {
         renewal["holds"] = json!([{"lock": "b", "mode": "exclusive", "token": TOKEN}])
@@ -180,7 +182,7 @@ async fn lost_returns_if_a_renewal_names_another_lock() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn release_of_a_sessions_shared_lock_names_the_request() {
     let server = FakeServer::start(healthy_answer);
     let (_, session) = open(&server, 180_000).await;
@@ -194,7 +196,7 @@ async fn release_of_a_sessions_shared_lock_names_the_request() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn release_ends_the_watches_of_a_guard() {
     let server = FakeServer::start(healthy_answer);
     let (_, session) = open(&server, 180_000).await;
@@ -204,7 +206,7 @@ async fn release_ends_the_watches_of_a_guard() {
     assert_eq!(watch.next().await, HoldState::Lost(Loss::NotHeld));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn abandon_keeps_a_dropped_session_from_revoking() {
     let server = FakeServer::start(healthy_answer);
     let (client, session) = open(&server, 180_000).await;
@@ -214,10 +216,12 @@ async fn abandon_keeps_a_dropped_session_from_revoking() {
     assert!(server.requests("/v1/leases/revoke").is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn drop_after_the_maximum_hold_leaves_the_stop_time() {
     let server = FakeServer::start(healthy_answer);
-    let (client, session) = open(&server, 180_000).await;
+    let machine = Machine::default();
+    let client = builder(&[&server]).clock(clock(&machine)).build().unwrap();
+    let session = open_session(&client, 180_000).await;
     let hold = Duration::from_millis(500);
     let guard = session
         .lock("a")
@@ -225,8 +229,9 @@ async fn drop_after_the_maximum_hold_leaves_the_stop_time() {
         .acquire()
         .await
         .unwrap();
-    // No task runs, as in a paused process.
-    std::thread::sleep(3 * hold);
+    // No timer of the client ends, as in a paused process.
+    machine.freeze(3 * hold + Duration::from_millis(1));
+    sleep(3 * hold).await;
     let resumed = Instant::now();
     drop(guard);
     assert!(client.settle(PATIENCE).await);

@@ -2,26 +2,19 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lock_client::Client;
+use tokio::net::TcpSocket;
+use tokio::time::Instant;
 
 use crate::fake_server::{
     FakeServer, Reaction, Request, cluster_with_handlers, granted, healthy, problem, queued,
     released, renewed,
 };
+use crate::support::{client, http_builder, wait_until};
 
 const TASKS: usize = 400;
-
-/// An address at which nobody listens.
-fn unreachable_endpoint() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
-}
-
-pub fn client(endpoints: &[&str]) -> Client {
-    Client::builder().endpoints(endpoints).build().unwrap()
-}
 
 async fn acquire_and_release_all(client: &Client) {
     let tasks = (0..TASKS).map(async |number| {
@@ -36,17 +29,21 @@ async fn acquire_and_release_all(client: &Client) {
 #[tokio::test]
 async fn hundreds_of_tasks_do_not_notice_an_address_that_refuses() {
     let works = healthy();
-    let refused = unreachable_endpoint();
+    // This socket does not listen, but keeps other tests from its port.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let refused = format!("http://{}", socket.local_addr().unwrap());
     // Each client starts with a random node, so try several clients.
     for _ in 0..4 {
-        acquire_and_release_all(&client(&[&refused, &works.endpoint])).await;
+        let client = http_builder(&[&refused, &works.endpoint]).build().unwrap();
+        acquire_and_release_all(&client).await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hundreds_of_tasks_do_not_notice_a_node_that_hangs() {
     let (hangs, works) = (healthy(), healthy());
-    let client = client(&[&hangs.endpoint, &works.endpoint]);
+    let client = client(&[&hangs, &works]);
     acquire_and_release_all(&client).await;
     hangs.freeze();
     for _ in 0..3 {
@@ -54,7 +51,7 @@ async fn hundreds_of_tasks_do_not_notice_a_node_that_hangs() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_leaves_a_node_that_hangs() {
     // Each node first puts the request into its queue, and then does not answer. Once `grants` is set, it grants the
     // lock.
@@ -73,16 +70,14 @@ async fn acquire_leaves_a_node_that_hangs() {
         cluster_with_handlers(acquire, |_| renewed(120_000))
     };
     let nodes = [node(), node()];
-    let client = client(&[&nodes[0].endpoint, &nodes[1].endpoint]);
+    let client = client(&[&nodes[0], &nodes[1]]);
     // With such a long TTL, the client leaves the paused node in time only because it notices that the node gives no
     // sign of life.
     let lock = client.lock("a").ttl(Duration::from_secs(120));
     let wait = lock.wait(Duration::from_secs(600)).acquire();
     let freeze = async {
         let waits = |node: &FakeServer| node.requests("/v1/acquire").len() == 2;
-        while !nodes.iter().any(waits) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        wait_until(|| nodes.iter().any(waits)).await;
         grants.store(true, Ordering::SeqCst);
         nodes
             .iter()
@@ -95,7 +90,7 @@ async fn acquire_leaves_a_node_that_hangs() {
     guard.unwrap().release().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn release_continues_until_a_node_confirms_it() {
     // The outage is longer than the caller waits for the release.
     let outage = Duration::from_secs(4);
@@ -106,7 +101,7 @@ async fn release_continues_until_a_node_confirms_it() {
         "/v1/release" => released(),
         other => panic!("nobody should ask for {other}"),
     });
-    let client = client(&[&node.endpoint]);
+    let client = client(&[&node]);
     let guard = client.lock("a").acquire().await.unwrap();
     let release = tokio::time::timeout(outage / 2, guard.release()).await;
     assert!(release.is_err(), "{release:?}");

@@ -11,10 +11,10 @@ use crate::fake_server::{
     FakeServer, Reaction, Request, TOKEN, cluster_with_handlers, granted, problem, problem_with,
     queued, released, renewed,
 };
+use crate::support::{builder, http_builder};
 
 fn client(servers: &[&FakeServer]) -> Client {
-    Client::builder()
-        .endpoints(servers.iter().map(|server| &server.endpoint))
+    builder(servers)
         .request_timeout(Duration::from_secs(20))
         .attempt_timeout(Duration::from_millis(500))
         .build()
@@ -39,7 +39,7 @@ fn same_ids(requests: &[Request]) -> bool {
 
 type Answer = fn(&Request) -> Reaction;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_repeats_with_the_same_ids_and_renews_old_grants() {
     let no_leader: Answer = |_| problem("no_leader");
     let other_program: Answer = |_| Reaction::Answer(404, json!({"error": "not Palisade"}));
@@ -70,7 +70,7 @@ async fn acquire_repeats_with_the_same_ids_and_renews_old_grants() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_repeats_a_wait_that_ended_early() {
     let server = server(|n, request| match n {
         0 => problem("lease_ended"),
@@ -87,7 +87,7 @@ async fn acquire_repeats_a_wait_that_ended_early() {
     assert!(requests[1].body["wait_ms"].as_u64() <= Some(30_000));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_does_not_repeat_a_wait_that_was_revoked() {
     let ended = json!({"lease_end": "lease_revoked_by_id"});
     let server = server(move |_, _| problem_with("lease_ended", ended.clone()));
@@ -98,7 +98,7 @@ async fn acquire_does_not_repeat_a_wait_that_was_revoked() {
     assert_eq!(server.requests("/v1/acquire").len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unknown_outcome_carries_the_ids() {
     let server = server(|_, _| Reaction::Hang);
     let client = client(&[&server]).with_timeout(Duration::from_millis(1_200));
@@ -120,7 +120,7 @@ async fn unknown_outcome_carries_the_ids() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_repeats_until_a_lost_answer_is_decided() {
     for (is_lost, code, expected) in [
         (true, "no_leader", "Unknown"),
@@ -141,7 +141,7 @@ async fn acquire_repeats_until_a_lost_answer_is_decided() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn drop_releases_a_lock_in_the_background() {
     let server = server(|_, request| granted(request, true));
     let client = client(&[&server]);
@@ -150,7 +150,7 @@ async fn drop_releases_a_lock_in_the_background() {
     assert_eq!(server.requests("/v1/release")[0].body["token"], TOKEN);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn superseded_and_unknown_tokens_are_answers() {
     for (status, verdict) in [(409, "superseded"), (404, "unknown"), (200, "current")] {
         let server = FakeServer::start(move |request| {
@@ -164,7 +164,7 @@ async fn superseded_and_unknown_tokens_are_answers() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn acquire_takes_several_locks_at_once() {
     let server = FakeServer::start(|request| match request.path.as_str() {
         "/v1/acquire" => {
@@ -209,7 +209,7 @@ async fn acquire_takes_several_locks_at_once() {
     guard.release().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_avoids_endpoints_that_never_serve() {
     let bad = server(|_, _| problem("no_leader"));
     let good = server(|_, request| granted(request, true));
@@ -224,9 +224,7 @@ async fn client_avoids_endpoints_that_never_serve() {
 #[tokio::test]
 async fn bearer_token_is_sent_and_not_shown() {
     let server = server(|_, request| granted(request, true));
-    let builder = Client::builder()
-        .endpoints([&server.endpoint])
-        .bearer_token("sesame-7");
+    let builder = http_builder(&[&server.endpoint]).bearer_token("sesame-7");
     assert!(!format!("{builder:?}").contains("sesame"));
     let client = builder.build().unwrap();
     assert!(!format!("{client:?}").contains("sesame"));
@@ -246,7 +244,7 @@ async fn bearer_token_file_is_read_again_after_a_rejection() {
     });
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "old\n").unwrap();
-    let builder = Client::builder().endpoints([&server.endpoint]);
+    let builder = http_builder(&[&server.endpoint]);
     let client = builder.bearer_token_file(file.path()).build().unwrap();
     let error = take(&client).await.unwrap_err();
     assert_eq!(error.code(), Some(&ErrorCode::Unauthenticated));
@@ -280,7 +278,7 @@ async fn acquire_survives_a_new_access_token() {
             }
             problem("unauthenticated")
         });
-        let builder = Client::builder().endpoints([&server.endpoint]);
+        let builder = http_builder(&[&server.endpoint]);
         let client = builder.bearer_token_file(&file).build().unwrap();
         let wait = Duration::from_secs(60);
         let guard = client.lock("a").wait(wait).acquire().await.unwrap();
@@ -292,7 +290,7 @@ async fn acquire_survives_a_new_access_token() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_tries_its_access_token_on_the_next_node() {
     let old = server(|_, _| problem("unauthenticated"));
     let new = server(|_, request| granted(request, true));
