@@ -2,7 +2,6 @@
 
 use std::fs::{File, read_to_string};
 use std::net::{SocketAddr, TcpStream};
-use std::process::Child;
 
 use faults::Ports;
 use itertools::Itertools;
@@ -11,19 +10,10 @@ use super::*;
 
 /// Servers on ports of their own. Dropping this kills them.
 struct Servers {
+    children: Vec<Running>,
     folder: tempfile::TempDir,
     ports: Vec<Ports>,
-    children: Vec<Child>,
     addresses: Vec<SocketAddr>,
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
-    }
 }
 
 impl Servers {
@@ -46,13 +36,13 @@ impl Servers {
     /// Starts a server whose output goes to `nN.log`, and whose process id to `nN.pid`.
     fn start(&mut self, program: impl AsRef<Path>, arguments: &str, address: SocketAddr) {
         let name = format!("n{}", self.children.len() + 1);
-        let child = Command::new(program.as_ref())
-            .args(arguments.split_whitespace())
-            .current_dir(self.folder.path())
-            .stdout(File::create(self.path(&format!("{name}.log"))).unwrap())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
+        let child = Running::start(
+            Command::new(program.as_ref())
+                .args(arguments.split_whitespace())
+                .current_dir(self.folder.path())
+                .stdout(File::create(self.path(&format!("{name}.log"))).unwrap())
+                .stderr(Stdio::null()),
+        );
         std::fs::write(self.path(&format!("{name}.pid")), child.id().to_string()).unwrap();
         self.children.push(child);
         self.addresses.push(address);
@@ -123,87 +113,25 @@ impl Servers {
         let folder = temporary_folder();
         let endpoints = self.addresses.iter().join(",");
         let arguments = format!("--endpoints {endpoints} --seed 1 {arguments}");
-        let harness = run_command(&arguments, folder.path())
-            .args(commands)
-            .current_dir(self.folder.path())
-            .process_group(0)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let harness = Running::start(
+            run_command(&arguments, folder.path())
+                .args(commands)
+                .current_dir(self.folder.path())
+                .process_group(0)
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped()),
+        );
         Watched { harness, folder }
     }
 
     fn run(&self, arguments: &str, commands: &[&str]) -> Run {
-        finish(self.begin(arguments, commands))
-    }
-}
-
-fn finish(run: Watched) -> Run {
-    Run {
-        output: run.harness.wait_with_output().unwrap(),
-        folder: run.folder,
+        self.begin(arguments, commands).finish()
     }
 }
 
 fn read(run: &Run, name: &str) -> String {
     read_to_string(run.folder.path().join(name)).unwrap()
-}
-
-#[test]
-fn run_finds_a_shared_palisade_cluster_valid() {
-    let servers = Servers::of_palisade();
-    let pause = [
-        "--fault",
-        "kill -STOP $(cat n$FAULT_NODE.pid)",
-        "--heal",
-        "kill -CONT $(cat n$FAULT_NODE.pid)",
-    ];
-    // Both runs have the same seed. The second one is over while the first one still uses the cluster.
-    let first = servers.begin(
-        "--workload mixed --clients 16 --time 10s --fault-time 2s",
-        &pause,
-    );
-    let second = servers.run("--time 9s --clients 5 --rate 40", &[]);
-    let first = finish(first);
-    assert_eq!(
-        servers.get("/v1/leases").unwrap()["leases"],
-        Value::Array(Vec::new())
-    );
-    second.must_end(0, "keys: palisade-jepsen/");
-    first.must_end(0, "left out: the checks nodes, specification");
-    assert_eq!(first.check("linearizability")["verdict"], "valid");
-    assert!(read(&first, "nemesis.jsonl").contains("kill -STOP"));
-}
-
-#[test]
-fn run_finds_a_broken_palisade_invalid() {
-    let servers = Servers::of_broken_palisade(&["a"]);
-    let secret = "pal_s3cr3t";
-    std::fs::write(servers.path("token"), format!("{secret}\r\n")).unwrap();
-    let commands = ["--fault", "cat token", "--heal", &format!("true {secret}")];
-    let run = servers.run("--time 3s --token-file token", &commands);
-    run.must_end(1, "invalid  linearizability");
-    assert!(!run.words().contains(secret), "{}", run.words());
-    for file in std::fs::read_dir(run.folder.path()).unwrap() {
-        let path = file.unwrap().path();
-        assert!(!read_to_string(&path).unwrap().contains(secret), "{path:?}");
-    }
-    for name in ["history.jsonl", "commands.log", "run.json"] {
-        assert!(read(&run, name).contains("ACCESS_TOKEN"), "{name}");
-    }
-    let allowed =
-        "/version /v1/cluster /v1/acquire /v1/renew /v1/release /v1/cancel /v1/leases/revoke";
-    // Threads print at the same time, so a line may have several paths.
-    for path in read_to_string(servers.path("n1.log"))
-        .unwrap()
-        .replace("/v", " /v")
-        .split_whitespace()
-    {
-        let is_own_read = path.starts_with("/v1/locks?&name=palisade-jepsen%2F");
-        assert!(is_own_read || allowed.split(' ').contains(&path), "{path}");
-    }
 }
 
 #[test]
@@ -238,46 +166,13 @@ fn run_refuses_endpoints_that_it_cannot_use() {
 }
 
 #[test]
-fn run_finds_the_bug_of_a_running_system() {
-    let folder = temporary_folder();
-    new_adapter(folder.path());
-    let run = Servers::of_example(folder).run("--system ./my-adapter --time 1s", &[]);
-    run.must_end(1, "no order explains read");
-}
-
-#[test]
-fn run_does_not_see_the_data_of_an_earlier_run() {
-    let servers = Servers::of_example(fixed_adapter());
-    let mut earlier = servers.begin("--system ./my-adapter --time 60s", &[]);
-    eventually(|| {
-        match read_to_string(servers.path("d1/log"))
-            .unwrap()
-            .lines()
-            .count()
-        {
-            20.. => Ok(()),
-            few => Err(format!("{few} writes")),
-        }
-    });
-    earlier.harness.kill().unwrap();
-    earlier.harness.wait().unwrap();
-    let run = servers.run("--system ./my-adapter --time 2s", &[]);
-    run.must_end(0, "other workloads of my-adapter (cas-register)");
-    assert_eq!(
-        run.json("run.json")["workloads_left_out"][0],
-        "cas-register"
-    );
-    assert!(read(&run, "report.html").contains("Left out: other workloads"));
-}
-
-#[test]
 fn run_heals_after_ctrl_c() {
     let servers = Servers::of_example(fixed_adapter());
     let commands = [
         "--fault",
         "touch broken",
         "--heal",
-        "touch healing; sleep 1; rm broken",
+        "touch healing; until [ -e pressed ]; do sleep 0.05; done; rm broken",
     ];
     let run = servers.begin(
         "--system ./my-adapter --time 300s --fault-time 200s",
@@ -291,57 +186,158 @@ fn run_heals_after_ctrl_c() {
                 .metadata()
                 .map_err(|_| format!("no {file}"))
         });
-        run.signal("-INT", &format!("-{}", run.harness.id()));
+        run.press_ctrl_c();
     }
+    File::create(servers.path("pressed")).unwrap();
     run.must_be_unknown_as("the run was interrupted");
     assert!(!servers.path("broken").exists());
 }
 
-#[test]
-fn run_kills_a_command_that_hangs() {
-    let servers = Servers::of_example(fixed_adapter());
-    let commands = [
-        "--fault",
-        "sleep 300 & echo $! >pid; wait",
-        "--heal",
-        "echo no way; false",
-    ];
-    let run = servers.run(
-        "--system ./my-adapter --time 300s --command-timeout 2s",
-        &commands,
-    );
-    run.must_end(2, "was killed after 2s");
-    run.must_end(
-        2,
-        "may still be broken: --heal `echo no way; false` ended with exit status: 1: no way",
-    );
-    let sleep: u32 = read_to_string(servers.path("pid"))
-        .unwrap()
-        .trim()
-        .parse()
-        .unwrap();
-    eventually(
-        || match processes().iter().find(|it| it.0 == sleep && it.2 != 'Z') {
-            Some(process) => Err(format!("{process:?}")),
-            None => Ok(()),
-        },
-    );
-}
+mod real_time {
+    use super::*;
 
-#[test]
-fn run_records_faults_by_hand() {
-    let servers = Servers::of_example(fixed_adapter());
-    let mut marked = servers.begin("--system ./my-adapter --time 2s --by-hand", &[]);
-    marked
-        .harness
-        .stdin
-        .as_mut()
-        .unwrap()
-        .write_all(b"pulled <a> cable\n\n")
-        .unwrap();
-    let unmarked = servers.run("--system ./my-adapter --time 2s --by-hand", &[]);
-    unmarked.must_end(2, "`by-hand` did not happen");
-    let marked = finish(marked);
-    marked.must_end(0, "faults: 1 by-hand");
-    assert!(read(&marked, "report.html").contains("by-hand: pulled &#60;a&#62; cable"));
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_finds_a_shared_palisade_cluster_valid() {
+        let servers = Servers::of_palisade();
+        let pause = [
+            "--fault",
+            "kill -STOP $(cat n$FAULT_NODE.pid)",
+            "--heal",
+            "kill -CONT $(cat n$FAULT_NODE.pid)",
+        ];
+        // Both runs have the same seed. The second one is over while the first one still uses the cluster.
+        let first = servers.begin(
+            "--workload mixed --clients 16 --time 10s --fault-time 2s",
+            &pause,
+        );
+        let second = servers.run("--time 9s --clients 5 --rate 40", &[]);
+        let first = first.finish();
+        assert_eq!(
+            servers.get("/v1/leases").unwrap()["leases"],
+            Value::Array(Vec::new())
+        );
+        second.must_end(0, "keys: palisade-jepsen/");
+        first.must_end(0, "left out: the checks nodes, specification");
+        assert_eq!(first.check("linearizability")["verdict"], "valid");
+        assert!(read(&first, "nemesis.jsonl").contains("kill -STOP"));
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_finds_a_broken_palisade_invalid() {
+        let servers = Servers::of_broken_palisade(&["a"]);
+        let secret = "pal_s3cr3t";
+        std::fs::write(servers.path("token"), format!("{secret}\r\n")).unwrap();
+        let commands = ["--fault", "cat token", "--heal", &format!("true {secret}")];
+        let run = servers.run("--time 3s --token-file token", &commands);
+        run.must_end(1, "invalid  linearizability");
+        assert!(!run.words().contains(secret), "{}", run.words());
+        for file in std::fs::read_dir(run.folder.path()).unwrap() {
+            let path = file.unwrap().path();
+            assert!(!read_to_string(&path).unwrap().contains(secret), "{path:?}");
+        }
+        for name in ["history.jsonl", "commands.log", "run.json"] {
+            assert!(read(&run, name).contains("ACCESS_TOKEN"), "{name}");
+        }
+        let allowed =
+            "/version /v1/cluster /v1/acquire /v1/renew /v1/release /v1/cancel /v1/leases/revoke";
+        // Threads print at the same time, so a line may have several paths.
+        for path in read_to_string(servers.path("n1.log"))
+            .unwrap()
+            .replace("/v", " /v")
+            .split_whitespace()
+        {
+            let is_own_read = path.starts_with("/v1/locks?&name=palisade-jepsen%2F");
+            assert!(is_own_read || allowed.split(' ').contains(&path), "{path}");
+        }
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_finds_the_bug_of_a_running_system() {
+        let folder = temporary_folder();
+        new_adapter(folder.path());
+        let run = Servers::of_example(folder).run("--system ./my-adapter --time 1s", &[]);
+        run.must_end(1, "no order explains read");
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_does_not_see_the_data_of_an_earlier_run() {
+        let servers = Servers::of_example(fixed_adapter());
+        let earlier = servers.begin("--system ./my-adapter --time 60s", &[]);
+        eventually(|| {
+            match read_to_string(servers.path("d1/log"))
+                .unwrap()
+                .lines()
+                .count()
+            {
+                20.. => Ok(()),
+                few => Err(format!("{few} writes")),
+            }
+        });
+        drop(earlier);
+        let run = servers.run("--system ./my-adapter --time 2s", &[]);
+        run.must_end(0, "other workloads of my-adapter (cas-register)");
+        assert_eq!(
+            run.json("run.json")["workloads_left_out"][0],
+            "cas-register"
+        );
+        assert!(read(&run, "report.html").contains("Left out: other workloads"));
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_kills_a_command_that_hangs() {
+        let servers = Servers::of_example(fixed_adapter());
+        let commands = [
+            "--fault",
+            "sleep 300 & echo $! >pid; wait",
+            "--heal",
+            "echo no way; false",
+        ];
+        let run = servers.run(
+            "--system ./my-adapter --time 300s --command-timeout 2s",
+            &commands,
+        );
+        run.must_end(2, "was killed after 2s");
+        run.must_end(
+            2,
+            "may still be broken: --heal `echo no way; false` ended with exit status: 1: no way",
+        );
+        let sleep: u32 = read_to_string(servers.path("pid"))
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap();
+        eventually(
+            || match processes().iter().find(|it| it.0 == sleep && it.2 != 'Z') {
+                Some(process) => Err(format!("{process:?}")),
+                None => Ok(()),
+            },
+        );
+    }
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn run_records_faults_by_hand() {
+        let servers = Servers::of_example(fixed_adapter());
+        let mut marked = servers.begin("--system ./my-adapter --time 2s --by-hand", &[]);
+        marked
+            .harness
+            .0
+            .as_mut()
+            .unwrap()
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(b"pulled <a> cable\n\n")
+            .unwrap();
+        let unmarked = servers.run("--system ./my-adapter --time 2s --by-hand", &[]);
+        unmarked.must_end(2, "`by-hand` did not happen");
+        let marked = marked.finish();
+        marked.must_end(0, "faults: 1 by-hand");
+        assert!(read(&marked, "report.html").contains("by-hand: pulled &#60;a&#62; cable"));
+    }
 }

@@ -20,6 +20,7 @@ fn run_for_at_most(seconds: u64, file: &str, pieces: &[(&str, &str)], arguments:
 }
 
 #[test]
+#[ignore = "real time: `make campaigns` runs it"]
 fn within_holds_if_nodes_ignore_sigterm() {
     let stubborn = "import signal\nsignal.signal(signal.SIGTERM, signal.SIG_IGN)\nmain(";
     let arguments = "--within 34s --nemesis restart-rolling";
@@ -29,6 +30,7 @@ fn within_holds_if_nodes_ignore_sigterm() {
 }
 
 #[test]
+#[ignore = "real time: `make campaigns` runs it"]
 fn within_holds_if_clients_hang() {
     let hangs = "for number, line in enumerate(sys.stdin):\n            import time; time.sleep(300 * (number > 20))";
     let pieces = [("for line in sys.stdin:", hangs)];
@@ -36,6 +38,7 @@ fn within_holds_if_clients_hang() {
 }
 
 #[test]
+#[ignore = "real time: `make campaigns` runs it"]
 fn within_holds_if_info_hangs() {
     let pieces = [(
         "    return {\n",
@@ -45,15 +48,8 @@ fn within_holds_if_info_hangs() {
     run.must_end(3, "asking the system what it offers takes too long");
 }
 
-/// Writes a shell script that takes the place of `palisaded`, and returns the option that selects it.
-fn replace_palisaded(folder: &Path, script: &str) -> String {
-    let program = folder.join("palisaded");
-    std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-    format!("--binary {}", program.display())
-}
-
 #[test]
+#[ignore = "real time: `make campaigns` runs it"]
 fn within_ends_a_run_that_blocks() {
     let folder = temporary_folder();
     let binary = replace_palisaded(folder.path(), "exec sleep 300");
@@ -62,6 +58,7 @@ fn within_ends_a_run_that_blocks() {
 }
 
 #[test]
+#[ignore = "real time: `make campaigns` runs it"]
 fn time_holds_if_a_new_member_never_serves() {
     let folder = temporary_folder();
     let script = format!(
@@ -79,6 +76,7 @@ fn time_holds_if_a_new_member_never_serves() {
 }
 
 #[test]
+#[ignore = "real time: `make campaigns` runs it"]
 fn coverage_names_missing_faults_once() {
     let arguments = "--nemesis partition,kill,pause,restart,links --time 100ms";
     let run = run_adapter(fixed_adapter().path(), arguments);

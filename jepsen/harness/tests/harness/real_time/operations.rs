@@ -31,6 +31,7 @@ const SHARED_DATA: &str = r#"def answer(request, leader, log):
 def answer_alone(request, leader, log):"#;
 
 #[test]
+#[ignore = "real time: `make campaigns` runs it"]
 fn run_sends_an_adapter_the_requests_of_operators() {
     let folder = fixed_adapter();
     let adapter = [
@@ -49,22 +50,10 @@ fn run_sends_an_adapter_the_requests_of_operators() {
     edit(&folder.path().join("my-adapter"), &adapter);
     let server = [("def answer(request, leader, log):", SHARED_DATA)];
     edit(&folder.path().join("kv_server.py"), &server);
-    let asked = folder.path().join("asked");
-    // On a busy machine, little may happen in a short run.
-    for time in ["12s", "40s", "90s"] {
-        std::fs::write(&asked, "").unwrap();
-        std::fs::write(folder.path().join("all"), "").unwrap();
-        let faults = "--nemesis transfer,membership,snapshot";
-        let run = run_adapter(
-            folder.path(),
-            &format!("{faults} --time {time} --clients 3 --rate 30 --seed 1"),
-        );
-        if run.status() != 2 || time == "90s" {
-            run.must_end(0, "");
-            break;
-        }
-    }
-    let asked = std::fs::read_to_string(asked).unwrap();
+    let arguments =
+        "--nemesis transfer,membership,snapshot --time 30s --clients 3 --rate 30 --seed 1";
+    run_adapter(folder.path(), arguments).must_end(0, "");
+    let asked = std::fs::read_to_string(folder.path().join("asked")).unwrap();
     let place = |words| {
         asked
             .find(words)

@@ -1,13 +1,14 @@
 //! `palisade-jepsen check` as users see it: output, exit status, page.
-#![cfg(test)]
 
 use std::fmt::Display;
 use std::io::Write;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use itertools::Itertools;
+
+use crate::jepsen;
 
 /// A read that sees what was never written, on line 5, while a write is open.
 const INVALID: &str = r#"{:process 0 :type :invoke :f :write :value 1}
@@ -52,10 +53,6 @@ const WRITE_SKEW: &str = "{:process 0 :type :invoke :f :txn :value [[:r 7 nil] [
 {:process 1 :type :ok :f :txn :value [[:r 9 []] [:append 7 2]]}
 ";
 
-fn program() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_palisade-jepsen"))
-}
-
 /// A folder with `valid`, `invalid`, `skew` and these files.
 fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
@@ -75,8 +72,12 @@ fn check(folder: &tempfile::TempDir, arguments: &str) -> Output {
             .unwrap()
             .into(),
     };
-    let mut command = program();
+    let mut command = jepsen();
     command.arg("check").args(arguments.split_whitespace());
+    if !arguments.contains("--timeout") {
+        // A busy machine can need more than the default.
+        command.args(["--timeout", "1h"]);
+    }
     let command = command.current_dir(folder.path()).stdin(input);
     command.output().unwrap()
 }
@@ -188,7 +189,7 @@ fn check_explains_an_invalid_history() {
 #[test]
 fn help_and_version_exit_0() {
     for argument in ["--help", "--version"] {
-        let output = program().arg(argument).output().unwrap();
+        let output = jepsen().arg(argument).output().unwrap();
         assert_said(&output, 0, &["palisade-jepsen"]);
     }
 }
@@ -678,18 +679,23 @@ fn check_escapes_control_characters() {
     assert!(!said.contains(['\u{1b}', '\u{202e}', '\u{9b}']));
 }
 
-#[test]
-fn check_of_a_register_takes_linear_time() {
-    // Three clients write and read at the same time, so the search always has a choice, and often chooses wrongly.
-    let mut text = String::new();
-    for round in 1..=100_000 {
-        let (one, other) = (2 * round, 2 * round + 1);
-        for (kind, answer) in [("invoke", "nil".to_owned()), ("ok", one.to_string())] {
-            text += &edn(0, kind, "write", one);
-            text += &edn(1, kind, "write", other);
-            text += &edn(2, kind, "read", answer);
+mod real_time {
+    use super::*;
+
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn check_of_a_register_takes_linear_time() {
+        // Three clients write and read at the same time, so the search always has a choice, and often chooses wrongly.
+        let mut text = String::new();
+        for round in 1..=100_000 {
+            let (one, other) = (2 * round, 2 * round + 1);
+            for (kind, answer) in [("invoke", "nil".to_owned()), ("ok", one.to_string())] {
+                text += &edn(0, kind, "write", one);
+                text += &edn(1, kind, "write", other);
+                text += &edn(2, kind, "read", answer);
+            }
         }
+        // A search that copies its order at every dead end would copy 20 GB here.
+        assert_said(&check_text(&text, "--timeout 60s"), 0, &[]);
     }
-    // A search that copies its order at every dead end would copy 20 GB here.
-    assert_said(&check_text(&text, "--timeout 60s"), 0, &[]);
 }
