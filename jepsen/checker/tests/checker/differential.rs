@@ -22,12 +22,20 @@ fn random_history(seed: u64) -> (Kind, History) {
 
 #[test]
 fn check_agrees_with_brute_force() {
-    let seeds = seeds(if cfg!(debug_assertions) {
-        3_000
-    } else {
-        30_000
-    });
-    let count = seeds.end - seeds.start;
+    compare_with_brute_force(2_000);
+}
+
+mod real_time {
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn check_agrees_with_brute_force_on_many_histories() {
+        super::compare_with_brute_force(30_000);
+    }
+}
+
+fn compare_with_brute_force(default_cases: u32) {
+    let seeds = seeds(default_cases);
+    let count = seeds.clone().count() as u64;
     let mut invalid: BTreeMap<Kind, u64> = BTreeMap::new();
     for seed in seeds {
         let (kind, history) = random_history(seed);
@@ -35,7 +43,7 @@ fn check_agrees_with_brute_force() {
         assert_eq!(
             prefix_end(&check(kind, &history)),
             expected,
-            "PALISADE_SEED={seed} PALISADE_HISTORIES=1: {kind:?}, {history:#?}"
+            "PALISADE_SEED={seed} PALISADE_CASES=1: {kind:?}, {history:#?}"
         );
         *invalid.entry(kind).or_default() += u64::from(expected.is_some());
     }

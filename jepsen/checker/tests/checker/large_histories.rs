@@ -13,8 +13,8 @@ use crate::world::{Kind, PERMITS};
 use crate::{check, prefix_end, seeds};
 
 fn for_legal_histories(operations: u32, mut test: impl FnMut(Kind, History, StdRng)) {
-    for seed in seeds(if cfg!(debug_assertions) { 300 } else { 2_000 }) {
-        eprintln!("PALISADE_SEED={seed} PALISADE_HISTORIES=1");
+    for seed in seeds(500) {
+        eprintln!("PALISADE_SEED={seed} PALISADE_CASES=1");
         let mut rng = seeded(seed);
         let run = Run::random(seed, &mut rng, operations, 8, [0, 1, 3]);
         test(run.kind, legal(run, &mut rng), rng);

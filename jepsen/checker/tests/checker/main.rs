@@ -1,7 +1,7 @@
 //! Tests of the checker against recorded histories, against a brute-force checker, and by example.
 //!
 //! Tests with random histories print how to repeat a failure. `PALISADE_SEED` is the seed of the first history, and
-//! each further history has the next seed. `PALISADE_HISTORIES` is the number of histories.
+//! each further history has the next seed. `PALISADE_CASES` is the number of histories.
 
 #![cfg(test)]
 
@@ -18,6 +18,7 @@ mod world;
 
 use jepsen_checker::models::AnyModel;
 use jepsen_checker::{Budget, History, Report, Verdict};
+use property_tests::seeds;
 
 fn check(kind: world::Kind, history: &History) -> Report {
     let model: AnyModel = kind.trim_start_matches("unique-").parse().unwrap();
@@ -31,13 +32,4 @@ fn prefix_end(report: &Report) -> Option<u32> {
         Verdict::Invalid(violation) => Some(violation.prefix_end.0),
         Verdict::Unknown(reason) => panic!("unknown: {reason}"),
     }
-}
-
-fn seeds(default_count: u64) -> std::ops::Range<u64> {
-    let setting = |name| {
-        let number = std::env::var(name).ok();
-        number.map(|number| number.parse::<u64>().unwrap())
-    };
-    let first = setting("PALISADE_SEED").unwrap_or(1);
-    first..first + setting("PALISADE_HISTORIES").unwrap_or(default_count)
 }

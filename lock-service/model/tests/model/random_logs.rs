@@ -1,31 +1,27 @@
 //! Applies random logs, and checks the results against the specification and the invariants of the state.
 //!
-//! Each test prints its seed. `PALISADE_SEED=N` runs the same log again. `PALISADE_STEPS=N` sets the number of entries.
+//! Each test prints its seed. `PALISADE_SEED=N` runs the same log again. `PALISADE_CASES=N` sets the number of logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lock_model::{Command, Entry, EntryOutcome, EventKind, LockTable, Principal, Timestamp};
+use property_tests::{cases, seed};
 
 use crate::judged::{Judged, encode, next_entry, through_a_snapshot};
 use crate::reads::check_reads;
-use crate::workload::{Workload, number_from};
+use crate::workload::Workload;
 
-/// Returns `PALISADE_SEED` if it is set, and otherwise a new seed for every run.
-fn seed() -> u64 {
-    let new = u64::from(std::process::id()).wrapping_mul(0x9e37_79b9);
-    let seed = number_from("PALISADE_SEED").unwrap_or(new);
-    println!("replay with PALISADE_SEED={seed}");
-    seed
-}
-
-/// This many steps take about ten seconds in a release build.
-const STEPS: u64 = 150_000;
+/// How many long logs a test applies. `PALISADE_CASES` overrides it.
+const LOGS: u32 = 30;
 
 /// A new log begins after this many entries, because the first settings of a log limit what can happen in it.
 const STEPS_PER_LOG: u64 = 5_000;
 
-fn steps() -> u64 {
-    number_from("PALISADE_STEPS").unwrap_or(STEPS)
+/// The tests with short logs apply this many for each long log.
+const SHORT_LOGS_PER_LOG: u64 = 10;
+
+fn short_logs() -> u64 {
+    u64::from(cases(LOGS)) * SHORT_LOGS_PER_LOG
 }
 
 /// Counts how often each response and event occurred, because a log in which nothing happens proves nothing.
@@ -104,7 +100,7 @@ fn run(
 #[test]
 fn apply_answers_random_logs_as_specified() {
     let (seed, mut coverage) = (seed(), Coverage::default());
-    for log in 0..steps().div_ceil(STEPS_PER_LOG) {
+    for log in 0..u64::from(cases(LOGS)) {
         // A second state, which is restored from its own snapshot now and then.
         let mut restored = LockTable::new();
         let mut tokens_before = restored.access_tokens().clone();
@@ -154,7 +150,7 @@ fn apply_answers_random_logs_as_specified() {
 #[test]
 fn apply_grants_a_repeated_request_once() {
     let seed = seed();
-    for log in 0..steps() / 500 {
+    for log in 0..short_logs() {
         let mut workload = Workload::new(seed.wrapping_add(log));
         workload.has_long_memory = true;
         let mut granted = BTreeSet::new();
@@ -178,7 +174,7 @@ fn apply_grants_a_repeated_request_once() {
 #[test]
 fn read_accepts_only_valid_states() {
     let seed = seed();
-    for log in 0..steps() / 500 {
+    for log in 0..short_logs() {
         let mut workload = Workload::new(seed.wrapping_add(log));
         let mut table = LockTable::new();
         for _ in 0..60 {

@@ -7,6 +7,10 @@ use lock_model::{Command, Entry, LeaseId, LockName, LockTable, ModelVersion, Tim
 use crate::commands::{Words, command};
 
 /// The number in an environment variable, if there is one.
+#[allow(
+    dead_code,
+    reason = "for the simulation of the log, which includes this file"
+)]
 pub fn number_from(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     let number = text.parse();
