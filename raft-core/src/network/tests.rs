@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use rcgen::{CertificateParams, IsCa, Issuer, KeyPair};
@@ -16,9 +16,9 @@ use super::connection::Connection;
 use super::server::{UnverifiedConnections, max_connections};
 use super::*;
 use crate::config::{MutualTls, PeerSecurity, Pem};
+use crate::node::tests::{LONG, deadline};
 use crate::types::{ClusterId, NodeId};
 
-const LONG: Duration = Duration::from_secs(30);
 const HOST: &str = "127.0.0.1";
 const HERE: NodeId = NodeId(1);
 const CALLER: NodeId = NodeId(2);
@@ -249,9 +249,12 @@ impl BootstrapHandler for NoBootstrap {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unverified_connections_do_not_keep_members_out() {
     const MAX: usize = 4;
+    // While blocking work runs, the paused clock stands still. So no connection ends by a timeout.
+    let ((_until_the_end, ended), by) = (std::sync::mpsc::channel::<()>(), deadline());
+    tokio::task::spawn_blocking(move || ended.recv_timeout(LONG));
     let mut server = Server::new(Channel::Plaintext).await;
     server.acceptor.max_connections = MAX;
     let handshaker = server.acceptor.handshaker(HERE, Some(CLUSTER));
@@ -274,13 +277,10 @@ async fn unverified_connections_do_not_keep_members_out() {
         tokio::join!(unverified.next_member(&server.acceptor), call);
     assert!(accepted.is_member);
     wait_until_closed(&mut silent[0]).await;
-    let closed = async {
-        while newcomers.iter().any(|newcomer| newcomer.is_usable(LONG)) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let soon = Duration::from_secs(5);
-    timeout(soon, closed).await.expect("newcomers are closed");
+    while newcomers.iter().any(|newcomer| newcomer.is_usable(LONG)) && Instant::now() < by {
+        tokio::task::yield_now().await;
+    }
+    assert!(Instant::now() < by, "not all connections were closed");
 }
 
 /// Node [`HERE`] calls [`CALLER`], which is unreachable but has opened a spare connection with a certificate for

@@ -85,15 +85,20 @@ async fn while_leader_moves_the_task_with_the_leadership() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_outlasts_the_pause_between_heartbeats() {
-    let mut places = Place::three();
-    for place in &mut places {
-        place.config.heartbeat_interval = Duration::from_millis(1500);
-        place.config.election_timeout = (Duration::from_secs(5), Duration::from_secs(6));
+mod real_time {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "real time: `make campaigns` runs it"]
+    async fn leadership_outlasts_the_pause_between_heartbeats() {
+        let mut places = Place::three();
+        for place in &mut places {
+            place.config.heartbeat_interval = Duration::from_millis(1500);
+            place.config.election_timeout = (Duration::from_secs(5), Duration::from_secs(6));
+        }
+        let nodes = start_all::<List<Plain>>(&places).await;
+        let (_, mut leadership) = next_leader(&nodes).await;
+        let lost = tokio::time::timeout(Duration::from_secs(4), leadership.lost()).await;
+        assert!(lost.is_err());
     }
-    let nodes = start_all::<List<Plain>>(&places).await;
-    let (_, mut leadership) = next_leader(&nodes).await;
-    let lost = tokio::time::timeout(Duration::from_secs(4), leadership.lost()).await;
-    assert!(lost.is_err());
 }

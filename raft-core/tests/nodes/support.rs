@@ -15,7 +15,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-const LONG: Duration = Duration::from_secs(60);
+/// After this time, a test gives up. It promises no speed.
+const LONG: Duration = Duration::from_secs(120);
 
 pub fn deadline() -> Instant {
     Instant::now() + LONG
@@ -61,6 +62,8 @@ impl Place {
         let peers: Vec<String> = places.iter().map(Self::address).collect();
         for place in &mut places {
             place.config.start = Start::InitialPeers(peers.clone());
+            // Long enough for a busy machine. Several tests must wait for it to pass.
+            place.config.election_timeout = (Duration::from_secs(1), Duration::from_secs(2));
         }
         places.into()
     }

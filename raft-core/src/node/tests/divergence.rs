@@ -86,11 +86,7 @@ async fn check_hashes_stops_only_the_node_that_differs() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_hashes_marks_no_node_without_a_majority() {
-    // With these timeouts, the leader stays the same.
-    let mut group = Group::start_with(3, |config| {
-        config.election_timeout = (Duration::from_secs(2), Duration::from_secs(4));
-    })
-    .await;
+    let mut group = Group::start(3).await;
     group.node(0).propose(&1, deadline()).await.unwrap();
     let leader = group.leader().await;
     let (healthy, down) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -47,6 +47,7 @@ async fn results_of_a_node_convert_to_json_and_back() {
     assert_eq!(to_json(&restored.unwrap())["backup"]["cluster"], cluster);
 
     group.stop(0).await;
-    let inspection = verify(&group.folder(0), &Register::default()).unwrap();
+    let inspect = async || verify(&group.folder(0), &Register::default());
+    let inspection = retry_while_in_use(inspect).await.unwrap();
     assert_eq!(to_json(&inspection)["cluster"], cluster);
 }

@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 use super::*;
@@ -19,11 +20,17 @@ use crate::config::Start;
 use crate::simulation::register::Register;
 use crate::types::Member;
 
-const LONG: Duration = Duration::from_secs(60);
+/// After this time, a test gives up. It promises no speed.
+pub(crate) const LONG: Duration = Duration::from_secs(120);
+
+/// So long that a busy machine causes no election. A node that stops or ends is still replaced at once.
+const ELECTION_TIMEOUT: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(8));
 
 pub(crate) struct Group {
     folder: TempDir,
     listen: Vec<SocketAddr>,
+    /// They keep other tests from the ports of stopped nodes. They do not listen, so connections are refused.
+    _reservations: Vec<TcpSocket>,
     /// The addresses that the nodes know of each other.
     advertised: Vec<String>,
     adjust: fn(&mut Config),
@@ -36,30 +43,44 @@ pub(crate) fn deadline() -> Instant {
     Instant::now() + LONG
 }
 
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    // Only now, because otherwise the kernel might choose a port that is reserved already.
+    socket.set_reuseport(true).unwrap();
+    socket
+}
+
+fn listen_at(reserved: SocketAddr) -> TcpListener {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseport(true).unwrap();
+    socket.bind(reserved).unwrap();
+    socket.listen(1_024).unwrap()
+}
+
 impl Group {
     pub async fn start(size: usize) -> Self {
         Self::start_with(size, |_| {}).await
     }
 
     pub async fn start_with(size: usize, adjust: fn(&mut Config)) -> Self {
-        let (mut group, listeners) = Self::prepare(size, adjust).await;
+        let (mut group, listeners) = Self::prepare(size, adjust);
         group.start_all(listeners).await;
         group
     }
 
-    async fn prepare(size: usize, adjust: fn(&mut Config)) -> (Self, Vec<TcpListener>) {
-        let mut listeners = Vec::new();
-        for _ in 0..size {
-            listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
-        }
-        let listen: Vec<SocketAddr> = listeners
+    fn prepare(size: usize, adjust: fn(&mut Config)) -> (Self, Vec<TcpListener>) {
+        let reservations: Vec<_> = (0..size).map(|_| reserve_port()).collect();
+        let listen: Vec<SocketAddr> = reservations
             .iter()
-            .map(|listener| listener.local_addr().unwrap())
+            .map(|socket| socket.local_addr().unwrap())
             .collect();
+        let listeners = listen.iter().copied().map(listen_at).collect();
         let group = Self {
             folder: tempfile::tempdir().unwrap(),
             advertised: listen.iter().map(ToString::to_string).collect(),
             listen,
+            _reservations: reservations,
             adjust,
             padding_bytes: 0,
             restore_hangs: Arc::default(),
@@ -92,6 +113,9 @@ impl Group {
             _ => Start::InitialPeers(self.advertised.clone()),
         };
         let mut config = Config::new(self.folder(number), member, start);
+        if self.advertised.len() > 1 {
+            config.election_timeout = ELECTION_TIMEOUT;
+        }
         (self.adjust)(&mut config);
         let machine = Register {
             padding_bytes: self.padding_bytes,
@@ -102,7 +126,7 @@ impl Group {
     }
 
     pub async fn restart(&self, number: usize) -> Result<Node<Register>, StartError> {
-        let listener = TcpListener::bind(self.listen[number]).await.unwrap();
+        let listener = listen_at(self.listen[number]);
         let starting = self.start_node(number, listener);
         timeout(LONG, starting)
             .await
@@ -123,14 +147,13 @@ impl Group {
 
     async fn leader(&self) -> usize {
         let leads = |node: &Option<Node<_>>| node.as_ref().is_some_and(|node| node.is_leader());
-        let by = deadline();
-        loop {
-            if let Some(leader) = self.nodes.iter().position(leads) {
-                return leader;
-            }
-            assert!(Instant::now() < by, "no leader in time");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let mut leader = None;
+        wait_for("a node leads", || {
+            leader = self.nodes.iter().position(leads);
+            leader.is_some()
+        })
+        .await;
+        leader.unwrap()
     }
 
     async fn read_commands(&self, number: usize) -> Vec<u64> {
@@ -139,7 +162,7 @@ impl Group {
     }
 }
 
-async fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     let by = deadline();
     while !holds() {
         assert!(Instant::now() < by, "not in time: {what}");
@@ -151,9 +174,12 @@ async fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
 pub(crate) async fn retry_while_in_use<T>(
     mut work: impl AsyncFnMut() -> Result<T, StartError>,
 ) -> Result<T, StartError> {
+    let by = deadline();
     loop {
         match work().await {
-            Err(StartError::InUse(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
+            Err(StartError::InUse(_)) if Instant::now() < by => {
+                tokio::time::sleep(Duration::from_millis(5)).await
+            }
             other => return other,
         }
     }
@@ -182,8 +208,9 @@ async fn propose_fails_if_the_leader_is_full() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replace_if_gone_elects_a_leader_without_delay() {
+    // If the followers only noticed the missing heartbeats, this test would give up before the election.
     let mut group = Group::start_with(3, |config| {
-        config.election_timeout = (Duration::from_secs(3), Duration::from_secs(6));
+        config.election_timeout = (2 * LONG, 3 * LONG);
     })
     .await;
     let leader = group.leader().await;
@@ -193,10 +220,7 @@ async fn replace_if_gone_elects_a_leader_without_delay() {
     }
     // Drop the node instead of calling `stop`, which would transfer the leadership.
     drop(group.nodes[leader].take());
-    let ended = Instant::now();
     let next = group.leader().await;
-    // If the followers only noticed the missing heartbeats, the election would take the sum of both timeouts.
-    assert!(ended.elapsed() < Duration::from_secs(8));
     group.node(next).propose(&2, deadline()).await.unwrap();
     assert_eq!(group.read_commands(next).await, vec![1, 2]);
 }

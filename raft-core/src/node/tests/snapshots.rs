@@ -81,8 +81,7 @@ impl Lagging {
             config.keep_entries = 10;
             // The tests need thousands of entries, and no power is cut.
             config.sync = SyncPolicy::Never;
-        })
-        .await;
+        });
         let proxy = Proxy::start(group.listen[ABSENT], Duration::ZERO).await;
         group.advertised[ABSENT] = proxy.address.to_string();
         group.padding_bytes = PADDING_BYTES;
@@ -208,7 +207,10 @@ async fn snapshot_is_taken_after_enough_bytes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_succeeds_although_connecting_is_slow() {
-    let (mut group, listeners) = Group::prepare(3, |_| {}).await;
+    let (mut group, listeners) = Group::prepare(3, |config| {
+        // Shorter than the time to connect.
+        config.election_timeout = (Duration::from_millis(200), Duration::from_millis(400));
+    });
     let mut proxies = Vec::new();
     for node in &group.listen {
         proxies.push(Proxy::start(*node, Duration::from_millis(600)).await);

@@ -3,7 +3,7 @@
 //! restart, the log must be as it was after one of the steps, and must include all acknowledged steps.
 //!
 //! The process is this test executable, run under the shim of `power-cut`. Each run derives its steps and the moments
-//! of its cuts from a seed, and prints the seed. `PALISADE_CUTS` sets the number of cuts, and `PALISADE_TEST_SEED` sets
+//! of its cuts from a seed, and prints the seed. `PALISADE_CASES` sets the number of cuts, and `PALISADE_SEED` sets
 //! the seed. The timing of disk and scheduler varies, so a replay repeats the steps, but not always the failure.
 
 use std::collections::BTreeMap;
@@ -25,13 +25,12 @@ use crate::types::Proposal;
 
 const CHILD_TEST: &str = "storage::log::power_cuts::use_log_until_power_cut";
 const DIRECTORY: &str = "PALISADE_POWER_CUT_LOG";
-const CHILD_SEED: &str = "PALISADE_POWER_CUT_SEED";
-const CUTS: &str = "PALISADE_CUTS";
-const SEED: &str = "PALISADE_TEST_SEED";
-const DEFAULT_CUTS: u64 = 30;
+const DEFAULT_CUTS: u32 = 30;
 /// The power is cut within this time after the process has started, often during recovery. The test raises this time on
 /// a busy machine, where recovery takes longer.
 const MAX_RUN_TIME: Duration = Duration::from_millis(250);
+/// The test fails if it has to raise [`MAX_RUN_TIME`] to this time.
+const GIVE_UP_RUN_TIME: Duration = Duration::from_secs(60);
 /// Distinguishes the output lines of the process from the lines of the test framework.
 const PREFIX: &str = "@power-cut ";
 const APPENDS_IN_FLIGHT: usize = 8;
@@ -170,8 +169,7 @@ async fn use_log_until_power_cut() {
     let Ok(directory) = std::env::var(DIRECTORY) else {
         return;
     };
-    let seed = std::env::var(CHILD_SEED).unwrap().parse().unwrap();
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut random = StdRng::seed_from_u64(property_tests::seed());
     let mut log = LogStore::open(Path::new(&directory), SyncPolicy::Always).unwrap();
     let mut state = read_state(&mut log).await;
     print_line(&Line::Found(state.clone()));
@@ -277,7 +275,7 @@ fn work_until_killed(cut: &Cut, seed: u64, run_time: Duration) -> (ExitStatus, V
     let mut process = command
         .args([CHILD_TEST, "--exact", "--ignored", "--nocapture"])
         .env(DIRECTORY, cut.directory())
-        .env(CHILD_SEED, seed.to_string())
+        .env("PALISADE_SEED", seed.to_string())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
@@ -296,10 +294,9 @@ fn work_until_killed(cut: &Cut, seed: u64, run_time: Duration) -> (ExitStatus, V
     (process.wait().unwrap(), reader.join().unwrap())
 }
 
-/// Cuts the power of one log repeatedly. Returns how many steps were acknowledged.
-fn run(cuts: u64, seed: u64, fsync: Fsync) -> anyhow::Result<usize> {
-    eprintln!("replay with {SEED}={seed} {CUTS}={cuts}");
-    let mut random = StdRng::seed_from_u64(seed);
+/// Cuts the power of one log at least `cuts` times, and until more than `cuts` steps were acknowledged.
+fn run(cuts: u32, fsync: Fsync) -> anyhow::Result<()> {
+    let mut random = StdRng::seed_from_u64(property_tests::seed());
     let folder = tempfile::tempdir().unwrap();
     let cut = Cut::begin(folder.path().join("log"), folder.path().join("kept"))
         .unwrap()
@@ -307,7 +304,14 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> anyhow::Result<usize> {
     let mut expected = Expected::default();
     let mut acknowledged = 0;
     let mut max_run_time = MAX_RUN_TIME;
-    for number in 0..cuts {
+    for number in 0.. {
+        if number >= cuts && acknowledged > cuts as usize {
+            break;
+        }
+        assert!(
+            max_run_time < GIVE_UP_RUN_TIME,
+            "the process acknowledges nothing"
+        );
         let run_time = max_run_time.mul_f64(random.random());
         let (status, lines) = work_until_killed(&cut, random.random(), run_time);
         let recovered = !lines.is_empty();
@@ -331,7 +335,7 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> anyhow::Result<usize> {
         if status.code().is_some() {
             bail!("after cut {number}: it ended by itself: {status}");
         }
-        max_run_time = if recovered {
+        max_run_time = if recovered && expected.acknowledged > 0 {
             MAX_RUN_TIME.max(max_run_time * 3 / 4)
         } else {
             max_run_time * 5 / 4
@@ -357,25 +361,21 @@ fn run(cuts: u64, seed: u64, fsync: Fsync) -> anyhow::Result<usize> {
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(acknowledged)
-}
-
-fn env_number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().expect("a number"))
+    Ok(())
 }
 
 #[test]
 fn power_cuts_lose_no_acknowledged_entry_or_vote() {
-    let cuts = env_number(CUTS).unwrap_or(DEFAULT_CUTS);
-    let seed = env_number(SEED).unwrap_or_else(rand::random);
-    let acknowledged = run(cuts, seed, Fsync::Honest).unwrap();
-    assert!(acknowledged as u64 > cuts, "only {acknowledged} steps");
+    run(property_tests::cases(DEFAULT_CUTS), Fsync::Honest).unwrap();
 }
 
 /// Shows that the test above can fail: without syncs, entries are lost.
 #[test]
 fn run_notices_losses_if_the_disk_does_not_sync() {
-    let lost = run(DEFAULT_CUTS, rand::random(), Fsync::Lie).unwrap_err();
-    eprintln!("{lost:#}");
+    let lost = format!("{:#}", run(DEFAULT_CUTS, Fsync::Lie).unwrap_err());
+    // Either the test finds the loss, or the log does and refuses to open.
+    assert!(
+        lost.contains("steps were acknowledged, but") || lost.contains("it ended by itself"),
+        "{lost}"
+    );
 }
