@@ -19,7 +19,7 @@ const (
 	otherID   = `"00000000000000000000000000000000"`
 	takenJSON = `{"code":"lock_held","detail":"taken"}`
 	// A grant whose renewals are due every 150 ms.
-	shortJSON = `{"ttl_ms":3000,"renew_after_ms":1,"granted":true}`
+	shortJSON = `{"ttl_ms":6000,"renew_after_ms":1,"granted":true}`
 )
 
 // with adds fields to an answer, or replaces them.

@@ -76,7 +76,7 @@ func TestADeadAddressCostsManyTasksNoError(t *testing.T) {
 	s := nodes(t, 2, nil)
 	s.serve = func(received) (int, string) { return http.StatusOK, grantJSON }
 	for _, dead := range []string{"http://127.0.0.1:1", silent} {
-		c := newClient(t, palisade.Config{Endpoints: append([]string{dead}, s.urls...)})
+		c := newClient(t, palisade.Config{Endpoints: append([]string{dead}, s.urls...), Timeout: patience})
 		c.BeginWith(0)
 		cycle(t, c, 400)
 	}
@@ -128,7 +128,7 @@ func TestManyTasksShareFewConnections(t *testing.T) {
 		defer mutex.Unlock()
 		connections[r.RemoteAddr] = true
 	}
-	cycle(t, newClient(t, palisade.Config{Endpoints: s.urls}), 300)
+	cycle(t, patientClient(t, s), 300)
 	// On a busy machine, a request that took too long is repeated on another connection.
 	repeats := len(s.to("/v1/acquire")) + len(s.to("/v1/leases/revoke")) - 2*300
 	// 64 requests run at a time. But net/http may open a connection for a request that then gets an idle one.

@@ -82,13 +82,15 @@ class Answers(unittest.TestCase):
                 self.check_ignored(foreign)
 
     def check_ignored(self, foreign: Request) -> None:
-        renewal = {**LONG, **foreign}
-        nodes = self.in_turn((200, {**LONG, "ttl_ms": 100_000}), (200, renewal))
+        # A late grant is renewed before `acquire` returns, so the answers change only afterwards.
+        answer = {**LONG, "ttl_ms": 100_000}
+        nodes = Nodes(self, 1, lambda *_: (200, answer))
         with self.client(nodes).lock("a") as lock:
-            eventually("it is repeated", lambda: len(nodes.bodies("/v1/renew")) >= 2)
+            answer = {**LONG, **foreign}
+            renewals = len(nodes.bodies("/v1/renew"))
+            eventually("it is repeated", lambda: len(nodes.bodies("/v1/renew")) >= renewals + 2)
             left = lock.check()
-            for name in foreign:
-                del renewal[name]
+            answer = LONG
             eventually("a true answer counts", lambda: lock.check() > 100)
         self.assertLess(left, 100)
 

@@ -63,19 +63,25 @@ void test("holders skips interim responses", async (t) => {
 
 void test("renew ignores foreign and old answers", async (t) => {
   for (const foreign of [{ lease_id: OTHER }, { position: "0.0" }]) {
-    const [client, nodes] = await inTurn(t, { ...LONG, ttl_ms: 15_000 }, { ...LONG, ...foreign });
+    // A late grant is renewed before `lock` returns, so the answers change only afterwards.
+    const answer = { ...LONG, ttl_ms: 100_000 };
+    const [client, nodes] = await inTurn(t, answer);
     await client.withLock("a", async (lock) => {
-      await eventually("it is repeated", () => nodes.to("/v1/renew").length >= 2);
-      assert.ok(lock.check() < 15_000);
+      Object.assign(answer, LONG, foreign);
+      const renewals = nodes.to("/v1/renew").length;
+      await eventually("it is repeated", () => nodes.to("/v1/renew").length >= renewals + 2);
+      assert.ok(lock.check() < 100_000);
     });
   }
 });
 
 void test("a renewal without the lock is a loss", async (t) => {
   for (const holds of [[], [{ lock: "a", token: 8 }]]) {
-    const [client, nodes] = await inTurn(t, LONG, { ...LONG, holds });
+    const answer = { ...LONG };
+    const [client] = await inTurn(t, answer);
     const lock = await client.lock("a");
-    await eventually("it is renewed", () => lock.signal.aborted || nodes.to("/v1/renew").length >= 2);
+    Object.assign(answer, { holds });
+    await eventually("the loss is noticed", () => lock.signal.aborted);
     await assert.rejects(lock.release(), /no longer holds/);
   }
 });

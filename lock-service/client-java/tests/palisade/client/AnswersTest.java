@@ -70,10 +70,14 @@ class AnswersTest {
     @Test
     void renew_ignores_foreign_and_old_answers() throws Exception {
         for (Answer foreign : List.of(grant(Map.of("lease_id", OTHER)), grant(Map.of("position", "0.0")))) {
-            try (var nodes = inTurn(grant(Map.of("ttl_ms", 30_000)), foreign)) {
+            // A late grant is renewed before `acquire` returns, so the answers change only afterwards.
+            var answer = new AtomicReference<>(grant(Map.of("ttl_ms", 100_000)));
+            try (var nodes = new ScriptedNodes(1, request -> answer.get())) {
                 HeldLock lock = nodes.client().build().lock("a").acquire();
-                eventually("it is repeated", () -> nodes.at("/v1/renew").size() >= 2);
-                assertTrue(lock.check().toMillis() < 30_000);
+                answer.set(foreign);
+                int renewals = nodes.at("/v1/renew").size();
+                eventually("it is repeated", () -> nodes.at("/v1/renew").size() >= renewals + 2);
+                assertTrue(lock.check().toMillis() < 100_000);
             }
         }
     }
@@ -81,10 +85,12 @@ class AnswersTest {
     @Test
     void a_renewal_without_the_lock_is_a_loss() throws Exception {
         for (Object holds : List.of(List.of(), List.of(Map.of("lock", "a", "token", 8)))) {
-            try (var nodes = inTurn(grant(Map.of("renew_after_ms", 2_000)), grant(Map.of("holds", holds)))) {
+            var answer = new AtomicReference<>(grant(Map.of()));
+            try (var nodes = new ScriptedNodes(1, request -> answer.get())) {
                 var losses = new AtomicInteger();
                 HeldLock lock = nodes.client().build().lock("a").onLost(why -> losses.incrementAndGet()).acquire();
-                eventually("it is renewed", () -> losses.get() > 0 || nodes.at("/v1/renew").size() >= 3);
+                answer.set(grant(Map.of("holds", holds)));
+                eventually("the loss is reported", () -> losses.get() > 0);
                 assertTrue(assertThrows(LockLostException.class, lock::close).getMessage().contains("no longer holds"));
                 assertEquals(1, losses.get());
             }
@@ -93,9 +99,13 @@ class AnswersTest {
 
     @Test
     void acquire_counts_only_with_what_is_left_of_the_grant() throws Exception {
-        try (var nodes = inTurn(TAKEN, grant(Map.of("renew_after_ms", 200_000)),
-                        grant(Map.of("renew_after_ms", 200_000, "remaining_ms", 500_000)));
-                var lock = nodes.client().build().lock("a").ttl(ofMinutes(10)).acquire()) {
+        try (var nodes = new ScriptedNodes(1, request -> {
+            if (!request.path().equals("/v1/acquire")) {
+                return grant(Map.of("renew_after_ms", 200_000));
+            }
+            boolean isTry = Json.number(request.body(), "wait_ms") == 0;
+            return isTry ? TAKEN : grant(Map.of("renew_after_ms", 200_000, "remaining_ms", 500_000));
+        }); var lock = nodes.client().build().lock("a").ttl(ofMinutes(10)).acquire()) {
             assertTrue(lock.check().toMillis() < 500_000);
         }
     }

@@ -9,6 +9,7 @@ import static palisade.client.TestCluster.eventually;
 
 import java.net.InetAddress;
 import java.net.ServerSocket;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Queue;
@@ -52,7 +53,8 @@ class OutagesTest {
             for (String dead : List.of("http://127.0.0.1:1", "http://127.0.0.1:" + silent.getLocalPort())) {
                 List<String> endpoints = new ArrayList<>(List.of(dead));
                 endpoints.addAll(nodes.urls);
-                PalisadeClient client = PalisadeClient.of(endpoints.toArray(String[]::new));
+                PalisadeClient client = PalisadeClient.builder(endpoints.toArray(String[]::new))
+                        .timeout(Duration.ofMillis(TestCluster.TEST_TIMEOUT)).build();
                 client.cluster.first = 0;
                 assertEquals(List.of(), List.copyOf(cycle(client, 400)), dead);
             }

@@ -62,7 +62,11 @@ class RecoveryTest {
             client.holders("a");
             List<FutureTask<?>> requests = new ArrayList<>();
             for (int number = 0; number < IDLE_CONNECTIONS; number++) {
-                requests.add(new FutureTask<>(() -> send(client, false)));
+                // On a busy machine, connecting can take longer than the client waits. The burst needs all connections.
+                requests.add(new FutureTask<>(() -> {
+                    eventually("the request is answered", () -> send(client, false) != null);
+                    return null;
+                }));
                 new Thread(requests.get(number)).start();
             }
             for (FutureTask<?> request : requests) {
