@@ -52,10 +52,7 @@ impl Guarded {
         let file = folder.path().join("tokens.toml");
         std::fs::write(&file, entries.concat()).unwrap();
         let builder = Cluster::builder(nodes).arguments(["--auth-file", file.to_str().unwrap()]);
-        let cluster = match nodes {
-            1 => builder.init().await,
-            _ => builder.start().await,
-        };
+        let cluster = builder.start().await;
         Self { cluster, folder }
     }
 
@@ -253,7 +250,9 @@ async fn quota_counts_requests_through_all_nodes() {
     assert_eq!(changed["quota"]["tombstones_max"], 500_000, "{changed}");
 
     Acquire::new("a").granted(&through(0, &greedy)).await;
-    let opened = through(1, &greedy).post(path::LEASES, &json!({})).await;
+    let opened = through(1, &greedy)
+        .post(path::LEASES, &json!({"ttl_ms": 600_000}))
+        .await;
     opened.expect(200);
     let refused = Acquire::new("b").send(&through(2, &greedy)).await;
     let problem = refused.expect_problem(429, "quota_exceeded");
@@ -403,9 +402,11 @@ async fn revoking_by_id_needs_the_role_admin_on_all_its_locks() {
         let more = Acquire::new(elsewhere)
             .with("lease", held.request.lease())
             .wait_ms(60_000);
-        let impatient = admin.with_timeout_ms(300);
-        let asked = impatient.post(path::ACQUIRE, more.body()).await;
-        assert!([200, 409].contains(&asked.status), "{asked:?}");
+        if elsewhere == "other" {
+            more.still_waiting(&admin).await;
+        } else {
+            more.granted(&admin).await;
+        }
         let by_id = json!({"lease_id": held.request.lease_id(), "now": true});
         let mut by_force = by_id.clone();
         (by_force["lock"], by_force["token"]) = (json!("jobs/held"), json!(held.token));
@@ -422,11 +423,12 @@ async fn revoking_by_id_needs_the_role_admin_on_all_its_locks() {
         assert!(position(&ended["position"]) > held.position);
     }
     // A lease without locks belongs to its creator.
-    let idle = admin.post(path::LEASES, &json!({})).await.expect(200);
+    let long = json!({"ttl_ms": 600_000});
+    let idle = admin.post(path::LEASES, &long).await.expect(200);
     let by_id = json!({"lease_id": idle["lease_id"]});
     let reply = jobs.post(path::REVOKE_LEASE, &by_id).await;
     reply.expect_problem(403, "forbidden");
-    let own = jobs.post(path::LEASES, &json!({})).await.expect(200);
+    let own = jobs.post(path::LEASES, &long).await.expect(200);
     let own = json!({"lease_id": own["lease_id"]});
     for (http, by_id) in [(&admin, by_id), (&jobs, own)] {
         let revoked = http.post(path::REVOKE_LEASE, &by_id).await.expect(200);
@@ -442,10 +444,11 @@ async fn locks_outside_of_the_prefix_are_hidden() {
     let (admin, reader) = (guarded.http(&admin), guarded.http(&reader));
     let held = Acquire::new("other").with("owner", "somebody");
     held.granted(&admin).await;
-    let both = json!({"locks": [{"name": "jobs/a"}, {"name": "other"}], "wait_ms": 60_000});
-    let impatient = admin.with_timeout_ms(300);
-    let waits = impatient.post(path::ACQUIRE, &both).await;
-    waits.expect_problem(409, "still_waiting");
+    let both = json!({"locks": [{"name": "jobs/a"}, {"name": "other"}], "wait_ms": 600_000});
+    let waiter = admin.clone();
+    tokio::spawn(async move { waiter.post(path::ACQUIRE, &both).await });
+    let waits = async || !queue(&admin.lock("jobs/a").await).is_empty();
+    until("the request is queued", waits).await;
     for query in ["name=jobs/a", "prefix=jobs/"] {
         let path = format!("{}?{query}", path::LOCKS);
         let all = admin.get(&path).await.expect(200).to_string();

@@ -153,7 +153,8 @@ async fn evaluate(tests: &[Value], folder: &Path) {
     let file = folder.join("alerts-test.yaml");
     let content = json!({
         "rule_files": [RULES],
-        "evaluation_interval": "1m",
+        // Each evaluation of each rule costs time. No rule waits for longer than 15 minutes.
+        "evaluation_interval": "5m",
         "tests": tests,
     });
     // promtool expects YAML, and JSON is valid YAML.
@@ -181,8 +182,6 @@ async fn alerts_fire_only_for_their_outage() {
             }
         })
         .arguments(arguments)
-        // With a shorter timeout, a busy machine would change leaders before a leader reports a lost peer.
-        .arguments(["--election-timeout-ms", "3000"])
         .start()
         .await;
     let connect = async || TcpStream::connect(&redis).await.ok();
@@ -193,8 +192,7 @@ async fn alerts_fire_only_for_their_outage() {
     let job = Acquire::new("job").ttl_ms(3_600_000);
     let held = job.granted(&http).await;
     let waits = Acquire::new("job").wait_ms(3_600_000);
-    let waiting = waits.spawn(&http);
-    waits.seen_queued(&http).await;
+    let waiting = waits.queue_up(&http).await;
     until("the lock and the wait have an age", async || {
         let scrape = Scrape::of(&http).await;
         let is_positive = |metric| scrape.get(metric, &[]) > Some(0.0);
@@ -248,9 +246,13 @@ async fn alerts_fire_only_for_their_outage() {
         all("raft_needed_election_timeout_seconds", 0.6).test("far", "ElectionTimeoutTooShort"),
     ];
 
+    waiting.abort();
     let body = json!({"lock": "job", "token": held.token, "lease_id": job.lease_id()});
     http.post(path::FORCE_RELEASE, &body).await.expect(200);
-    let held_back = Recording::of(&cluster).await;
+    let is_held_back = |it: &Recording| {
+        has_spare(it) && it.values("palisade_delayed_locks").any(|locks| locks > 0.0)
+    };
+    let held_back = Recording::when("the lock is held back", &cluster, is_held_back).await;
     tests.push(held_back.test("a hold-back", "LocksHeldBack"));
 
     cluster.kill9(cluster.leader().await);
@@ -297,7 +299,6 @@ async fn alerts_fire_only_for_their_outage() {
     tests.push(all_lost.test("all nodes lost", "Down"));
     let both = all_lost.beside(&healthy, "namespace");
     tests.push(both.test("one of two clusters lost", "Down"));
-    waiting.abort();
     evaluate(&tests, cluster.folder()).await;
 }
 

@@ -114,7 +114,7 @@ async fn start_restored(backup: &Path, options: &str) -> Cluster {
 
 #[tokio::test]
 async fn restore_keeps_the_lead_of_an_earlier_token_floor() {
-    let first = Cluster::builder(1).init().await;
+    let first = Cluster::builder(1).start().await;
     let backup = back_up(&first.http(0), first.folder()).await;
     let ahead = start_restored(
         &backup,
@@ -139,7 +139,7 @@ async fn restore_waits_for_delays_and_an_earlier_restore() {
         let ready = cluster.http(0).get("/readyz").await.expect(200);
         ready["held_back_ms"].as_u64().unwrap().div_ceil(600_000) * 10
     };
-    let old = Cluster::builder(1).init().await;
+    let old = Cluster::builder(1).start().await;
     let http = old.http(0);
     let limits = json!({"ttl_max_ms": 600_000});
     http.post(path::SETTINGS, &limits).await.expect(200);

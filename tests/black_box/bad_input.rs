@@ -30,11 +30,8 @@ impl Fixture {
     async fn start() -> Self {
         let cluster = Cluster::pooled().await;
         let held = Acquire::new("held").granted(&cluster.http(0)).await;
-        // The client chose the request id, so the request keeps its place without a connection.
         let waiter = Acquire::new("held").wait_ms(600_000);
-        let waiting = waiter.spawn(&cluster.http(1));
-        waiter.seen_queued(&cluster.http(2)).await;
-        waiting.abort();
+        waiter.queue_up(&cluster.http(1)).await;
         let connection = RawConnection::open(cluster.http_address(1)).await;
         Self {
             before: cluster.http(0).state().await,
@@ -339,12 +336,11 @@ async fn malformed_http_affects_only_its_own_connection() {
     let connect = async || RawConnection::open(tried.cluster.http_address(0)).await;
     for request in &garbage {
         let mut connection = connect().await.unwrap();
-        // The node may close the connection before it has read everything.
-        if connection.send(request.as_bytes()).await.is_ok()
-            && let Ok(reply) = connection.receive().await
-        {
-            assert!((400..500).contains(&reply.status), "{reply:?}");
-        }
+        // The node may answer and close the connection before it has read everything.
+        let sent = connection.send(request.as_bytes()).await;
+        let reply = connection.receive().await;
+        let reply = reply.unwrap_or_else(|error| panic!("{error} after {sent:?}: {request:.60}"));
+        assert!((400..500).contains(&reply.status), "{reply:?}");
     }
     // Clients that disconnect in the middle of a request.
     let request = post_json("/v1/acquire", b"{\"lock\":\"new\",\"ttl_ms\":60000}");

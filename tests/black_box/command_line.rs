@@ -5,10 +5,9 @@ use std::process::Stdio;
 
 use serde_json::Value;
 use tests::measure::is_alive;
-use tests::{Acquire, Authority, Cluster, Http, PATIENCE, eventually, make_token, until};
+use tests::{Acquire, Authority, Cluster, Http, eventually, make_token, patiently, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
-use tokio::time::timeout;
 
 async fn json(cluster: &Cluster, line: &str) -> Value {
     let (printed, _) = cluster.run_palisade(&format!("--json {line}"), 0).await;
@@ -16,8 +15,8 @@ async fn json(cluster: &Cluster, line: &str) -> Value {
 }
 
 async fn status_of(mut palisade: Child) -> Option<i32> {
-    let end = timeout(PATIENCE, palisade.wait()).await;
-    end.expect("it ends").unwrap().code()
+    let end = patiently("palisade ends", palisade.wait()).await;
+    end.unwrap().code()
 }
 
 #[tokio::test]
@@ -29,14 +28,13 @@ async fn held_locks_are_listed_checked_watched_and_released_by_force() {
         .unwrap();
     let mut events = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut said = BufReader::new(watch.stderr.take().unwrap()).lines();
-    let begun = timeout(PATIENCE, said.next_line())
+    let begun = patiently("the watch begins", said.next_line())
         .await
-        .expect("the watch begins")
         .unwrap()
         .expect("a line");
     assert!(begun.contains("watching from"), "{begun}");
 
-    let lock = "lock jobs/a --and jobs/b --owner me --grace 100ms --ttl 5s -- sleep 600";
+    let lock = "lock jobs/a --and jobs/b --owner me --grace 100ms -- sleep 600";
     let holder = cluster.palisade(lock).spawn().unwrap();
     let view = eventually("the lock is held", async || {
         let view = json(&cluster, "lock-info jobs/a").await;
@@ -70,9 +68,8 @@ async fn held_locks_are_listed_checked_watched_and_released_by_force() {
     // The watch had reported its start before the lock was acquired, so it misses no event.
     let mut types = Vec::new();
     while types.last().is_none_or(|last| last != "forced") {
-        let line = timeout(PATIENCE, events.next_line())
+        let line = patiently("an event", events.next_line())
             .await
-            .expect("an event")
             .unwrap()
             .expect("a line");
         let event: Value = serde_json::from_str(&line).unwrap();
@@ -146,7 +143,7 @@ async fn wait_until_renewed(http: &Http) {
 async fn lock_command_survives_the_loss_of_each_node() {
     let mut cluster = Cluster::start().await;
     let mut palisade = cluster
-        .palisade("lock job --ttl 10s -- cat")
+        .palisade("lock job -- cat")
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
@@ -159,40 +156,6 @@ async fn lock_command_survives_the_loss_of_each_node() {
     // `cat` ends when its input closes, unless `palisade` has already stopped it.
     drop(palisade.stdin.take());
     assert_eq!(status_of(palisade).await, Some(0));
-}
-
-#[tokio::test]
-async fn lock_command_ends_in_time_if_it_is_cut_off() {
-    let cluster = Cluster::pooled().await;
-    let links = cluster.link_clients().await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("pids");
-    // Both processes ignore SIGTERM.
-    let script = format!(
-        "trap '' TERM; sleep 600 & echo $$ $! > {0}.new; mv {0}.new {0}; wait",
-        file.display()
-    );
-    let nodes = links.endpoints().join(",");
-    let palisade = cluster
-        .palisade("lock job --ttl 6s -- sh -c")
-        .arg(&script)
-        .env("PALISADE_ENDPOINTS", nodes)
-        .spawn()
-        .unwrap();
-    let written = async || std::fs::read_to_string(&file).ok();
-    let pids = eventually("the group runs", written).await;
-    let group = pids.split_whitespace().map(|pid| pid.parse().unwrap());
-    let alive = || group.clone().filter(|pid| is_alive(*pid)).count();
-    let next = Acquire::new("job")
-        .wait_ms(60_000)
-        .queue_up(&cluster.http(1))
-        .await;
-    wait_until_renewed(&cluster.http(0)).await;
-    assert_eq!(alive(), 2);
-    links.cut();
-    next.await.unwrap();
-    assert_eq!(alive(), 0);
-    assert_eq!(status_of(palisade).await, Some(70));
 }
 
 #[tokio::test]
@@ -306,13 +269,19 @@ async fn palisade_says_which_access_token_or_ca_it_needs() {
     let plain = cluster.endpoints().join(",");
     let https = plain.replace("http:", "https:");
     let right = format!("--endpoints {https} --ca {ca} --token-file {token_file}");
-    for command in [
-        // This command waits until the cluster serves requests.
-        "lock a --wait 60s -- true",
-        "bench --clients 2 --duration 300ms",
-    ] {
-        cluster.run_palisade(&format!("{right} {command}"), 0).await;
-    }
+    // This command waits until the cluster serves requests.
+    cluster
+        .run_palisade(&format!("{right} lock a --wait 3m -- true"), 0)
+        .await;
+    // `bench` has a client of its own.
+    let bench = format!("{right} bench read --clients 2 --duration 10m");
+    let bench = cluster.palisade(&bench).spawn().unwrap();
+    until("the clients of bench hold their locks", async || {
+        let locks = json(&cluster, &format!("{right} locks")).await;
+        locks.as_array().unwrap().len() == 2
+    })
+    .await;
+    drop(bench);
     let without_token = format!("--endpoints {https} --ca {ca}");
     let without_ca = format!("--endpoints {https} --token-file {token_file}");
     let without_tls = format!("--endpoints {plain}");
@@ -324,5 +293,44 @@ async fn palisade_says_which_access_token_or_ca_it_needs() {
         let line = format!("{options} locks");
         let (_, said) = cluster.run_palisade(&line, status).await;
         assert!(said.contains(advice), "{line}: {said}");
+    }
+}
+
+mod real_time {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    async fn lock_command_ends_in_time_if_it_is_cut_off() {
+        let cluster = Cluster::pooled().await;
+        let links = cluster.link_clients().await;
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("pids");
+        // Both processes ignore SIGTERM.
+        let script = format!(
+            "trap '' TERM; sleep 600 & echo $$ $! > {0}.new; mv {0}.new {0}; wait",
+            file.display()
+        );
+        let nodes = links.endpoints().join(",");
+        let palisade = cluster
+            .palisade("lock job --ttl 6s -- sh -c")
+            .arg(&script)
+            .env("PALISADE_ENDPOINTS", nodes)
+            .spawn()
+            .unwrap();
+        let written = async || std::fs::read_to_string(&file).ok();
+        let pids = eventually("the group runs", written).await;
+        let group = pids.split_whitespace().map(|pid| pid.parse().unwrap());
+        let alive = || group.clone().filter(|pid| is_alive(*pid)).count();
+        let next = Acquire::new("job")
+            .wait_ms(60_000)
+            .queue_up(&cluster.http(1))
+            .await;
+        wait_until_renewed(&cluster.http(0)).await;
+        assert_eq!(alive(), 2);
+        links.cut();
+        next.await.unwrap();
+        assert_eq!(alive(), 0);
+        assert_eq!(status_of(palisade).await, Some(70));
     }
 }

@@ -2,11 +2,10 @@
 
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tests::measure::is_alive;
-use tests::{Acquire, Http, eventually, free_in_a_row, palisaded, run_to_end, until, within};
+use tests::{Acquire, Http, eventually, free_in_a_row, palisaded, run_to_end, until};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
@@ -178,10 +177,8 @@ async fn dev_names_a_node_that_cannot_start() {
     std::fs::write(folder.path().join("n2/diary"), "").unwrap();
     let mut dev = Dev::launch(folder.path(), free_in_a_row(3), free_in_a_row(3)).await;
     // `palisaded dev` does not wait until the other nodes are ready.
-    within(Duration::from_secs(30), "the node is named", async || {
-        Some(dev.says("n2 ended").await)
-    })
-    .await;
+    let next = dev.says("").await;
+    assert!(next.contains("n2 ended"), "{next}");
     dev.interrupt().await;
 }
 

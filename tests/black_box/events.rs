@@ -154,8 +154,8 @@ async fn watch_names_the_oldest_position() {
 #[tokio::test]
 async fn watch_waits_for_a_node_that_is_behind() {
     let mut cluster = Cluster::start().await;
-    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let mut stream = watch(&cluster, leader, "prefix=").await;
+    let follower = cluster.follower().await;
+    let mut stream = watch(&cluster, follower, "prefix=").await;
     let start = stream.next().await.unwrap().id.unwrap();
     let index: u64 = start.split('.').next().unwrap().parse().unwrap();
     // Without a quorum nothing is committed, so no node reaches the later position.
@@ -193,7 +193,7 @@ async fn slow_watch_does_not_delay_others() {
     for _ in 0..40 {
         let locks = (0..100).map(|number| json!({"name": name(number)}));
         let lease = new_secret();
-        let body = json!({"locks": locks.collect::<Vec<_>>(), "lease": lease});
+        let body = json!({"locks": locks.collect::<Vec<_>>(), "lease": lease, "ttl_ms": 600_000});
         http.post("/v1/acquire", &body).await.expect(200);
         let body = json!({"lease": lease});
         http.post("/v1/leases/revoke", &body).await.expect(200);

@@ -1,5 +1,5 @@
 //! Tests the guard of docs/how-it-works/fencing.md in a real PostgreSQL server, which each test starts. The tests are
-//! skipped if the server is not installed (Debian: `apt-get install postgresql`).
+//! skipped if the server is not installed (Debian: `apt-get install postgresql`), and fail then if `CI` is set.
 
 use std::fs::{self, DirEntry};
 use std::os::unix::process::CommandExt;
@@ -39,7 +39,7 @@ impl Postgres {
     /// `None` if PostgreSQL is not installed.
     async fn start() -> Option<Self> {
         let Some(programs) = newest_installation() else {
-            eprintln!("skipped: PostgreSQL's server is not installed (apt-get install postgresql)");
+            tests::skip("PostgreSQL's server is not installed (apt-get install postgresql)");
             return None;
         };
         let folder = TempDir::with_prefix("palisade-postgres-").unwrap();

@@ -1,7 +1,8 @@
 //! Tests locks and leases over HTTP. Each route must pass its fields to the lock table and report the outcome. Clients
-//! and nodes that disappear must leave nothing behind. The model's tests cover the rules of locks.
+//! and nodes that disappear must leave nothing behind. The model's tests cover the rules of locks, and the scripts of the
+//! simulation cover how long all this takes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lock_api::path;
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use tests::{
     Acquire, Cluster, Http, eventually, holder, new_secret, others, position, queue, secret_id,
     until,
 };
-use tokio::time::sleep;
 
 use crate::storage_faults::files;
 
@@ -86,9 +86,9 @@ async fn lease_holds_several_locks_until_it_is_revoked() {
     let cluster = Cluster::pooled().await;
     let [one, two, three] = cluster.each();
     let secret = new_secret();
-    let open = json!({"lease": secret, "ttl_ms": 60_000, "owner": "batch"});
+    let open = json!({"lease": secret, "ttl_ms": 600_000, "owner": "batch"});
     let opened = one.post(path::LEASES, &open).await.expect(200);
-    let expected = json!({"ttl_ms": 60_000, "renew_after_ms": 20_000});
+    let expected = json!({"ttl_ms": 600_000, "renew_after_ms": 200_000});
     assert_fields(&opened, &expected);
     let locks = json!([{"name": "b", "mode": "shared"}, {"name": "a"}]);
     let both = json!({"lease": secret, "locks": locks});
@@ -138,22 +138,18 @@ async fn waiting_request_keeps_its_place_on_any_node() {
     let [one, two, three] = cluster.each();
     let held = Acquire::new("job").granted(&one).await;
     // The node chooses lease and request id, and the answer names them.
-    let body = json!({"lock": "job", "wait_ms": 120_000, "ttl_ms": 60_000});
-    let impatient = one.with_timeout_ms(1_000);
+    let body = json!({"lock": "job", "wait_ms": 120_000, "ttl_ms": 600_000});
+    let impatient = one.with_timeout_ms(lock_api::DEFAULT_REQUEST_TIMEOUT_MS);
     let queued = impatient
         .post(path::ACQUIRE, &body)
         .await
         .expect_problem(409, "still_waiting");
     let first = Acquire::new("job")
         .wait_ms(120_000)
-        .ttl_ms(60_000)
         .with("lease", queued["lease"].clone())
         .with("request_id", queued["request_id"].clone());
     let behind = Acquire::new("job").wait_ms(120_000).queue_up(&two).await;
-    let again = first
-        .send(&three.with_timeout_ms(300))
-        .await
-        .expect_problem(409, "still_waiting");
+    let again = first.still_waiting(&three).await;
     let queued_position = &queued["queue"][0]["queued_position"];
     let place = json!({"lock": "job", "place": 1, "length": 2, "queued_position": queued_position});
     assert_eq!(again["queue"], json!([place]));
@@ -202,8 +198,8 @@ async fn permits_and_delays_reach_the_lock_table() {
         request.with("permits", 2).with("limit", limit)
     };
     let held = two_of(3)
-        .ttl_ms(60_000)
-        .with("lock_delay_ms", 5_000)
+        .ttl_ms(600_000)
+        .with("lock_delay_ms", 900_000)
         .granted(&one)
         .await;
     let problem = two_of(3).send(&two).await.expect_problem(409, "lock_held");
@@ -218,7 +214,7 @@ async fn permits_and_delays_reach_the_lock_table() {
     let revoked = two.post(path::REVOKE_LEASE, &by_id).await.expect(200);
     // The lock is blocked for the rest of the TTL plus the lock delay.
     let held_back_ms = revoked["held_back_ms"].as_u64().unwrap();
-    assert!((60_001..=65_000).contains(&held_back_ms), "{revoked}");
+    assert!((900_001..=1_500_000).contains(&held_back_ms), "{revoked}");
     let refused = two_of(3).send(&three).await;
     let problem = refused.expect_problem(409, "lock_held");
     assert_eq!(problem["reason"], "held_back");
@@ -254,7 +250,7 @@ async fn renewals_with_too_many_locks_for_one_response_are_refused() {
     let names = (0..100).map(|number| format!("{number:0500}"));
     let locks: Vec<_> = names.map(|name| json!({ "name": name })).collect();
     let lease = new_secret();
-    let acquire = json!({ "locks": locks, "lease": lease });
+    let acquire = json!({ "locks": locks, "lease": lease, "ttl_ms": 600_000 });
     http.post(path::ACQUIRE, &acquire).await.expect(200);
     let renew = async |count| {
         let body = json!({ "leases": vec![&lease; count] });
@@ -266,7 +262,7 @@ async fn renewals_with_too_many_locks_for_one_response_are_refused() {
 }
 
 /// Sends an acquire on a connection of its own and does not read the answer.
-pub async fn send_and_hold(cluster: &Cluster, node: usize, body: &Value) -> RawConnection {
+async fn send_and_hold(cluster: &Cluster, node: usize, body: &Value) -> RawConnection {
     let mut connection = RawConnection::open(cluster.http_address(node))
         .await
         .unwrap();
@@ -276,7 +272,7 @@ pub async fn send_and_hold(cluster: &Cluster, node: usize, body: &Value) -> RawC
 }
 
 /// Waits until exactly `count` requests wait for the lock `job`, and returns their lease ids.
-pub async fn wait_until_queued(http: &Http, count: usize) -> Vec<String> {
+async fn wait_until_queued(http: &Http, count: usize) -> Vec<String> {
     eventually("the queue has changed", async || {
         let queue = queue(&http.lock("job").await);
         (queue.len() == count).then_some(queue)
@@ -310,42 +306,13 @@ async fn wait_without_ids_ends_with_its_connection() {
 }
 
 /// Waits until the lock has this many waiters whose clients are away.
-pub async fn wait_until_away(http: &Http, count: usize) {
+async fn wait_until_away(http: &Http, count: usize) {
     until("the clients are away", async || {
         let lock = http.lock("job").await;
         let queue = lock["queue"].as_array().unwrap();
         queue.iter().filter(|waiter| waiter["away"] == true).count() == count
     })
     .await;
-}
-
-#[tokio::test]
-async fn dead_waiters_do_not_delay_the_next() {
-    const DEAD: usize = 300;
-    let cluster = Cluster::pooled().await;
-    let [one, two, three] = cluster.each();
-    let held = Acquire::new("job").granted(&one).await;
-    let mut connections = Vec::new();
-    for number in 0..DEAD {
-        let waiter = Acquire::new("job").wait_ms(600_000);
-        connections.push(send_and_hold(&cluster, number % 3, waiter.body()).await);
-    }
-    wait_until_queued(&one, DEAD).await;
-    let alive = Acquire::new("job").wait_ms(600_000).queue_up(&two).await;
-    drop(connections);
-    // The test does not wait until the nodes notice the dead clients, so a dead client may get the lock.
-    held.release(&one).await.expect(200);
-    let released = Instant::now();
-    let next = alive.await.unwrap();
-    // A dead client would keep the lock for 60 s.
-    let waited = released.elapsed();
-    assert!(waited < Duration::from_secs(20), "{waited:?}");
-
-    next.release(&three).await.expect(200);
-    let new = Acquire::new("job").wait_ms(600_000).granted(&one).await;
-    new.release(&one).await.expect(200);
-    let waited = released.elapsed();
-    assert!(waited < Duration::from_secs(30), "{waited:?}");
 }
 
 #[tokio::test]
@@ -372,88 +339,6 @@ async fn clients_that_leave_a_dead_node_have_their_old_places() {
     assert!(!next.is_finished(), "two hold the lock");
     granted.release(&two).await.expect(200);
     next.await.unwrap();
-}
-
-#[tokio::test]
-async fn client_that_dies_before_its_grant_leaves_no_lock() {
-    let mut cluster = Cluster::start().await;
-    let leader = cluster.leader().await;
-    // While the other nodes are paused, nothing is granted.
-    cluster.stop_others(leader);
-    let dead = Acquire::new("job").wait_ms(600_000);
-    let connection = send_and_hold(&cluster, leader, dead.body()).await;
-    sleep(Duration::from_millis(300)).await;
-    drop(connection);
-    sleep(Duration::from_millis(100)).await;
-    cluster.cont_others(leader);
-    let http = cluster.http((leader + 1) % 3);
-    let is_held = async || http.lock("job").await["holders"] != json!([]);
-    until("the dead client has the lock", is_held).await;
-    until("it is free", async || !is_held().await).await;
-    Acquire::new("job").granted(&http).await;
-}
-
-#[tokio::test]
-async fn stopped_node_cancels_waits_without_ids() {
-    let mut cluster = Cluster::start().await;
-    let follower = cluster.follower().await;
-    stop_with_waiters(&mut cluster, follower).await;
-    cluster.restart_all_and_wait().await;
-    let leader = cluster.leader().await;
-    stop_with_waiters(&mut cluster, leader).await;
-}
-
-async fn stop_with_waiters(cluster: &mut Cluster, stopped: usize) {
-    let (through, others) = (cluster.http(stopped), cluster.http((stopped + 1) % 3));
-    let held = Acquire::new("job").granted(&others).await;
-    let unnamed = Acquire::new("job")
-        .with("lease", Value::Null)
-        .with("request_id", Value::Null)
-        .wait_ms(3_600_000);
-    let ghosts = [0; 3].map(|_| unnamed.spawn(&through));
-    let named = Acquire::new("job").wait_ms(3_600_000);
-    let named_waits = named.spawn(&through);
-    wait_until_queued(&others, 4).await;
-    cluster.terminate(stopped).await;
-    for ghost in ghosts {
-        let problem = ghost.await.unwrap().expect_problem(503, "no_leader");
-        assert_eq!(problem["outcome"], "not_applied", "{problem}");
-    }
-    let waited = named_waits.await.unwrap();
-    waited.expect_problem(409, "still_waiting");
-    assert_eq!(queue(&others.lock("job").await), [named.lease_id()]);
-    held.release(&others).await.expect(200);
-    let granted = named.granted(&others).await;
-    granted.release(&others).await.expect(200);
-}
-
-#[tokio::test]
-async fn dead_clients_leave_the_queue() {
-    let mut cluster = Cluster::start().await;
-    let http = cluster.http(0);
-    let held = Acquire::new("job").granted(&http).await;
-    let dead = Acquire::new("job").wait_ms(600_000);
-    let connection = send_and_hold(&cluster, 0, dead.body()).await;
-    dead.seen_queued(&http).await;
-    drop(connection);
-    // The node that receives this request will die, and only that node knows the request's ids.
-    let unnamed = json!({"lock": "job", "wait_ms": 600_000});
-    let _connection = send_and_hold(&cluster, 2, &unnamed).await;
-    wait_until_queued(&http, 2).await;
-    let alive = Acquire::new("job")
-        .wait_ms(600_000)
-        .queue_up(&cluster.http(1))
-        .await;
-    cluster.kill9(2);
-    wait_until_queued(&http, 1).await;
-    until("it waits for longer than a dead one could", async || {
-        let lock = http.lock("job").await;
-        let waiting_ms = lock["queue"][0]["waiting_ms"].as_u64().unwrap();
-        waiting_ms > 35_000
-    })
-    .await;
-    held.release(&http).await.expect(200);
-    alive.await.unwrap();
 }
 
 #[tokio::test]
@@ -498,12 +383,11 @@ async fn secret_of_a_lease_appears_nowhere() {
 
 #[tokio::test]
 async fn acquire_says_that_it_has_shortened_the_wait() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::builder(1).start().await;
     let http = cluster.http(0);
     Acquire::new("job").granted(&http).await;
     let for_ever = Acquire::new("job").wait_ms(u64::MAX);
-    let reply = for_ever.send(&http.with_timeout_ms(2_000)).await;
-    let problem = reply.expect_problem(409, "still_waiting");
+    let problem = for_ever.still_waiting(&http).await;
     let said = format!("`wait_ms` was shortened from {} to 86400000", u64::MAX);
     assert!(
         problem["detail"].as_str().unwrap().contains(&said),

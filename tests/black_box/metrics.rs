@@ -26,13 +26,15 @@ async fn metrics_change_and_contain_no_names() {
         secrets.push(granted.request.lease().to_owned());
     }
 
-    let leader = cluster.leader().await;
+    // Then every node has applied all requests.
+    cluster.wait_ready().await;
     for node in 0..cluster.len() {
         let http = cluster.http(node);
         for unknown in ["/v1/nothing", "/another"] {
             http.get(unknown).await;
         }
         let scrape = eventually("the gauges are as fresh as the counters", async || {
+            let leader = cluster.leader().await;
             let scrape = Scrape::of(&http).await;
             let built = scrape.get("raft_snapshot_last_bytes", &[("phase", "build")]);
             let leads = scrape.get("raft_is_leader", &[]) == Some(f64::from(node == leader));

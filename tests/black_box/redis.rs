@@ -7,16 +7,15 @@ use std::time::{Duration, Instant};
 use itertools::Itertools;
 use serde_json::json;
 use tests::{
-    Acquire, Cluster, ClusterBuilder, PATIENCE, Scrape, eventually, free_in_a_row, holder,
-    make_token, others, until,
+    Acquire, Cluster, ClusterBuilder, Scrape, eventually, free_in_a_row, holder, make_token,
+    others, patiently, until,
 };
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use crate::backup::{back_up, restore};
 
-/// Starts three nodes with consecutive Redis ports. Returns the cluster and the first of these ports.
+/// Starts up to three nodes with consecutive Redis ports. Returns the cluster and the first of these ports.
 async fn start(builder: ClusterBuilder) -> (Cluster, u16) {
     let first = free_in_a_row(3);
     let builder = builder.customise(move |files, command| {
@@ -80,15 +79,16 @@ impl Client {
             self.0.read_exact(&mut text).await.unwrap();
             String::from_utf8(text[..length].to_vec()).unwrap()
         };
-        timeout(PATIENCE, read).await.expect("a reply")
+        patiently("a reply", read).await
     }
 
     /// Reads until the node closes the connection, and returns what the node sent.
     async fn rest(&mut self) -> String {
         let mut rest = String::new();
-        let end = timeout(PATIENCE, self.0.read_to_string(&mut rest)).await;
-        // The connection may be reset.
-        let _ = end.expect("the node closes the connection");
+        let end = self.0.read_to_string(&mut rest);
+        if let Err(error) = patiently("the node closes the connection", end).await {
+            assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+        }
         rest
     }
 }
@@ -108,8 +108,8 @@ async fn redis_and_http_clients_exclude_each_other() {
     let (cluster, port) = start(Cluster::builder(3)).await;
     let mut one = Client::connect(port, 0).await;
     let mut other = Client::connect(port, 1).await;
-    assert_eq!(one.run("SET job me NX PX 60000").await, "+OK");
-    assert_eq!(other.run("SET job you NX PX 60000").await, "$-1");
+    assert_eq!(one.run("SET job me NX PX 600000").await, "+OK");
+    assert_eq!(other.run("SET job you NX PX 600000").await, "$-1");
     assert_eq!(other.eval(RELEASE, &["job", "you"]).await, ":0");
     let refused = Acquire::new("job").send(&cluster.http(2)).await;
     refused.expect_problem(409, "lock_held");
@@ -133,13 +133,13 @@ async fn watch_lets_only_one_of_two_transactions_run() {
     let (cluster, port) = start(Cluster::builder(3)).await;
     let mut one = Client::connect(port, 0).await;
     let mut other = Client::connect(port, 1).await;
-    assert_eq!(one.run("SET a me NX PX 60000").await, "+OK");
+    assert_eq!(one.run("SET a me NX PX 600000").await, "+OK");
     for client in [&mut one, &mut other] {
         assert_eq!(client.run("WATCH a").await, "+OK");
         assert_eq!(client.run("GET a").await, "me");
         assert_eq!(client.run("MULTI").await, "+OK");
         assert_eq!(client.run("DEL a").await, "+QUEUED");
-        assert_eq!(client.run("SET b me NX PX 60000").await, "+QUEUED");
+        assert_eq!(client.run("SET b me NX PX 600000").await, "+QUEUED");
     }
     assert_eq!(other.run("EXEC").await, "*2");
     assert_eq!(other.reply().await, ":1");
@@ -147,31 +147,6 @@ async fn watch_lets_only_one_of_two_transactions_run() {
     let token = holder(&cluster.http(2).lock("b").await)["token"].clone();
     assert_eq!(one.run("EXEC").await, "*-1");
     assert_eq!(one.run("PALISADE.TOKEN b").await, format!(":{token}"));
-}
-
-#[tokio::test]
-async fn set_gets_the_lock_again_after_a_timeout() {
-    let (mut cluster, port) = start(Cluster::builder(3)).await;
-    let mut witness = Client::connect(port, 0).await;
-    assert_eq!(witness.run("DEL a").await, ":0");
-    let take = "SET a me NX PX 60000";
-    cluster.stop_others(0);
-    // Jedis gives up after 2 s.
-    let mut impatient = Client::connect(port, 0).await;
-    impatient.send(&encode(take.split(' '))).await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    drop(impatient);
-    let mut again = Client::connect(port, 0).await;
-    again.send(&encode(take.split(' '))).await;
-    tokio::time::sleep(Duration::from_millis(800)).await;
-    cluster.cont_others(0);
-    assert_eq!(again.reply().await, "+OK");
-    // The `SET` was answered, so the same `SET` from another client does not get the lock.
-    for node in 0..3 {
-        let mut other = Client::connect(port, node).await;
-        assert_eq!(other.run(take).await, "$-1");
-    }
-    assert_eq!(again.run("DEL a").await, ":1");
 }
 
 #[tokio::test]
@@ -210,7 +185,7 @@ async fn auth_applies_the_role_of_the_access_token() {
     let (token, entry) = make_token("billing --role lock --prefixes jobs/").await;
     std::fs::write(&file, entry).unwrap();
     let arguments = ["--auth-file".to_owned(), file.to_str().unwrap().to_owned()];
-    let (_cluster, port) = start(Cluster::builder(3).arguments(arguments)).await;
+    let (_cluster, port) = start(Cluster::builder(1).arguments(arguments)).await;
     let mut client = Client::connect(port, 0).await;
     for (command, reply) in [
         ("SET jobs/a me NX", "-NOAUTH"),
@@ -219,7 +194,7 @@ async fn auth_applies_the_role_of_the_access_token() {
         (&format!("AUTH default {token}"), "+OK"),
         // The connection keeps the last access token that was accepted.
         ("AUTH guess", "-WRONGPASS"),
-        ("SET jobs/a me NX PX 60000", "+OK"),
+        ("SET jobs/a me NX PX 600000", "+OK"),
         ("SET other me NX", "-NOPERM"),
         ("EVAL return 1 other", "-NOPERM"),
         ("GET jobs/a", "me"),
@@ -231,7 +206,7 @@ async fn auth_applies_the_role_of_the_access_token() {
 
 #[tokio::test]
 async fn limits_of_watch_and_select_change_nothing() {
-    let (_cluster, port) = start(Cluster::builder(3)).await;
+    let (_cluster, port) = start(Cluster::builder(1)).await;
     let mut client = Client::connect(port, 0).await;
     let keys = |prefix: &str| (0..600).map(|number| format!("{prefix}{number}")).join(" ");
     let selects = "redis.call('set',KEYS[1],'me');while(true)do\tredis.call('select',0)end";
@@ -257,7 +232,7 @@ async fn limits_of_watch_and_select_change_nothing() {
 
 #[tokio::test]
 async fn bad_input_is_rejected_while_others_are_served() {
-    let (_cluster, port) = start(Cluster::builder(3)).await;
+    let (_cluster, port) = start(Cluster::builder(1)).await;
     let mut witness = Client::connect(port, 0).await;
 
     // More commands than fit into any buffer, from a client that reads no reply yet.
@@ -368,44 +343,8 @@ async fn del_of_an_own_lock_needs_no_open_connection() {
 }
 
 #[tokio::test]
-async fn del_runs_for_a_client_that_closes_at_once() {
-    let (_cluster, port) = start(Cluster::builder(3)).await;
-    let mut holder = Client::connect(port, 0).await;
-    assert_eq!(holder.run("SET job me NX PX 600000").await, "+OK");
-    // On a busy machine, the command can be too late. It is refused then.
-    until("it is deleted", async || {
-        let mut script = Client::connect(port, 0).await;
-        script.send(&encode("DEL job".split(' '))).await;
-        script.0.get_mut().shutdown().await.unwrap();
-        script.rest().await;
-        holder.run("EXISTS job").await == ":0"
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn pttl_counts_the_time_since_the_last_entry() {
-    let (_cluster, port) = start(Cluster::builder(3)).await;
-    let mut client = Client::connect(port, 0).await;
-    // A failover or a stall rightly extends a lock, so one exact answer is enough.
-    let mut too_much = Vec::new();
-    while too_much.len() < 5 {
-        assert_eq!(client.run("SET job me PX 60000").await, "+OK");
-        let set = Instant::now();
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        let most = 60_001 - set.elapsed().as_millis();
-        let left: u128 = client.run("PTTL job").await[1..].parse().unwrap();
-        if left <= most {
-            return;
-        }
-        too_much.push(left - most);
-    }
-    panic!("PTTL promises {too_much:?} ms too much");
-}
-
-#[tokio::test]
 async fn redis_limit_ttl_applies_the_clusters_limit() {
-    let (cluster, port) = start(Cluster::builder(3).arguments(["--redis-limit-ttl"])).await;
+    let (cluster, port) = start(Cluster::builder(1).arguments(["--redis-limit-ttl"])).await;
     let mut client = Client::connect(port, 0).await;
     let day = "SET job me NX PX 86400000";
     let said = client.run(day).await;
@@ -421,7 +360,7 @@ async fn redis_limit_ttl_applies_the_clusters_limit() {
 
 #[tokio::test]
 async fn restore_waits_for_the_longest_recent_redis_lock() {
-    let (cluster, port) = start(Cluster::builder(3)).await;
+    let (cluster, port) = start(Cluster::builder(1)).await;
     let mut client = Client::connect(port, 0).await;
     assert_eq!(client.run("SET job me NX PX 86400000").await, "+OK");
     assert_eq!(client.run("DEL job").await, ":1");
@@ -485,7 +424,7 @@ async fn access_token_covers_its_prefix_in_every_database() {
     let (wide, wide_entry) = make_token("ops --role lock").await;
     std::fs::write(&file, format!("{narrow_entry}\n{wide_entry}")).unwrap();
     let arguments = ["--auth-file".to_owned(), file.to_str().unwrap().to_owned()];
-    let (_cluster, port) = start(Cluster::builder(3).arguments(arguments)).await;
+    let (_cluster, port) = start(Cluster::builder(1).arguments(arguments)).await;
     let mut client = Client::connect(port, 0).await;
     for (command, reply) in [
         (&*format!("AUTH {wide}"), "+OK"),
@@ -507,10 +446,67 @@ async fn access_token_covers_its_prefix_in_every_database() {
 
 #[tokio::test]
 async fn force_release_takes_the_name_of_a_database() {
-    let (cluster, port) = start(Cluster::builder(3)).await;
+    let (cluster, port) = start(Cluster::builder(1)).await;
     let mut client = Client::connect(port, 0).await;
     assert_eq!(client.run("SELECT 3").await, "+OK");
     assert_eq!(client.run("SET job me NX").await, "+OK");
     cluster.run_palisade("force-release job@redis-db3", 0).await;
     assert_eq!(client.run("SET job you NX").await, "+OK");
+}
+
+mod real_time {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    async fn set_gets_the_lock_again_after_a_timeout() {
+        let (mut cluster, port) = start(Cluster::builder(3)).await;
+        let mut witness = Client::connect(port, 0).await;
+        assert_eq!(witness.run("DEL a").await, ":0");
+        let take = "SET a me NX PX 600000";
+        cluster.stop_others(0);
+        // Jedis gives up after 2 s.
+        let mut impatient = Client::connect(port, 0).await;
+        impatient.send(&encode(take.split(' '))).await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        drop(impatient);
+        let mut again = Client::connect(port, 0).await;
+        again.send(&encode(take.split(' '))).await;
+        tokio::time::sleep(Duration::from_millis(800)).await;
+        cluster.cont_others(0);
+        assert_eq!(again.reply().await, "+OK");
+        // The `SET` was answered, so the same `SET` from another client does not get the lock.
+        for node in 0..3 {
+            let mut other = Client::connect(port, node).await;
+            assert_eq!(other.run(take).await, "$-1");
+        }
+        assert_eq!(again.run("DEL a").await, ":1");
+    }
+
+    #[tokio::test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    async fn del_runs_for_a_client_that_closes_at_once() {
+        let (_cluster, port) = start(Cluster::builder(1)).await;
+        let mut holder = Client::connect(port, 0).await;
+        assert_eq!(holder.run("SET job me NX PX 600000").await, "+OK");
+        let mut script = Client::connect(port, 0).await;
+        script.send(&encode("DEL job".split(' '))).await;
+        script.0.get_mut().shutdown().await.unwrap();
+        assert_eq!(script.rest().await, ":1\r\n");
+        assert_eq!(holder.run("EXISTS job").await, ":0");
+    }
+
+    #[tokio::test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    async fn pttl_counts_the_time_since_the_last_entry() {
+        let (_cluster, port) = start(Cluster::builder(1)).await;
+        let mut client = Client::connect(port, 0).await;
+        assert_eq!(client.run("SET job me PX 60000").await, "+OK");
+        let set = Instant::now();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        // Only a failover or a stall would extend the lock.
+        let most = 60_001 - set.elapsed().as_millis();
+        let left: u128 = client.run("PTTL job").await[1..].parse().unwrap();
+        assert!(left <= most, "PTTL promises {left} ms of {most}");
+    }
 }

@@ -1,23 +1,31 @@
 //! Tests the Rust client with a real cluster. `lock-service/client/tests` has the tests with late answers, lost answers
 //! and refusals.
 
-use std::time::Duration;
-
 use lock_api::ErrorCode;
 use lock_client::Client;
-use tests::{Cluster, PATIENCE, holder};
+use tests::{Cluster, PATIENCE, holder, queue, until};
+
+/// Drops `request` when it waits in the queue of `lock`. It must not end before that.
+async fn give_up_in_the_queue(cluster: &Cluster, lock: &str, request: impl Future) {
+    let waits = async || !queue(&cluster.http(0).lock(lock).await).is_empty();
+    tokio::select! {
+        _ = request => panic!("the second request for {lock} has not waited"),
+        () = until("the second request waits", waits) => {}
+    }
+}
 
 #[tokio::test]
 async fn acquire_takes_no_lock_from_another_guard() {
     let cluster = Cluster::pooled().await;
-    let client = Client::connect(cluster.endpoints()).await.unwrap();
-    // Enough time for a second request to reach the queue, so that a wrong grant would be seen.
-    let moment = Duration::from_millis(300);
+    let client = Client::builder()
+        .endpoints(cluster.endpoints())
+        .request_timeout(PATIENCE)
+        .build()
+        .unwrap();
 
     let request = client.lock("job").wait(PATIENCE);
     let guard = request.clone().acquire().await.unwrap();
-    let given_up = tokio::time::timeout(moment, request.acquire()).await;
-    assert!(given_up.is_err(), "granted twice");
+    give_up_in_the_queue(&cluster, "job", request.acquire()).await;
 
     let session = client.session().open().await.unwrap();
     let of_session = session.lock("orders").acquire().await.unwrap();
@@ -35,8 +43,7 @@ async fn acquire_takes_no_lock_from_another_guard() {
         .election("leader".parse().unwrap())
         .candidate("one".parse().unwrap());
     let leadership = candidate.campaign().await.unwrap();
-    let given_up = tokio::time::timeout(moment, candidate.campaign()).await;
-    assert!(given_up.is_err(), "two leaders");
+    give_up_in_the_queue(&cluster, "leader", candidate.campaign()).await;
 
     assert!(client.settle(PATIENCE).await);
     for (lock, guard) in [

@@ -2,14 +2,12 @@
 
 use std::fs::{self, Permissions};
 use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::{geteuid, mkfifo};
-use tests::{
-    Cluster, eventually, palisade_command, palisaded, run_palisaded, run_to_end, send_signal,
-};
+use tests::{Cluster, palisade_command, palisaded, run_palisaded, run_to_end, send_signal, until};
 
 #[tokio::test]
 async fn programs_refuse_files_without_an_end() {
@@ -59,14 +57,17 @@ async fn signals_that_ask_for_no_stop_do_not_end_a_node() {
         }
     });
     let mut cluster = builder.prepare();
+    // A node gives up on a pipe without a writer. Opening it also for reading does not wait for a reader.
+    let mut settings = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&pipe)
+        .unwrap();
     cluster.restart_all();
-    let mut settings = eventually("the node opens its settings", async || {
-        let mut options = fs::File::options();
-        options
-            .write(true)
-            .custom_flags(nix::libc::O_NONBLOCK)
-            .open(&pipe)
-            .ok()
+    until("the node opens its settings", async || {
+        let open = fs::read_dir(format!("/proc/{}/fd", cluster.pid(0))).unwrap();
+        open.flatten()
+            .any(|file| fs::read_link(file.path()).is_ok_and(|file| file == pipe))
     })
     .await;
     for signal in [Signal::SIGHUP, Signal::SIGUSR1, Signal::SIGUSR2] {

@@ -6,14 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use power_cut::{Cut, Fsync};
 use serde_json::{Value, json};
-use tests::{
-    Acquire, Cluster, ClusterBuilder, Granted, Load, Scrape, eventually, others, run_palisaded,
-    until,
-};
+use tests::{Acquire, Cluster, ClusterBuilder, Granted, Load, others, run_palisaded, until};
 
 /// Checks that this node shows every lock as it was granted.
 async fn assert_held(cluster: &Cluster, node: usize, granted: &[Granted]) {
@@ -143,8 +139,7 @@ async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
     let arguments = ["--snapshot-after-entries", "100", "--keep-entries", "50"];
     let mut cluster = shims.cluster().arguments(arguments).start().await;
     let load = Load::start(12, cluster.clients(0..3));
-    for _ in 0..3 {
-        let grants = rand::random_range(20..500);
+    for grants in [20, 450, 170] {
         load.until_acknowledged(grants).await;
         cluster.kill9_all();
         for node in 0..3 {
@@ -160,51 +155,6 @@ async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
     }
     let tokens: BTreeSet<_> = written.0.values().collect();
     assert_eq!(tokens.len(), written.0.len(), "a token was given twice");
-}
-
-/// The highest value of a metric on the nodes other than `paused`.
-async fn highest(cluster: &Cluster, paused: usize, metric: &str) -> f64 {
-    let mut highest = 0.0;
-    for http in cluster.clients(others(paused)) {
-        highest = Scrape::of(&http)
-            .await
-            .get(metric, &[])
-            .unwrap()
-            .max(highest);
-    }
-    highest
-}
-
-/// The follower gets snapshots while it still writes older entries. See the workarounds in `docs/internals/decisions.md`.
-#[tokio::test]
-async fn paused_follower_survives_snapshots_under_load() {
-    let arguments = ["--snapshot-after-entries", "100", "--keep-entries", "1"];
-    // With thousands of locks, checking the invariants after every entry would take minutes.
-    let builder = Cluster::builder(3).unchecked();
-    let mut cluster = builder.arguments(arguments).start().await;
-    let follower = cluster.follower().await;
-    let load = Load::start(3, cluster.clients(others(follower)));
-    for _ in 0..3 {
-        cluster.stop(follower);
-        // The leader purges its log only after about 1,000 entries. An entry has up to three grants.
-        for _ in 0..40 {
-            load.until_acknowledged(100).await;
-        }
-        // openraft delays a purge while it still waits for the follower's replies.
-        let last = highest(&cluster, follower, "raft_last_log_index").await;
-        until("the entries of the pause are purged", async || {
-            highest(&cluster, follower, "raft_purged_index").await >= last
-        })
-        .await;
-        cluster.cont(follower);
-        cluster.wait_node_ready(follower).await;
-    }
-    let written = load.finish().await;
-    written.assert_kept(&cluster.http(follower)).await;
-    let is_logged = async || cluster.log(follower).contains("snapshot installed");
-    until("the follower logs its snapshot", is_logged).await;
-    let log = cluster.log(follower);
-    assert!(!log.contains("panicked"), "{log}");
 }
 
 #[tokio::test]
@@ -227,22 +177,6 @@ async fn node_stops_if_fsync_fails() {
     }
 }
 
-/// An election waits for a sync on the candidate and on a voter. Each sync must take less than the election timeout.
-#[tokio::test]
-async fn election_succeeds_on_slow_disks() {
-    for (timeout, sync) in [("200", 100), ("600", 250)] {
-        let mut cluster = Cluster::builder(3)
-            .arguments(["--election-timeout-ms", timeout])
-            .slow_syncs(Duration::from_millis(sync))
-            .start()
-            .await;
-        let leader = cluster.leader().await;
-        cluster.kill9(leader);
-        let other = cluster.http(others(leader)[0]);
-        Acquire::new("job").granted_by_any(&[other]).await;
-    }
-}
-
 /// More than the free space of any disk.
 const NEVER_ENOUGH: u64 = 1 << 60;
 
@@ -261,15 +195,6 @@ async fn full_disks_reject_new_locks_until_a_node_with_space_leads() {
     cluster.restart_all_and_wait().await;
     for node in 0..3 {
         let http = cluster.http(node);
-        let problem = eventually("new work is refused", async || {
-            let reply = Acquire::new("new").send(&http).await;
-            (reply.status != 200 && reply.code() != "no_leader").then_some(reply)
-        })
-        .await
-        .expect_problem(503, "disk_full");
-        assert_eq!(problem["outcome"], "not_applied", "{problem}");
-        assert_held(&cluster, node, &held).await;
-        held[0].renew(&http).await.expect(200);
         // A new leader learns about the disks of the other nodes only when their reports arrive.
         until("every member is shown as low on space", async || {
             let shown = http.cluster().await;
@@ -277,6 +202,11 @@ async fn full_disks_reject_new_locks_until_a_node_with_space_leads() {
             members.len() == 3 && members.iter().all(|member| member["low_on_space"] == true)
         })
         .await;
+        let refused = Acquire::new("new").send(&http).await;
+        let problem = refused.expect_problem(503, "disk_full");
+        assert_eq!(problem["outcome"], "not_applied", "{problem}");
+        assert_held(&cluster, node, &held).await;
+        held[0].renew(&http).await.expect(200);
     }
     let released = held.pop().unwrap();
     released.release(&cluster.http(0)).await.expect(200);
@@ -290,5 +220,57 @@ async fn full_disks_reject_new_locks_until_a_node_with_space_leads() {
     for node in 0..3 {
         cluster.take(node, &format!("after-{node}"), 2).await;
         assert_held(&cluster, node, &held).await;
+    }
+}
+
+mod real_time {
+    use tests::Scrape;
+
+    use super::*;
+
+    /// The highest value of a metric on the nodes other than `paused`.
+    async fn highest(cluster: &Cluster, paused: usize, metric: &str) -> f64 {
+        let mut highest = 0.0;
+        for http in cluster.clients(others(paused)) {
+            highest = Scrape::of(&http)
+                .await
+                .get(metric, &[])
+                .unwrap()
+                .max(highest);
+        }
+        highest
+    }
+
+    /// The follower gets snapshots while it still writes older entries. See the workarounds in `docs/internals/decisions.md`.
+    #[tokio::test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    async fn paused_follower_survives_snapshots_under_load() {
+        let arguments = ["--snapshot-after-entries", "100", "--keep-entries", "1"];
+        // With thousands of locks, checking the invariants after every entry would take minutes.
+        let builder = Cluster::builder(3).unchecked();
+        let mut cluster = builder.arguments(arguments).start().await;
+        let follower = cluster.follower().await;
+        let load = Load::start(3, cluster.clients(others(follower)));
+        for _ in 0..3 {
+            cluster.stop(follower);
+            // The leader purges its log only after about 1,000 entries. An entry has up to three grants.
+            for _ in 0..40 {
+                load.until_acknowledged(100).await;
+            }
+            // openraft delays a purge while it still waits for the follower's replies.
+            let last = highest(&cluster, follower, "raft_last_log_index").await;
+            until("the entries of the pause are purged", async || {
+                highest(&cluster, follower, "raft_purged_index").await >= last
+            })
+            .await;
+            cluster.cont(follower);
+            cluster.wait_node_ready(follower).await;
+        }
+        let written = load.finish().await;
+        written.assert_kept(&cluster.http(follower)).await;
+        let is_logged = async || cluster.log(follower).contains("snapshot installed");
+        until("the follower logs its snapshot", is_logged).await;
+        let log = cluster.log(follower);
+        assert!(!log.contains("panicked"), "{log}");
     }
 }

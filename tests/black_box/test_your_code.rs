@@ -7,7 +7,7 @@ use lock_api::ErrorCode;
 use lock_client::testing::{FakeCluster, TestNode};
 use lock_client::{Client, ClientBuilder, LockGuard, Loss};
 use parking_lot::Mutex;
-use tests::{PATIENCE, bin_dir, palisade_command, run_to_end, until};
+use tests::{PATIENCE, bin_dir, palisade_command, patiently, run_to_end, until};
 use tokio::time::timeout;
 
 async fn start_node() -> TestNode {
@@ -72,7 +72,7 @@ impl World {
             Self::Real(node, _) => {
                 let line = format!("force-release {name} --now --endpoints {}", node.endpoint());
                 run_to_end(palisade_command().args(line.split(' ')), 0).await;
-                timeout(PATIENCE, guard.lost()).await.unwrap();
+                patiently("the loss", guard.lost()).await;
             }
         }
     }
@@ -175,11 +175,12 @@ async fn test_node_names_a_missing_program() {
 #[tokio::test]
 async fn test_node_stops_when_it_is_dropped() {
     let node = start_node().await;
-    let client = node
-        .client()
+    node.client()
         .unwrap()
-        .with_timeout(Duration::from_millis(200));
-    until("it answers", async || client.version().await.is_ok()).await;
+        .with_timeout(PATIENCE)
+        .version()
+        .await
+        .unwrap();
     let address = node.endpoint().replace("http://", "");
     drop(node);
     let is_closed = async || tokio::net::TcpStream::connect(&address).await.is_err();

@@ -8,7 +8,6 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
-use faults::Ports;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use prost::Message;
 use rustls::pki_types::pem::PemObject;
@@ -17,8 +16,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use serde_json::{Value, json};
 use tests::{
-    Acquire, Authority, Cluster, Http, NodeCertificate, Reply, Scrape, eventually, run_to_end,
-    until,
+    Acquire, Authority, Cluster, Http, NodeCertificate, Reply, Scrape, eventually, free_in_a_row,
+    run_to_end, until,
 };
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
@@ -175,15 +174,16 @@ impl Span {
     fn time(&self, field: &str) -> Duration {
         Duration::from_nanos(self.text(field).parse().unwrap())
     }
+}
 
-    fn duration(&self) -> Duration {
-        self.time("endTimeUnixNano") - self.time("startTimeUnixNano")
-    }
+/// The time as spans have it.
+fn now() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap()
 }
 
 async fn acquire(http: &Http, lock: &str, trace_parent: &str) -> Reply {
     let http = http.clone().with_header("traceparent", trace_parent);
-    let body = json!({"lock": lock, "wait_ms": 300});
+    let body = json!({"lock": lock, "wait_ms": 300, "ttl_ms": 600_000});
     http.post("/v1/acquire", &body).await
 }
 
@@ -198,7 +198,7 @@ async fn node(arguments: &[&str], variables: &[(&'static str, &str)]) -> Cluster
         .customise(move |_, command| {
             command.envs(variables.clone());
         })
-        .init()
+        .start()
         .await
 }
 
@@ -218,7 +218,7 @@ async fn trace_includes_the_leader() {
     let names = [follower, leader].map(|node| format!("n{}", node + 1));
     let http = cluster.http(follower);
 
-    let parent = trace_parent("01");
+    let (parent, before) = (trace_parent("01"), now());
     let granted = acquire(&http, "a", &parent).await.expect(200);
     let renewal = json!({"lease": granted["lease"]});
     let traced = http.clone().with_header("traceparent", &parent);
@@ -254,14 +254,18 @@ async fn trace_includes_the_leader() {
     };
     assert_eq!(index["key"], "palisade.log.index");
     assert!(index["value"]["intValue"].is_string(), "{index}");
-    let age = UNIX_EPOCH.elapsed().unwrap() - request.time("startTimeUnixNano");
-    assert!(age < Duration::from_secs(60), "{age:?}");
+    let began = request.time("startTimeUnixNano");
+    assert!((before..now()).contains(&began), "{began:?}");
     assert_eq!(collector.spans().await.len(), 10);
 
-    let refused = acquire(&http, "a", &parent).await;
-    refused.expect_problem(409, "wait_timeout");
-    let waited = collector.span("wait for lock").await.duration();
-    assert!(waited >= Duration::from_millis(250), "{waited:?}");
+    let waiter = Acquire::new("a").wait_ms(600_000);
+    let waiting = waiter.spawn(&traced);
+    waiter.seen_queued(&http).await;
+    let cancelled = now();
+    waiter.cancel(&http).await.expect(200);
+    waiting.await.unwrap().expect_problem(409, "wait_timeout");
+    let waited = collector.span("wait for lock").await;
+    assert!(waited.time("endTimeUnixNano") > cancelled, "{waited:?}");
     let sent = format!("{:?}", collector.spans().await);
     assert!(!sent.contains(granted["lease"].as_str().unwrap()));
 }
@@ -270,7 +274,7 @@ async fn trace_includes_the_leader() {
 async fn palisade_lock_passes_on_the_trace_that_its_environment_names() {
     let collector = Collector::start().await;
     let arguments = ["--otlp-endpoint", &collector.url, "--trace-ratio", "0"];
-    let cluster = Cluster::builder(1).arguments(arguments).init().await;
+    let cluster = Cluster::builder(1).arguments(arguments).start().await;
     let mut command = cluster.palisade("lock a -- sh -c");
     let palisade = command
         .arg("echo $TRACEPARENT")
@@ -288,13 +292,15 @@ async fn palisade_lock_passes_on_the_trace_that_its_environment_names() {
 async fn trace_ratio_selects_requests() {
     let collector = Collector::start().await;
     let arguments = ["--otlp-endpoint", &collector.url, "--trace-ratio", "0"];
-    let mut cluster = Cluster::builder(1).arguments(arguments).init().await;
+    let mut cluster = Cluster::builder(1).arguments(arguments).start().await;
     let http = cluster.http(0);
     Acquire::new("none").granted(&http).await;
     for (lock, parent) in [("unsampled", "00"), ("invalid", "1"), ("sampled", "01")] {
         let granted = acquire(&http, lock, &trace_parent(parent)).await;
         granted.expect(200);
     }
+    let is_last = |span: &Span| attribute(&span.0, "palisade.locks") == "sampled";
+    collector.find("POST /v1/acquire", is_last).await;
     cluster.terminate(0).await;
     let spans = collector.spans().await;
     let locks = |span: &Span| Some(attribute(&span.0, "palisade.locks").as_str()?.to_owned());
@@ -320,14 +326,12 @@ async fn hanging_collector_delays_no_request() {
         .until_logged(0, &["traces are lost: no answer in 3s"])
         .await;
     granted.renew(&http).await.expect(200);
-    let stopping = tokio::time::timeout(Duration::from_secs(8), cluster.terminate(0));
-    stopping.await.expect("a node stops without the collector");
+    cluster.terminate(0).await;
 }
 
 #[tokio::test]
 async fn spans_wait_for_a_collector_that_is_down() {
-    let ports = Ports::free(1).unwrap();
-    let port = ports.numbers()[0];
+    let port = free_in_a_row(1);
     let variables = [
         ("OTEL_EXPORTER_OTLP_TIMEOUT", "600000"),
         ("OTEL_BSP_MAX_QUEUE_SIZE", "8"),
@@ -369,8 +373,7 @@ async fn node_stops_while_it_retries_a_batch() {
     let mut cluster = node(&["--otlp-endpoint", &collector.url], &variables).await;
     Acquire::new("a").granted(&cluster.http(0)).await;
     until("a retry", async || collector.headers.lock().await.len() > 1).await;
-    let stopping = tokio::time::timeout(Duration::from_secs(30), cluster.terminate(0));
-    stopping.await.expect("a node stops without the collector");
+    cluster.terminate(0).await;
     assert!(
         cluster
             .log(0)

@@ -4,7 +4,7 @@
 //!
 //! Each page has its own shell, empty folder, network namespace and process namespace. So `localhost:7101` is the
 //! page's cluster, `pkill` finds only the page's processes, and these processes end with the page's test. If the system
-//! allows no namespaces, the pages are `SKIPPED`, but the other tests run. docs/internals/testing.md explains how to
+//! allows no namespaces, the pages are `SKIPPED`, or fail if `CI` is set. docs/internals/testing.md explains how to
 //! write a page.
 //!
 //! With `UPDATE_HANDBOOK=1`, the tests replace each output in a page that differs from the real output.
@@ -23,46 +23,54 @@ use page::{Block, Language};
 use shell::Shell;
 use shown::Bindings;
 
-/// A test for each page that has commands.
+/// A test for each page that has commands to run.
 macro_rules! pages {
-    ($($name:ident => $path:literal,)*) => {
-        const PAGES: &[&str] = &[$($path),*];
-        $(#[test] fn $name() { run($path); })*
+    ($($(#[$attribute:meta])? $name:ident => $path:literal,)*) => {
+        pub(crate) const PAGES: &[&str] = &[$($path),*];
+        $(#[test] $(#[$attribute])? fn $name() { crate::run($path); })*
     };
 }
 
 pages! {
     the_readme_runs => "README.md",
     the_page_on_installing_runs => "docs/start/install.md",
-    the_tutorial_runs => "docs/start/tutorial.md",
     the_recipe_for_cron_jobs_runs => "docs/recipes/cron-job.md",
     the_recipe_for_one_active_instance_runs => "docs/recipes/one-active-instance.md",
     the_page_on_fencing_runs => "docs/how-it-works/fencing.md",
-    the_recipe_for_worker_pools_runs => "docs/recipes/worker-pool.md",
     the_page_on_jobs_that_did_not_run_runs => "docs/recipes/job-did-not-run.md",
     the_recipe_for_redis_users_runs => "docs/recipes/from-redis.md",
     setting_up_a_cluster_runs => "docs/operating/cluster.md",
     changing_the_members_runs => "docs/operating/members.md",
     comparing_the_members_runs => "docs/operating/disk-snapshots.md",
-    backup_and_restore_run => "docs/operating/backup.md",
     certificates_and_tokens_run => "docs/operating/security.md",
     the_console_page_runs => "docs/operating/console.md",
     the_page_on_problems_runs => "docs/operating/problems.md",
     the_kubernetes_page_runs => "docs/operating/kubernetes.md",
-    the_page_on_traces_runs => "docs/operating/traces.md",
-    the_performance_page_runs => "docs/performance.md",
     the_monitoring_page_runs => "docs/reference/metrics.md",
-    the_harness_page_runs => "docs/testing/harness.md",
-    the_page_on_other_systems_runs => "docs/testing/another-system.md",
-    the_page_on_running_clusters_runs => "docs/testing/running-cluster.md",
-    the_page_on_histories_runs => "docs/testing/histories.md",
-    the_api_page_runs => "docs/reference/http.md",
     the_command_line_page_runs => "docs/reference/command-line.md",
     the_configuration_page_runs => "docs/reference/configuration.md",
     the_client_page_runs => "docs/reference/rust-client.md",
-    the_go_page_runs => "docs/reference/go.md",
-    the_library_page_runs => "docs/reference/library.md",
     the_readme_of_kv_runs => "raft-core/examples/kv/README.md",
+}
+
+/// Pages whose commands sleep or measure for a fixed time, and need the machine to keep up.
+mod real_time {
+    pages! {
+        #[ignore = "real time: `make campaigns` runs it"]
+        the_tutorial_runs => "docs/start/tutorial.md",
+        #[ignore = "real time: `make campaigns` runs it"]
+        the_recipe_for_worker_pools_runs => "docs/recipes/worker-pool.md",
+        #[ignore = "real time: `make campaigns` runs it"]
+        backup_and_restore_run => "docs/operating/backup.md",
+        #[ignore = "real time: `make campaigns` runs it"]
+        the_api_page_runs => "docs/reference/http.md",
+        #[ignore = "real time: `make campaigns` runs it"]
+        the_performance_page_runs => "docs/performance.md",
+        #[ignore = "real time: `make campaigns` runs it"]
+        the_page_on_other_systems_runs => "docs/testing/another-system.md",
+        #[ignore = "real time: `make campaigns` runs it"]
+        the_page_on_running_clusters_runs => "docs/testing/running-cluster.md",
+    }
 }
 
 fn root() -> PathBuf {
@@ -102,8 +110,10 @@ fn pages_with_commands_have_a_test() {
     for path in book() {
         let text = std::fs::read_to_string(root().join(&path))
             .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let has_commands = page::blocks(&text).iter().any(Block::has_commands);
-        let listed = PAGES.contains(&path.to_str().unwrap());
+        let has_commands = page::blocks(&text).iter().any(Block::has_commands_to_run);
+        let listed = [PAGES, real_time::PAGES]
+            .concat()
+            .contains(&path.to_str().unwrap());
         assert!(
             listed || !has_commands,
             "{} has command blocks and no test in tests/handbook/main.rs",
@@ -174,12 +184,12 @@ fn run(path: &str) {
     let file = root().join(path);
     let text = std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{path}: {error}"));
     let mut blocks = page::blocks(&text);
-    blocks.retain(|block| block.has_commands() && block.is_run);
-    if blocks.is_empty() {
-        return;
-    }
+    blocks.retain(Block::has_commands_to_run);
+    assert!(!blocks.is_empty(), "{path} has no commands to run");
     let Some(mut shell) = Shell::start(&root()) else {
-        eprintln!("SKIPPED {path}: this system allows no network and process namespaces here");
+        tests::skip(&format!(
+            "{path}: this system allows no network and process namespaces"
+        ));
         return;
     };
     let mut bindings = Bindings::default();

@@ -45,6 +45,10 @@ impl Block {
     pub fn has_commands(&self) -> bool {
         self.language != Language::Rust
     }
+
+    pub fn has_commands_to_run(&self) -> bool {
+        self.has_commands() && self.is_run
+    }
 }
 
 /// A block, with the comments right before it.

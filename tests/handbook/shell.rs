@@ -5,26 +5,18 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::time::Duration;
 
 use tempfile::TempDir;
-use tests::bin_dir;
-
-/// A command of the handbook that takes longer is stuck.
-const LIMIT: Duration = Duration::from_secs(120);
+use tests::{ELECTION_TIMEOUT, PATIENCE, bin_dir};
 
 /// Shell functions that pages may use in their `before:` comments.
 const PRELUDE: &str = r#"
 wait_for() {  # COMMAND: until it succeeds
-    for _ in $(seq 600); do
-        if eval "$*" >/dev/null 2>&1; then return 0; fi
-        sleep 0.1
-    done
-    echo "never came true: $*"; return 1
+    until eval "$*" >/dev/null 2>&1; do sleep 0.1; done
 }
 start_cluster() {  # as `make run` does
     palisaded dev >dev.out 2>&1 &
-    wait_for grep -q ready dev.out
+    wait_for grep -q ^ready dev.out
 }
 "#;
 
@@ -69,6 +61,7 @@ impl Shell {
             .env("HOME", folder.path())
             .env("REPOSITORY", repository)
             .env("LC_ALL", "C.UTF-8")
+            .envs([ELECTION_TIMEOUT])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
@@ -115,13 +108,13 @@ impl Shell {
         .unwrap();
         let status = self
             .statuses
-            .recv_timeout(LIMIT)
+            .recv_timeout(PATIENCE)
             .map(|status| status.parse().unwrap());
         let output = std::fs::read(&output).unwrap_or_default();
         let output = String::from_utf8_lossy(&output).into_owned();
         let status = status.unwrap_or_else(|_| {
             panic!(
-                "no end within {LIMIT:?}, or the shell ended, in {}:\n{script}\nwhich printed\n{output}",
+                "no end within {PATIENCE:?}, or the shell ended, in {}:\n{script}\nwhich printed\n{output}",
                 self.folder.path().display()
             )
         });

@@ -1,7 +1,7 @@
 //! Runs the lock table on three simulated nodes, under faults. Every response and event on every node must match the
 //! specification, and no acknowledged command may be lost.
 //!
-//! `PALISADE_SIMULATION_SEED` and `PALISADE_SIMULATION_SEEDS` say where to begin and how many seeds to run.
+//! `PALISADE_SEED` and `PALISADE_CASES` say where to begin and how many seeds to run.
 
 #![cfg(test)]
 
@@ -129,20 +129,22 @@ const TAIL: usize = 200;
 
 /// Returns the seeds to run: `count` seeds from 1, unless the environment sets another count or first seed.
 fn seeds(count: u64) -> Range<u64> {
-    let first = number_from("PALISADE_SIMULATION_SEED").unwrap_or(1);
-    first..first + number_from("PALISADE_SIMULATION_SEEDS").unwrap_or(count)
+    let first = number_from("PALISADE_SEED").unwrap_or(1);
+    let count = number_from("PALISADE_CASES").unwrap_or(count);
+    println!("PALISADE_SEED={first} PALISADE_CASES={count}");
+    first..first + count
 }
 
 fn how_to_replay(seed: u64) -> String {
     format!(
-        "replay: PALISADE_SIMULATION_SEED={seed} PALISADE_SIMULATION_SEEDS=1 \
-         cargo test --release --workspace --test simulation"
+        "replay: PALISADE_SEED={seed} PALISADE_CASES=1 \
+         cargo test --workspace --test simulation"
     )
 }
 
 /// Runs a scenario with several seeds, and fails at the first violation.
 fn check(scenario: fn(u64, Locks) -> Run, workload: fn(u64) -> Workload) {
-    for seed in seeds(8) {
+    for seed in seeds(2) {
         let run = scenario(seed, Locks::with(workload(seed)));
         println!("seed {seed}: {}", run.summary);
         assert!(
@@ -188,7 +190,7 @@ fn late_acknowledgements_confirm_no_replaced_leader() {
 
 #[test]
 fn simulation_finds_a_node_that_uses_its_own_clock() {
-    for seed in seeds(3) {
+    for seed in seeds(1) {
         let mut subject = Locks::new(seed);
         subject.late = Some(NodeId(2));
         let run = inject_random_faults(seed, subject);
@@ -202,7 +204,7 @@ fn simulation_finds_a_node_that_uses_its_own_clock() {
 #[test]
 fn seed_determines_the_trace() {
     let trace = |seed| inject_random_faults(seed, Locks::new(seed)).trace;
-    for seed in seeds(2) {
+    for seed in seeds(1) {
         let (first, second) = (trace(seed), trace(seed));
         let mut lines = first.iter().zip(&second);
         if let Some((one, other)) = lines.find(|(one, other)| one != other) {

@@ -113,6 +113,18 @@ impl Acquire {
         panic!("there is no node to ask");
     }
 
+    /// Sends the request with a short timeout, and returns the problem `still_waiting`. Doubles the timeout as long as
+    /// the node cannot put the request into the queue in that time.
+    pub async fn still_waiting(&self, http: &Http) -> Value {
+        for timeout_ms in (0..9).map(|doublings| 200 << doublings) {
+            let reply = self.send(&http.with_timeout_ms(timeout_ms)).await;
+            if ![503, 504].contains(&reply.status) {
+                return reply.expect_problem(409, "still_waiting");
+            }
+        }
+        panic!("the request is never queued");
+    }
+
     pub fn spawn(&self, http: &Http) -> JoinHandle<Reply> {
         let (request, http) = (self.clone(), http.clone());
         tokio::spawn(async move { request.send(&http).await })

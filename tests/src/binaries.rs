@@ -1,12 +1,29 @@
 //! Finds and runs the built programs.
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::wait::PATIENCE;
+use crate::wait::patiently;
+
+/// The variable, and its value, that gives the nodes of tests a long election timeout. A flag overrides it.
+///
+/// With 2 s, followers begin an election only after 6 s of silence, so a busy machine causes none. They still replace a
+/// killed leader at once, because its port refuses connections. A longer timeout would do harm: heartbeats come every
+/// quarter of it, and a node reports no leader after one second without them. Also, a cluster whose nodes all start again
+/// waits for this timeout.
+pub const ELECTION_TIMEOUT: (&str, &str) = ("PALISADE_ELECTION_TIMEOUT_MS", "2000");
+
+/// Says that a test cannot run on this machine. Panics if `CI` is set, because there every test must run.
+pub fn skip(reason: &str) {
+    let is_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
+    assert!(!is_ci, "{reason}");
+    // Unlike `eprintln!`, this is shown when the test passes.
+    writeln!(std::io::stderr(), "SKIPPED: {reason}").expect("standard error is open");
+}
 
 /// Returns the folder of the built programs: `PALISADE_BIN_DIR` if it is set. Otherwise, searches the folder of this
 /// executable and its parent folder, because test executables are in `deps`.
@@ -24,7 +41,7 @@ pub fn bin_dir() -> PathBuf {
         .unwrap_or_else(|| {
             panic!(
                 "palisaded is not in {candidates:?}; build the programs first: cargo build \
-                 --release --workspace (or name their folder in PALISADE_BIN_DIR)"
+                 --workspace --all-targets (or name their folder in PALISADE_BIN_DIR)"
             )
         })
         .clone()
@@ -40,7 +57,8 @@ pub fn old_bin_dir() -> PathBuf {
         .into()
 }
 
-/// Returns a command for `palisaded`. It inherits no `PALISADE_` or `OTEL_` variable except `PALISADE_LOG`.
+/// Returns a command for `palisaded`, with the long [`ELECTION_TIMEOUT`]. It inherits no `PALISADE_` or `OTEL_` variable
+/// except `PALISADE_LOG`.
 pub fn palisaded() -> Command {
     let mut command = Command::new(bin_dir().join("palisaded"));
     for (name, _) in std::env::vars_os() {
@@ -50,6 +68,7 @@ pub fn palisaded() -> Command {
             command.env_remove(&*name);
         }
     }
+    command.envs([ELECTION_TIMEOUT]);
     command
 }
 
@@ -66,10 +85,8 @@ pub fn palisade() -> PathBuf {
 
 /// Waits for the end of a command, which must have this status. Returns its standard output and standard error.
 pub async fn run_to_end(command: &mut tokio::process::Command, status: i32) -> (String, String) {
-    let output = tokio::time::timeout(PATIENCE, command.output())
-        .await
-        .expect("it ends")
-        .expect("it starts");
+    let ended = patiently(&format!("{command:?} ends"), command.output()).await;
+    let output = ended.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = |bytes| String::from_utf8(bytes).expect("text");
     let (printed, said) = (text(output.stdout), text(output.stderr));
     let code = output.status.code();

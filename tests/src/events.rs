@@ -5,6 +5,7 @@ use lock_api::EventPosition;
 use serde_json::Value;
 
 use crate::http::{Http, OpenReply, Reply};
+use crate::wait::patiently;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct SentEvent {
@@ -50,10 +51,7 @@ impl EventStream {
                 self.text = rest.to_owned();
                 return Some(event);
             }
-            let chunk = tokio::time::timeout(crate::PATIENCE, self.reply.piece())
-                .await
-                .expect("a stream is never silent for long")
-                .ok()??;
+            let chunk = patiently("an event", self.reply.piece()).await.ok()??;
             self.text
                 .push_str(std::str::from_utf8(&chunk).expect("whole characters"));
         }

@@ -1,7 +1,6 @@
 //! A JSON client for one node, without retries.
 
 use std::io;
-use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
@@ -13,8 +12,10 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 use tokio::time::timeout;
 
-/// Longer than any call should take.
-const CALL_LIMIT: Duration = Duration::from_secs(90);
+use crate::wait::PATIENCE;
+
+/// The longest time that a node accepts for a request.
+const LONGEST_TIMEOUT_MS: u64 = 60_000;
 
 /// A client that opens a new connection for each call. With a reused connection, the first call after the node was
 /// killed would fail. [`crate::raw`] has a client that reuses its connection.
@@ -24,6 +25,7 @@ pub struct Http {
     /// `http://host:port`.
     pub base: String,
     headers: Vec<(&'static str, String)>,
+    timeout_ms: u64,
 }
 
 /// An answer whose body is still to be read.
@@ -39,7 +41,8 @@ pub struct Reply {
 }
 
 impl Http {
-    /// A client for the node at `base`, for example `http://127.0.0.1:7101`.
+    /// A client for the node at `base`, for example `http://127.0.0.1:7101`. It gives the node as much time for each
+    /// request as the node accepts, so that a busy machine causes no 504.
     pub fn new(base: impl Into<String>) -> Self {
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_max_idle_per_host(0);
@@ -47,6 +50,7 @@ impl Http {
             client: client.build_http(),
             base: base.into(),
             headers: Vec::new(),
+            timeout_ms: LONGEST_TIMEOUT_MS,
         }
     }
 
@@ -61,8 +65,10 @@ impl Http {
 
     /// Limits the time that the server takes for each request.
     pub fn with_timeout_ms(&self, timeout_ms: u64) -> Self {
-        let http = self.clone();
-        http.with_header(lock_api::TIMEOUT_HEADER, timeout_ms)
+        Self {
+            timeout_ms,
+            ..self.clone()
+        }
     }
 
     /// Sends a request and reads the answer. Fails if no complete answer arrives.
@@ -76,7 +82,7 @@ impl Http {
             let reply = self.open(method, path_and_query, body).await?;
             reply.read().await
         };
-        timeout(CALL_LIMIT, exchange).await?
+        timeout(PATIENCE, exchange).await?
     }
 
     /// Sends a request, and leaves the body of the answer to be read.
@@ -87,7 +93,10 @@ impl Http {
         body: Option<&Value>,
     ) -> io::Result<OpenReply> {
         let uri = format!("{}{path_and_query}", self.base);
-        let mut request = Request::builder().method(method).uri(uri);
+        let mut request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .header(lock_api::TIMEOUT_HEADER, self.timeout_ms);
         for (name, value) in &self.headers {
             request = request.header(*name, value);
         }
@@ -96,7 +105,7 @@ impl Http {
         }
         let body = body.map(Value::to_string).unwrap_or_default();
         let request = request.body(Full::from(body)).expect("a request");
-        let sent = timeout(CALL_LIMIT, self.client.request(request)).await?;
+        let sent = timeout(PATIENCE, self.client.request(request)).await?;
         sent.map(OpenReply).map_err(io::Error::other)
     }
 

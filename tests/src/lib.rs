@@ -34,8 +34,8 @@ mod wait;
 
 pub use acquire::{Acquire, Granted, holder, position, queue};
 pub use binaries::{
-    bin_dir, old_bin_dir, palisade, palisade_command, palisaded, run_palisaded, run_to_end,
-    send_signal,
+    ELECTION_TIMEOUT, bin_dir, old_bin_dir, palisade, palisade_command, palisaded, run_palisaded,
+    run_to_end, send_signal, skip,
 };
 pub use certificates::{Authority, NodeCertificate, put};
 pub use cluster::{
@@ -49,4 +49,4 @@ pub use load::{Load, Written};
 pub use lock_load::http as raw;
 pub use metrics::Scrape;
 pub use ports::free_in_a_row;
-pub use wait::{PATIENCE, eventually, until, within};
+pub use wait::{PATIENCE, eventually, patiently, until};

@@ -14,8 +14,6 @@ use crate::wait::until;
 
 /// Locks are kept far longer than any test runs.
 const TTL_MS: u64 = 3_600_000;
-/// After this time a writer repeats its request on the next node.
-const CALL_TIMEOUT_MS: u64 = 1_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 pub struct Load {
@@ -79,7 +77,7 @@ async fn write(number: usize, prefix: String, shared: Arc<Shared>) -> BTreeMap<S
     while !shared.stop.load(Ordering::SeqCst) {
         let node = {
             let nodes = shared.nodes.read().unwrap();
-            nodes[turn % nodes.len()].with_timeout_ms(CALL_TIMEOUT_MS)
+            nodes[turn % nodes.len()].clone()
         };
         match node.try_post(lock_api::path::ACQUIRE, request.body()).await {
             Ok(reply) if reply.body["retryable"] != true => {

@@ -132,7 +132,7 @@ impl Target {
     /// Starts a cluster and waits until it grants locks.
     pub async fn start(attack: &Attack, divisor: usize) -> (Cluster, Self) {
         let authority = Authority::create();
-        let mut builder = Cluster::builder(3).unchecked();
+        let mut builder = Cluster::builder(3).unchecked().default_timeouts();
         if let Some(files) = attack.open_files {
             builder = builder.open_files(files);
         }

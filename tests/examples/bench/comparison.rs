@@ -22,7 +22,11 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments) {
-    let cluster = Cluster::builder(3).unchecked().start().await;
+    let cluster = Cluster::builder(3)
+        .unchecked()
+        .default_timeouts()
+        .start()
+        .await;
     let http = cluster.http(cluster.leader().await).with_timeout_ms(60_000);
     let settings =
         json!({"locks_max": 2 * arguments.locks, "locks_per_lease_max": LOCKS_PER_REQUEST});

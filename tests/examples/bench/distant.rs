@@ -81,6 +81,7 @@ impl Distant {
         let pause = Duration::from_millis(arguments.sync_ms);
         let nodes = Cluster::builder(NODES)
             .unchecked()
+            .default_timeouts()
             .customise(move |files, command| {
                 replace_program(command, std::process::Command::new(&program));
                 if !pause.is_zero() {

@@ -38,7 +38,11 @@ async fn silence(cluster: &mut Cluster, node: usize) -> Vec<TcpStream> {
 }
 
 pub async fn run(arguments: Arguments) {
-    let mut cluster = Cluster::builder(3).unchecked().start().await;
+    let mut cluster = Cluster::builder(3)
+        .unchecked()
+        .default_timeouts()
+        .start()
+        .await;
     let mut times = Vec::new();
     for run in 1..=arguments.runs {
         let leader = cluster.leader().await;

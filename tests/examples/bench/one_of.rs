@@ -30,7 +30,11 @@ pub struct Arguments {
 }
 
 pub async fn run(arguments: Arguments) {
-    let cluster = Cluster::builder(3).unchecked().start().await;
+    let cluster = Cluster::builder(3)
+        .unchecked()
+        .default_timeouts()
+        .start()
+        .await;
     let http = cluster.http(cluster.leader().await);
     let names: Vec<String> = (0..LOCKS).map(|number| format!("id/{number}")).collect();
     for some in names[1..].chunks(LOCKS / 2) {

@@ -25,9 +25,6 @@ pub use node::NodeFiles;
 use node::{Node, Origin};
 pub use pool::PooledCluster;
 
-/// How long a node may take to end after SIGTERM. It may drain requests for 5 s.
-const TERMINATE_LIMIT: Duration = Duration::from_secs(30);
-
 type Customise = Arc<dyn Fn(&NodeFiles, &mut Command) + Send + Sync>;
 
 #[derive(Clone)]
@@ -35,6 +32,7 @@ pub struct ClusterBuilder {
     nodes: usize,
     arguments: Vec<String>,
     checks_invariants: bool,
+    has_default_timeouts: bool,
     customise: Option<Customise>,
 }
 
@@ -85,6 +83,13 @@ impl ClusterBuilder {
         self
     }
 
+    /// Gives elections and requests the timeouts of the product, in place of the long ones of tests. Only for benchmarks
+    /// and for tests in a module `real_time`.
+    pub fn default_timeouts(mut self) -> Self {
+        self.has_default_timeouts = true;
+        self
+    }
+
     /// Changes each node's command before every start.
     pub fn customise(
         mut self,
@@ -111,6 +116,9 @@ impl ClusterBuilder {
 
     /// Starts the nodes and waits until every one serves linearizable reads.
     pub async fn start(self) -> Cluster {
+        if self.nodes == 1 {
+            return self.init().await;
+        }
         let cluster = self.launch().await;
         cluster.wait_ready().await;
         cluster
@@ -173,6 +181,7 @@ impl ClusterBuilder {
                 number,
                 data: folder.join(&name),
             },
+            has_default_timeouts: self.has_default_timeouts,
             customise: self.customise.clone(),
             process: Process::new(&name, folder.join(format!("{name}.log"))),
             logged_before: 0,
@@ -205,11 +214,12 @@ impl Cluster {
             nodes,
             arguments: Vec::new(),
             checks_invariants: true,
+            has_default_timeouts: false,
             customise: None,
         }
     }
 
-    /// Starts three nodes with default settings, and waits until they are ready.
+    /// Starts three nodes, and waits until they are ready.
     pub async fn start() -> Self {
         Self::builder(3).start().await
     }
@@ -424,7 +434,7 @@ impl Cluster {
     /// Sends SIGTERM and waits for the end of the process, which must succeed.
     pub async fn terminate(&mut self, node: usize) {
         let process = &mut self.nodes[node].process;
-        let status = process.terminate(TERMINATE_LIMIT).await.unwrap();
+        let status = process.terminate(PATIENCE).await.unwrap();
         assert!(status.success(), "{status} after SIGTERM");
     }
 

@@ -7,7 +7,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use faults::{Process, ProcessState};
 
 use super::Customise;
-use crate::binaries::palisaded;
+use crate::binaries::{ELECTION_TIMEOUT, palisaded};
 use crate::http::Http;
 
 /// How many lines of each node's log a failing test prints.
@@ -36,6 +36,7 @@ pub struct Node {
     pub origin: Origin,
     pub arguments: Vec<String>,
     pub files: NodeFiles,
+    pub has_default_timeouts: bool,
     pub customise: Option<Customise>,
     pub process: Process,
     /// The length of the node's log output at its last start.
@@ -44,7 +45,12 @@ pub struct Node {
 
 impl Node {
     pub fn client(&self) -> Http {
-        Http::new(format!("http://{}", self.http))
+        let http = Http::new(format!("http://{}", self.http));
+        if self.has_default_timeouts {
+            http.with_timeout_ms(lock_api::DEFAULT_REQUEST_TIMEOUT_MS)
+        } else {
+            http
+        }
     }
 
     pub fn command(&self) -> Command {
@@ -58,6 +64,9 @@ impl Node {
             .args(["--listen-peer", &self.peer.to_string()])
             .arg("--stop-with-stdin")
             .args(&self.arguments);
+        if self.has_default_timeouts {
+            command.env_remove(ELECTION_TIMEOUT.0);
+        }
         match &self.origin {
             Origin::InitialPeers(peers) => command.env("PALISADE_INITIAL_PEERS", peers),
             Origin::Join(peers) => command.env("PALISADE_JOIN", peers),

@@ -36,7 +36,7 @@ struct Idle {
 pub struct PooledCluster(Option<Idle>);
 
 impl Cluster {
-    /// Returns three ready nodes with default settings, without any lock or lease. Earlier tests may have used the
+    /// Returns three ready nodes, as [`Cluster::start`] does, without any lock or lease. Earlier tests may have used the
     /// nodes, so their logs, metrics and fencing tokens do not start from zero.
     ///
     /// Use this for tests of the API. A test that stops nodes, or changes members or settings, starts its own cluster.

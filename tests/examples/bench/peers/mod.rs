@@ -99,7 +99,11 @@ pub async fn run(arguments: &Arguments) -> io::Result<()> {
         let advice = "etcd was not found: run `scripts/set-up bench`, or name it with --etcd";
         return Err(io::Error::other(advice));
     };
-    let palisade = Cluster::builder(3).unchecked().start().await;
+    let palisade = Cluster::builder(3)
+        .unchecked()
+        .default_timeouts()
+        .start()
+        .await;
     let machine = page::Machine::inspect(&binary, palisade.folder())?;
     let folder = palisade.folder().join("etcd");
     std::fs::create_dir(&folder)?;

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{
-    Authority, Http, PATIENCE, Reply, bin_dir, eventually, free_in_a_row, send_signal, until,
+    Authority, Http, Reply, bin_dir, eventually, free_in_a_row, patiently, send_signal, until,
 };
 use tokio::process::{Child, Command};
 
@@ -79,8 +79,8 @@ impl Node {
 
     pub async fn wait_for_exit(&mut self) -> Option<i32> {
         let mut process = self.process.take().unwrap();
-        let status = tokio::time::timeout(PATIENCE, process.wait()).await;
-        status.expect("the node ends").unwrap().code()
+        let status = patiently("the node ends", process.wait()).await;
+        status.unwrap().code()
     }
 
     pub async fn kill(&mut self) {

@@ -1,9 +1,7 @@
 //! Tests the examples `kv` and `benchmark` of raft-core as their users see them: as processes.
 
-#![cfg(test)]
-
-mod faults;
 mod nodes;
+mod real_time;
 
 use hyper::Method;
 use nix::sys::signal::Signal;
@@ -221,14 +219,27 @@ async fn status_tells_unknown_from_not_applied() {
     let authority = Authority::create();
     let mut nodes = start_cluster(&authority).await;
     let text = json!({"text": "x"});
-    // A leader takes writes only until it notices that its followers are gone. A busy machine may miss that moment.
-    eventually("an unknown outcome", async || {
+    // A leader takes writes only until it notices that its followers are gone. A busy machine may miss that moment, and
+    // then the answer must be true too.
+    let mut attempt = 0;
+    until("an unknown outcome", async || {
+        attempt += 1;
         put_leader_first(&mut nodes).await;
         let signal = |signal| nodes[1..].iter().for_each(|node| node.signal(signal));
         signal(Signal::SIGSTOP);
-        let reply = nodes[0].http.post("/append/unknown", &text).await;
+        let reply = nodes[0]
+            .http
+            .post(&format!("/append/{attempt}"), &text)
+            .await;
         signal(Signal::SIGCONT);
-        (reply.status == 504).then_some(())
+        let expected = match reply.status {
+            504 => return true,
+            503 => Value::Null,
+            200 => json!("x"),
+            _ => panic!("{reply:?}"),
+        };
+        assert_eq!(nodes[0].get(&attempt.to_string()).await, expected);
+        false
     })
     .await;
 
