@@ -1,4 +1,4 @@
-//! Tests that two guards of one lock never pass their deadline checks at the same time. Hundreds of random runs use
+//! Tests that two guards of one lock never pass their deadline checks at the same time. Random runs use
 //! tokio's paused clock and a simulated server. The faults are clocks with different rates, partitions, messages that
 //! are lost, late or repeated, and clients that are paused for longer than their TTL.
 //!
@@ -126,7 +126,19 @@ async fn disturb(machine: Machine, seen: Arc<Mutex<Seen>>, mut random: StdRng) {
 
 #[test]
 fn check_succeeds_for_one_of_two_guards() {
-    let seeds: Vec<u64> = property_tests::seeds(400).collect();
+    assert_one_holder(100);
+}
+
+mod real_time {
+    #[test]
+    #[ignore = "real time: `make campaigns` runs it"]
+    fn check_succeeds_for_one_of_two_guards_in_many_runs() {
+        super::assert_one_holder(400);
+    }
+}
+
+fn assert_one_holder(default_cases: u32) {
+    let seeds: Vec<u64> = property_tests::seeds(default_cases).collect();
     let mut all = Seen::default();
     for seed in &seeds {
         // Rates within 1% of each other, which is what is assumed of real machines.
