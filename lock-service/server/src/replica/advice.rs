@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft_core::simulated_host::spawn_blocking;
 use raft_core::{
     Config, DataFault, MachineFailure, Member, Node, NodeFailure, SecondCluster, Start, StartError,
 };
@@ -97,7 +98,7 @@ pub fn has_diverged(data_dir: &Path) -> bool {
 pub async fn warn_of_new_cluster<T>(config: &Config, start: impl Future<Output = T>) -> T {
     // Check first, because a node that starts takes its data directory. `start` reports the errors.
     let config = config.clone();
-    let checked = tokio::task::spawn_blocking(move || config.check()).await;
+    let checked = spawn_blocking(move || config.check()).await;
     let is_refused = matches!(checked, Ok(Ok(Some(_))));
     tokio::pin!(start);
     tokio::select! {

@@ -7,8 +7,8 @@ use lock_api::{
     ClusterId, ClusterResponse, Consistency, END_EARLIER, ErrorCode, LeaderView, MemberRole,
     MemberSickness, MemberView, NodeId, NodeResponse, ReadyResponse, VersionResponse,
 };
+use raft_core::simulated_host::spawn_blocking;
 use raft_core::{NodeProgress, Sickness};
-use tokio::task::spawn_blocking;
 
 use super::extract::RequestOptions;
 use super::{App, Reply, membership, service_for_read};

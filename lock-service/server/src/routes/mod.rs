@@ -36,8 +36,8 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use lock_api::*;
 use lock_model::LockTable;
+use raft_core::simulated_host::spawn_blocking;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout_at;
 use tracing::{Instrument, Span};
 

@@ -30,7 +30,7 @@ async fn serve_with(folder: &Path, model_version: ModelVersion) -> Served {
     let service = cluster(folder, model_version).await;
     let auth = Arc::<Auth>::default();
     service.read(|table| auth.update_from(table));
-    let app = Shared::new(Exposition::unused(), auth, NodeDetails::default());
+    let app = Shared::new(Exposition::new().unwrap().0, auth, NodeDetails::default());
     let app = Arc::new(app);
     app.serve(service.clone());
     Served {

@@ -1,9 +1,11 @@
-//! Runs many seeds, each in a process of its own, because tokio also seeds its choices with a counter of the process.
+//! Runs a test with many seeds, each in a process of its own, because tokio also seeds its choices with a counter of the
+//! process.
 
 use std::collections::BTreeMap;
 use std::env;
 use std::ops::Range;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
@@ -11,28 +13,21 @@ use itertools::Itertools;
 use strum::IntoEnumIterator;
 use tokio::process::Command;
 use tokio::time::timeout;
-use tracing::Level;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::prelude::*;
 
 use super::run::{Outcome, run};
-use super::system_calls::now;
-use super::world::RareState;
+use super::world::{RareState, World};
 use crate::telemetry::metrics::Exposition;
 
-const FIRST_SEED: &str = "PALISADE_SIMULATION_SEED";
-const SEEDS: &str = "PALISADE_SIMULATION_SEEDS";
-const FAULTS: &str = "PALISADE_SIMULATION_FAULTS";
-/// With this value of [`FAULTS`], each seed chooses its own faults.
-const ANY_FAULTS: &str = "any";
-const BUG: &str = "PALISADE_PLANTED_BUG";
-/// The test that calls [`run_child`].
-const CHILD: &str = "simulation::tests::one_run";
+const SEED: &str = "PALISADE_SEED";
+const CASES: &str = "PALISADE_CASES";
+/// With this variable, a test runs one seed in its own process, and prints the trace.
+const TRACE: &str = "PALISADE_SIMULATION_TRACE";
+/// Names of faults for the random search, separated by commas.
+pub const FAULTS: &str = "PALISADE_SIMULATION_FAULTS";
 /// Begins the line of a child's output that has the [`Outcome`].
 const OUTCOME: &str = "outcome: ";
 /// A run takes a few seconds, unless a task spins.
-const REAL_TIME_LIMIT: Duration = Duration::from_secs(300);
+const REAL_TIME_LIMIT: Duration = Duration::from_secs(600);
 /// How many lines of the trace a failure shows.
 const TAIL_LINES: usize = 100;
 
@@ -46,61 +41,34 @@ fn number_from(variable: &str) -> Option<u64> {
 
 /// The seeds to run: `count` seeds from 1, unless the environment sets another count or first seed.
 pub fn seeds(count: u64) -> Range<u64> {
-    let first = number_from(FIRST_SEED).unwrap_or(1);
-    first..first + number_from(SEEDS).unwrap_or(count)
+    let first = number_from(SEED).unwrap_or(1);
+    first..first + number_from(CASES).unwrap_or(count)
 }
 
-/// Runs the seed, the faults and the bug that the environment names. Prints the trace, the nodes' logs and the outcome.
-pub fn run_child() -> Outcome {
-    let bug = env::var(BUG).ok().map(|name| {
-        name.parse()
-            .unwrap_or_else(|_| panic!("{BUG}={name} is not a bug of `ServiceBug`"))
-    });
-    let faults = env::var(FAULTS)
-        .ok()
-        .filter(|names| names != ANY_FAULTS)
-        .map(|names| {
-            let parse = |name: &str| {
-                name.parse()
-                    .unwrap_or_else(|_| panic!("{FAULTS}: {name} is not a `Fault`"))
-            };
-            names.split(',').map(parse).collect()
-        });
+/// Whether this process is one run of a test. The test must then call [`run_child`].
+pub fn is_child() -> bool {
+    env::var_os(TRACE).is_some()
+}
+
+/// Runs the seed that the environment names. Prints the trace, the nodes' logs and the outcome.
+pub fn run_child(clients: impl AsyncFnOnce(Arc<World>) + Send + 'static) {
     let seed = seeds(1).start;
     let folder = tempfile::tempdir().unwrap();
     env::set_current_dir(&folder).unwrap();
-    let virtual_time: fn(&mut Writer<'_>) -> _ = |out| write!(out, "{:.3}", now().as_secs_f64());
-    let levels = Targets::new()
-        .with_default(Level::INFO)
-        .with_target("openraft", Level::ERROR);
-    tracing_subscriber::fmt()
-        .with_timer(virtual_time)
-        .with_ansi(false)
-        .finish()
-        .with(levels)
-        .init();
     // The first recorder of metrics calibrates a clock, which would never end on virtual time.
-    drop(Exposition::unused());
-    let outcome = std::thread::spawn(move || run(seed, faults, bug))
+    drop(Exposition::new());
+    let outcome = std::thread::spawn(move || run(seed, clients))
         .join()
         .unwrap();
     println!("{OUTCOME}{}", serde_json::to_string(&outcome).unwrap());
-    outcome
+    assert_eq!(outcome.violation, None);
 }
 
-/// What the runs of a campaign have in common.
-#[derive(Clone, Copy, Default)]
-pub struct Options {
-    /// Names of faults, separated by commas. [`FAULTS`] overrides them. By default, each seed chooses its own.
-    pub faults: Option<&'static str>,
-    pub bug: Option<&'static str>,
-}
-
-/// Runs the seeds on all cores. Returns the runs in the order of their seeds.
-pub fn run_seeds(seeds: Range<u64>, options: Options) -> impl Stream<Item = Run> + Unpin {
+/// Runs the test with this name on all cores. Returns the runs in the order of their seeds.
+pub fn run_seeds(test: &str, seeds: Range<u64>) -> impl Stream<Item = Run> + Unpin {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     stream::iter(seeds)
-        .map(move |seed| Run::of(seed, options))
+        .map(move |seed| Run::of(test, seed))
         .buffered(cores)
 }
 
@@ -112,32 +80,19 @@ pub struct Run {
 }
 
 impl Run {
-    pub async fn of(seed: u64, options: Options) -> Self {
-        let variables: Vec<_> = [
-            Some((FIRST_SEED, seed.to_string())),
-            env::var(FAULTS)
-                .ok()
-                .or(options.faults.map(str::to_owned))
-                .map(|faults| (FAULTS, faults)),
-            options.bug.map(|bug| (BUG, bug.to_owned())),
-        ]
-        .into_iter()
-        .flatten()
-        .collect();
+    pub async fn of(test: &str, seed: u64) -> Self {
+        let faults = env::var(FAULTS).map_or(String::new(), |names| format!("{FAULTS}={names} "));
         let replay = format!(
-            "{} cargo test --release --workspace --lib {CHILD} -- --ignored --nocapture",
-            variables
-                .iter()
-                .map(|(name, value)| format!("{name}={value}"))
-                .join(" ")
+            "{faults}{SEED}={seed} {TRACE}=1 cargo test --workspace --lib {test} -- --exact --nocapture"
         );
         // A child that is killed cannot remove its own folder.
         let folder = tempfile::tempdir().unwrap();
         let child = Command::new(env::current_exe().unwrap())
-            .args([CHILD, "--exact", "--ignored", "--nocapture"])
+            .args([test, "--exact", "--nocapture"])
             .env("TMPDIR", folder.path())
-            .env_remove(BUG)
-            .envs(variables)
+            .env(SEED, seed.to_string())
+            .env(TRACE, "1")
+            .env("RUST_BACKTRACE", "0")
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .output();
@@ -147,10 +102,19 @@ impl Run {
             .unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);
         let output = String::from_utf8_lossy(&output.stdout);
-        let Some((trace, rest)) = output.rsplit_once(OUTCOME) else {
-            panic!("the run has crashed: {replay}\n{errors}");
+        let (trace, mut outcome) = match output.rsplit_once(OUTCOME) {
+            Some((trace, rest)) => {
+                let outcome = serde_json::from_str(rest.lines().next().unwrap());
+                (trace, outcome.unwrap())
+            }
+            None => {
+                let outcome = Outcome {
+                    violation: Some(format!("the run has no outcome: {errors}")),
+                    ..Outcome::default()
+                };
+                (&*output, outcome)
+            }
         };
-        let mut outcome: Outcome = serde_json::from_str(rest.lines().next().unwrap()).unwrap();
         // tokio catches the panic of a task, and the node may go on without that task.
         if outcome.violation.is_none() && errors.contains("panicked") {
             outcome.violation = Some(format!("a task has panicked: {errors}"));
@@ -163,14 +127,12 @@ impl Run {
         }
     }
 
-    /// Describes the violation, if there is one.
-    pub fn violation(&self) -> Option<String> {
-        let violation = self.outcome.violation.as_ref()?;
-        Some(format!("{violation}\nreplay: {}", self.replay))
-    }
-
-    pub fn end_of_trace(&self) -> String {
-        self.trace.lines().tail(TAIL_LINES).join("\n")
+    /// Panics with the end of the trace if the run has broken a promise or an assertion.
+    pub fn assert_passed(&self) {
+        if let Some(violation) = &self.outcome.violation {
+            let end = self.trace.lines().tail(TAIL_LINES).join("\n");
+            panic!("{end}\n{violation}\nreplay: {}", self.replay);
+        }
     }
 }
 

@@ -10,13 +10,15 @@ use strum::{EnumIter, EnumString};
 use tokio::time::{sleep, timeout};
 
 use super::http::{ANSWER_TIMEOUT, HttpClient};
-use super::network::{Disturbance, DisturbedLink, Host, Link};
+use super::network::{Disturbance, Host, Link};
 use super::random::{self, chance};
 use super::system_calls::now;
-use super::world::{ADMIN_TOKEN, NODES, RareState, Wanted, World, note};
+use super::world::{ADMIN_TOKEN, Disk, NODES, RareState, Wanted, World, note};
 
 /// The longest wait for the election of a new leader.
 const ELECTION_LIMIT: Duration = Duration::from_secs(3);
+/// The largest write that passes [`Fault::SmallMessagesOnly`]. Heartbeats are smaller.
+const SMALL_MESSAGE_BYTES: usize = 150;
 
 #[derive(Clone, Copy, Debug, EnumIter, EnumString, PartialEq, Eq)]
 #[strum(serialize_all = "kebab-case")]
@@ -70,7 +72,7 @@ pub struct Nemesis {
 }
 
 /// The links from `node` to its peers.
-fn links_to_peers(node: usize) -> Vec<Link> {
+pub fn links_to_peers(node: usize) -> Vec<Link> {
     NODES
         .into_iter()
         .filter(|peer| *peer != node)
@@ -78,7 +80,7 @@ fn links_to_peers(node: usize) -> Vec<Link> {
         .collect()
 }
 
-fn reversed(links: &[Link]) -> Vec<Link> {
+pub fn reversed(links: &[Link]) -> Vec<Link> {
     links.iter().map(|(from, to)| (*to, *from)).collect()
 }
 
@@ -159,7 +161,7 @@ impl Nemesis {
             Fault::SmallMessagesOnly => {
                 self.disturb(
                     in_any_direction(to_peers),
-                    Disturbance::PassesSmallMessages,
+                    Disturbance::PassesOnly(SMALL_MESSAGE_BYTES),
                     duration,
                 )
                 .await;
@@ -181,9 +183,9 @@ impl Nemesis {
                 tokio::join!(self.disturb(to_peers, delay, duration), stop);
             }
             Fault::HangingDisk => {
-                self.world.node(node).does_disk_hang = true;
+                self.world.node(node).disk = Disk::Hangs;
                 sleep(duration).await;
-                self.world.node(node).does_disk_hang = false;
+                self.world.node(node).disk = Disk::Fast;
             }
             Fault::RemoveAccessToken => self.remove_access_token(duration / 10).await,
             Fault::ReplaceAccessToken => self.replace_access_token().await,
@@ -213,15 +215,9 @@ impl Nemesis {
         join_all(links.into_iter().map(disturb)).await;
     }
 
-    fn hold_back(&self, links: &[Link], disturbance: Disturbance) -> Vec<DisturbedLink> {
-        note(format_args!("{links:?} {disturbance:?}"));
-        let disturb = |link: &Link| self.world.network.disturb(*link, disturbance);
-        links.iter().map(disturb).collect()
-    }
-
     async fn isolate(&self, node: usize, duration: Duration) {
         let outwards = links_to_peers(node);
-        let _held = self.hold_back(
+        let _held = self.world.network.disturb_all(
             &[reversed(&outwards), outwards].concat(),
             Disturbance::HoldsBack,
         );
@@ -232,11 +228,20 @@ impl Nemesis {
     async fn hold_replies(&self, node: usize) {
         let outwards = links_to_peers(node);
         let inwards = reversed(&outwards);
-        let replies = self.hold_back(&inwards, Disturbance::HoldsBack);
-        let _requests =
-            chance(0.7).then(|| self.hold_back(&inwards, Disturbance::HoldsBackRequests));
+        let replies = self
+            .world
+            .network
+            .disturb_all(&inwards, Disturbance::HoldsBack);
+        let _requests = chance(0.7).then(|| {
+            self.world
+                .network
+                .disturb_all(&inwards, Disturbance::HoldsBackRequests)
+        });
         sleep(random::millis(0..400)).await;
-        let _outwards = self.hold_back(&outwards, Disturbance::HoldsBack);
+        let _outwards = self
+            .world
+            .network
+            .disturb_all(&outwards, Disturbance::HoldsBack);
         let end = now() + ELECTION_LIMIT;
         while self.world.leader() == Some(node) && now() < end {
             sleep(Duration::from_millis(10)).await;
@@ -272,7 +277,7 @@ impl Nemesis {
             vec![(Host::Node(node), Host::Clients)],
         ]
         .concat();
-        let _silent = self.hold_back(
+        let _silent = self.world.network.disturb_all(
             &[reversed(&outwards), outwards].concat(),
             Disturbance::HoldsBack,
         );

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::{Method, Request};
+use hyper::{HeaderMap, Method, Request};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -25,6 +25,8 @@ pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Response {
     pub status: u16,
+    pub headers: HeaderMap,
+    /// A body that is not JSON becomes a string.
     pub body: Value,
     /// When the client began to send the request.
     pub sent: Duration,
@@ -44,6 +46,27 @@ impl Response {
         Some((index.parse().unwrap(), ordinal.parse().unwrap()))
     }
 
+    /// The local deadline that follows from a grant or a renewal.
+    pub fn local_deadline(&self) -> Duration {
+        let ttl_ms = self.number("ttl_ms");
+        let missing_ms = ttl_ms.saturating_sub(self.number("remaining_ms"));
+        self.sent + Duration::from_millis((ttl_ms * 99 / 100).saturating_sub(missing_ms))
+    }
+
+    /// Returns the body. The answer must have this status.
+    #[track_caller]
+    pub fn expect(self, status: u16) -> Value {
+        assert_eq!(self.status, status, "{}", self.body);
+        self.body
+    }
+
+    /// Returns the problem. It must have this status and code.
+    #[track_caller]
+    pub fn expect_problem(self, status: u16, code: &str) -> Value {
+        assert_eq!(self.text("code"), code, "{}", self.body);
+        self.expect(status)
+    }
+
     /// Whether repeating the request cannot give another answer.
     pub fn is_final(&self) -> bool {
         self.status != 401 && self.text("outcome") != "unknown" && self.body["retryable"] != true
@@ -56,7 +79,7 @@ pub struct HttpClient {
     world: Arc<World>,
     name: String,
     /// `None` for a client that reads the clients' access token before each request.
-    token: Option<&'static str>,
+    pub token: Option<&'static str>,
     /// The node that gets the next request.
     pub node: usize,
     /// The value of `palisade-timeout-ms`.
@@ -143,11 +166,17 @@ impl HttpClient {
         };
         let mut connection = self.connection().await?;
         let response = connection.send_request(request?).await?;
-        let status = response.status().as_u16();
+        let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let body = to_bytes(Body::new(response.into_body()), usize::MAX).await?;
         self.idle_connections.lock().insert(self.node, connection);
-        let body = serde_json::from_slice(&body).unwrap_or_default();
-        Ok(Response { status, body, sent })
+        let body =
+            serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into());
+        Ok(Response {
+            status,
+            headers,
+            body,
+            sent,
+        })
     }
 
     async fn connection(&self) -> Result<SendRequest<Body>, Box<dyn Error + Send + Sync>> {

@@ -83,6 +83,10 @@ impl Judge {
         self.hold_count += 1;
     }
 
+    pub fn has_hold(&self, client: usize) -> bool {
+        self.holds.contains_key(&client)
+    }
+
     /// Moves a local deadline. The old deadline must not have passed.
     pub fn extend_hold(&mut self, client: usize, until: Duration) {
         if let Some((hold, _)) = self.holds.get_mut(&client) {

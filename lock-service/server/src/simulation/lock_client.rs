@@ -78,13 +78,6 @@ impl Acquire {
     }
 }
 
-/// The local deadline that follows from a grant or a renewal.
-fn local_deadline(response: &Response) -> Duration {
-    let ttl_ms = response.number("ttl_ms");
-    let missing_ms = ttl_ms.saturating_sub(response.number("remaining_ms"));
-    response.sent + Duration::from_millis((ttl_ms * 99 / 100).saturating_sub(missing_ms))
-}
-
 impl LockClient {
     pub fn new(world: Arc<World>, number: usize, habits: Habits) -> Self {
         Self {
@@ -190,10 +183,10 @@ impl LockClient {
         else {
             return;
         };
-        let service = self.world.service(self.http.node);
-        if service
-            .is_some_and(|it| it.read(|table| table.open_attempts(secret.id()).next().is_some()))
-        {
+        let raft = self.world.raft(self.http.node);
+        if raft.is_some_and(|raft| {
+            raft.read(|it| it.table.open_attempts(secret.id()).next().is_some())
+        }) {
             self.world.reach(RareState::RepeatMeetsOldAttempt);
         }
     }
@@ -225,7 +218,7 @@ impl LockClient {
             }),
             answered_at: answer.position("position").unwrap(),
         };
-        let is_down = |node: &usize| self.world.service(*node).is_none();
+        let is_down = |node: &usize| self.world.raft(*node).is_none();
         if judge.queue_order.was_connected(&request)
             && now() > acquire.began + LOST_AFTER
             && NODES.iter().any(is_down)
@@ -250,7 +243,7 @@ impl LockClient {
 
     async fn use_lock(&mut self, acquire: &Acquire, grant: &Response) {
         let ttl = Duration::from_millis(grant.number("ttl_ms"));
-        let mut deadline = local_deadline(grant);
+        let mut deadline = grant.local_deadline();
         // After a long wait, the lock may be used only after a renewal.
         if deadline <= now() {
             let renewed = timeout(ttl, self.renew(grant)).await;
@@ -313,6 +306,6 @@ impl LockClient {
         holds
             .iter()
             .any(is_the_lock)
-            .then(|| local_deadline(&renewal))
+            .then(|| renewal.local_deadline())
     }
 }

@@ -1,14 +1,16 @@
-//! Runs three whole nodes and their clients in one thread, on virtual time, under random faults. The same seed gives
-//! the same run, to the last byte.
+//! Runs whole nodes and their clients in one thread, on virtual time: under random faults, or as a script says. The same
+//! seed gives the same run, to the last byte.
 //!
-//! The nodes are the production code: HTTP and Redis protocol, routes, access tokens, waiters, attempts, the lock model,
-//! and `raft-core` with its peer protocol, bootstrap and snapshots. Not included are TLS, the limits of connections,
-//! event streams, changes of the members, and restores.
+//! The nodes are the production code, from their settings and their start on: HTTP and Redis protocol, routes, access
+//! tokens, waiters, attempts, the lock model, and `raft-core` with its peer protocol, bootstrap and snapshots. Not
+//! included are TLS and the limits of connections.
 //!
 //! ```text
-//! tests, campaign                      many seeds; rare states; the search for planted bugs
-//! run                                  one seed
-//! faults                               what goes wrong
+//! scripts                              known sequences of faults
+//! scripted                             the cluster and the clients, as scripts see them
+//! tests, search                        the random search
+//! campaign, run                        many seeds; one seed
+//! faults                               what goes wrong in the random search
 //! lock_client, redis_client, reader    the clients, which tell the judge what they were told
 //! http, habits                         what the clients share
 //! node                                 `palisaded` on a simulated machine
@@ -31,6 +33,9 @@ mod random;
 mod reader;
 mod redis_client;
 mod run;
+mod scripted;
+mod scripts;
+mod search;
 mod system_calls;
 mod tests;
 mod world;

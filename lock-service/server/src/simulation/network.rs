@@ -18,13 +18,14 @@ use tokio::time::sleep;
 
 use super::random;
 use super::system_calls::now;
+use super::world::note;
 use crate::connections::tcp_state::ConnectionState;
-use crate::planted_bugs::{ServiceBug, is_planted};
 
 /// How often a host tries to connect over a link that holds everything back.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
-/// The largest write that passes [`Disturbance::PassesSmallMessages`]. Heartbeats are smaller.
-const SMALL_MESSAGE_BYTES: usize = 150;
+/// The limits for the latency of an undisturbed link, if the hosts are in one room, and if they are far apart.
+pub const NEAR_MS: u64 = 4;
+pub const FAR_MS: u64 = 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
@@ -49,8 +50,8 @@ pub enum Disturbance {
     /// Holds back what is sent by the host that has opened a connection. Replies pass.
     HoldsBackRequests,
     Delays(Duration),
-    /// A larger write blocks its connection, as with a wrong MTU.
-    PassesSmallMessages,
+    /// A write of more bytes blocks its connection, as with a wrong MTU.
+    PassesOnly(usize),
 }
 
 /// Identifies one direction of a connection: even from the host that has opened it, and one more for the way back.
@@ -105,11 +106,10 @@ struct Links {
 }
 
 impl Default for Links {
-    /// The hosts are in one room, or far apart. Long ways keep short-lived states alive for longer.
     fn default() -> Self {
         Self {
             disturbances: BTreeMap::new(),
-            latency_ms: random::one_of(&[4, 30]),
+            latency_ms: NEAR_MS,
         }
     }
 }
@@ -126,7 +126,7 @@ impl Links {
         self.of(link).any(|disturbance| match disturbance {
             Disturbance::HoldsBack => true,
             Disturbance::HoldsBackRequests => is_request,
-            Disturbance::PassesSmallMessages => bytes > SMALL_MESSAGE_BYTES,
+            Disturbance::PassesOnly(most) => bytes > most,
             Disturbance::Delays(_) => false,
         })
     }
@@ -195,6 +195,10 @@ impl Network {
         }
     }
 
+    pub fn set_latency(&self, limit_ms: u64) {
+        self.0.lock().links.latency_ms = limit_ms;
+    }
+
     /// Disturbs a link until the result is dropped.
     pub fn disturb(&self, link: Link, disturbance: Disturbance) -> DisturbedLink {
         let mut state = self.0.lock();
@@ -204,6 +208,12 @@ impl Network {
             network: self.clone(),
             id,
         }
+    }
+
+    pub fn disturb_all(&self, links: &[Link], disturbance: Disturbance) -> Vec<DisturbedLink> {
+        note(format_args!("{links:?} {disturbance:?}"));
+        let disturb = |link: &Link| self.disturb(*link, disturbance);
+        links.iter().map(disturb).collect()
     }
 
     /// Resets all connections of a host. Data on its way is lost.
@@ -341,7 +351,7 @@ impl ConnectionState for SocketState {
     }
 
     fn is_open(&self) -> bool {
-        self.is_open(self.writes ^ 1) || is_planted(ServiceBug::LateRedisCommand)
+        self.is_open(self.writes ^ 1)
     }
 }
 

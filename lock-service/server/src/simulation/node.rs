@@ -1,176 +1,151 @@
-//! Runs `palisaded` on a simulated machine. Sockets, signals and the timing of the disk are simulated. The log is a real
-//! RocksDB in the current folder.
+//! Runs `palisaded serve` on a simulated machine. Sockets, signals and the timing of the disk are simulated. The log is
+//! a real RocksDB in the current folder.
 
-use std::io;
-use std::net::SocketAddr;
+use std::io::{self, ErrorKind, Write};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use lock_api::TokenHash;
+use metrics_exporter_prometheus::PrometheusRecorder;
 use raft_core::simulated_host::{SimulatedHost, Socket, run_on};
-use raft_core::{Config, Member, Node, Start, SyncPolicy};
+use raft_core::{Config, Node, StartError, SyncPolicy};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tracing::Span;
+use tracing::{Dispatch, Level};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use super::network::{Host, Port, SocketListener};
-use super::process::Process;
+use super::process::{Process, TICK};
 use super::random;
-use super::world::{ADMIN_TOKEN, NODES, Wanted, World, note};
-use crate::auth::Auth;
+use super::world::{Disk, Wanted, World, note};
 use crate::cluster_clock::ClusterClock;
 use crate::connections::client_connections::{Accepted, Activity, Listener};
-use crate::http::http_server;
-use crate::planted_bugs::{ServiceBug, is_planted};
-use crate::redis::{self, TtlPolicy};
-use crate::replica::advice::explain_failure;
 use crate::replica::machine::LockMachine;
-use crate::replica::node_context::NodeContext;
-use crate::routes::{Shared, router};
-use crate::start::server::{ServeError, Serving};
-use crate::status::node_details::NodeDetails;
+use crate::start::server::{self, Ports, Protection, ServeError};
 use crate::telemetry::metrics::Exposition;
+use crate::telemetry::traces::SpanRecorder;
 
 /// Starts, pauses and ends the process of one node, as the faults want it.
 pub struct Supervisor {
     world: Arc<World>,
     node: usize,
     running: Option<Running>,
-    /// Names the node in its log.
-    span: Span,
+    log: Dispatch,
 }
 
 struct Running {
     process: Process<Result<(), ServeError>>,
     machine: Arc<Machine>,
+    metrics: PrometheusRecorder,
     sigterm: CancellationToken,
 }
 
 impl Supervisor {
     pub fn new(world: Arc<World>, node: usize) -> Self {
+        let levels = Targets::new()
+            .with_default(Level::INFO)
+            .with_target("openraft", Level::ERROR);
+        let log = Log {
+            world: world.clone(),
+            node,
+        };
+        let subscriber = tracing_subscriber::fmt()
+            .without_time()
+            .with_ansi(false)
+            .with_writer(move || log.clone())
+            .finish();
         Self {
             world,
             node,
             running: None,
-            span: tracing::error_span!("node", n = node),
+            log: subscriber.with(levels).into(),
         }
     }
 
     pub fn run_tick(&mut self) {
-        let _span = self.span.enter();
         let wanted = self.world.node(self.node).wanted;
         match (wanted, &self.running) {
             (Wanted::Running, None) => self.running = Some(self.start()),
             (Wanted::Stopped, Some(running)) => running.sigterm.cancel(),
-            (Wanted::Killed, _) => self.running = None,
+            (Wanted::Killed, Some(_)) => self.end(),
             (Wanted::Paused, _) => return,
             _ => {}
         }
-        let Some(Running {
-            process, machine, ..
-        }) = &mut self.running
-        else {
+        let Some(running) = &mut self.running else {
             return;
         };
-        if let Some(result) = run_on(machine.clone(), || process.run_tick()) {
-            note(format_args!("n{} exits", self.node));
+        let tick = || run_on(running.machine.clone(), || running.process.run_tick());
+        let measured = || metrics::with_local_recorder(&running.metrics, tick);
+        if let Some(result) = tracing::dispatcher::with_default(&self.log, measured) {
+            note(format_args!("n{} exits: {result:?}", self.node));
+            self.end();
             if let Err(error) = result {
-                self.world.judge().fail(format!("n{}: {error}", self.node));
+                self.world.record_failure(self.node, error.to_string());
             }
-            self.running = None;
         }
     }
 
     fn start(&self) -> Running {
         note(format_args!("n{} starts", self.node));
+        let settings = {
+            let mut state = self.world.node(self.node);
+            state.has_process = true;
+            state.log.clear();
+            state.settings.clone()
+        };
+        let mut config = settings.resolve().unwrap();
+        // The disk is simulated, and variables of the environment must not add a collector.
+        config.node.sync = SyncPolicy::Never;
+        config.traces = None;
+        let listen = |port| self.world.network.listen(Host::Node(self.node), port);
+        let http = listen(Port::Http);
         let machine = Arc::new(Machine {
             world: self.world.clone(),
             node: self.node,
-            peers: self.world.network.listen(Host::Node(self.node), Port::Peer),
+            peers: listen(Port::Peer),
         });
+        let (exposition, metrics) = Exposition::new().unwrap();
         let sigterm = CancellationToken::new();
+        let (ports, shutdown) = (machine.clone(), sigterm.clone().cancelled_owned());
+        let main = async move {
+            let (protection, spans) = (Protection::open(&config)?, SpanRecorder::default());
+            server::serve(
+                config, http, ports, protection, exposition, &spans, shutdown,
+            )
+            .await
+        };
         Running {
-            process: Process::start(serve(machine.clone(), sigterm.clone())),
+            process: Process::start(main),
             machine,
+            metrics,
             sigterm,
         }
     }
-}
 
-/// These addresses are reserved for documentation, and are only names here.
-fn peer_address(node: usize) -> SocketAddr {
-    SocketAddr::from(([192, 0, 2, node as u8], 7201))
-}
-
-fn config(node: usize) -> Config {
-    let name = format!("n{node}");
-    let member = Member::new(&name, peer_address(node).to_string());
-    let peers = NODES.map(|node| peer_address(node).to_string());
-    Config {
-        // Often, so that nodes also catch up by snapshots.
-        snapshot_after_entries: 300,
-        keep_entries: 50,
-        // These two would depend on the real disk.
-        free_space_floor_bytes: 0,
-        sync: SyncPolicy::Never,
-        ..Config::new(name, member, Start::InitialPeers(peers.into()))
+    fn end(&mut self) {
+        self.running = None;
+        self.world.node(self.node).has_process = false;
     }
 }
 
-/// Does what `server::run` does.
-async fn serve(machine: Arc<Machine>, sigterm: CancellationToken) -> Result<(), ServeError> {
-    let (world, number) = (machine.world.clone(), machine.node);
-    let listen = |port| world.network.listen(Host::Node(number), port);
-    let auth = Arc::new(Auth::open(None, Some(TokenHash::of(ADMIN_TOKEN))).unwrap());
-    let exposition = Exposition::unused();
-    let app = Arc::new(Shared::new(
-        exposition.clone(),
-        auth.clone(),
-        NodeDetails::default(),
-    ));
-    let (mut background, mut clients) = (JoinSet::new(), JoinSet::new());
-    let stopping = CancellationToken::new();
-    let routes = router(app.clone(), None);
-    clients.spawn(http_server::run(
-        listen(Port::Http),
-        routes,
-        stopping.clone(),
-    ));
+/// Adds the lines that a node logs to its state, and to the trace.
+#[derive(Clone)]
+struct Log {
+    world: Arc<World>,
+    node: usize,
+}
 
-    let context = NodeContext {
-        auth: auth.clone(),
-        ..NodeContext::default()
-    };
-    let locks = LockMachine::new(context.clone());
-    let clock = ClusterClock::new(context.clock.clone());
-    let started = Node::start_simulated(config(number), machine, locks, clock);
-    let Some(started) = sigterm.run_until_cancelled(started).await else {
-        return Ok(());
-    };
-    let node = Arc::new(started?);
-    let serving = Serving::start(
-        node.clone(),
-        context,
-        &app,
-        exposition,
-        &mut background,
-        &stopping,
-    )
-    .await;
-    let service = serving.service.clone();
-    world.node(number).service = Arc::downgrade(&service);
-    clients.spawn(redis::run(
-        listen(Port::Redis),
-        service,
-        auth,
-        TtlPolicy::default(),
-        stopping,
-    ));
+impl Write for Log {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(line);
+        note(format_args!("n{} {}", self.node, text.trim()));
+        self.world.node(self.node).log += &text;
+        Ok(line.len())
+    }
 
-    match sigterm.run_until_cancelled(node.wait_for_failure()).await {
-        Some(why) => Err(ServeError::Failed(explain_failure(&why))),
-        None => serving.stop(clients, false).await,
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -180,15 +155,34 @@ struct Machine {
     peers: SocketListener,
 }
 
+impl Ports for Arc<Machine> {
+    type Clients = SocketListener;
+
+    fn listen_redis(&mut self) -> io::Result<Option<SocketListener>> {
+        let network = &self.world.network;
+        Ok(Some(network.listen(Host::Node(self.node), Port::Redis)))
+    }
+
+    async fn open_node(
+        &self,
+        config: Config,
+        locks: LockMachine,
+        clock: ClusterClock,
+    ) -> Result<Arc<Node<LockMachine>>, StartError> {
+        let node = Arc::new(Node::start_simulated(config, self.clone(), locks, clock).await?);
+        self.world.node(self.node).raft = Arc::downgrade(&node);
+        Ok(node)
+    }
+}
+
 impl SimulatedHost for Machine {
     fn connect(&self, address: &str) -> BoxFuture<'_, io::Result<Box<dyn Socket>>> {
-        let to = NODES
-            .into_iter()
-            .find(|node| peer_address(*node).to_string() == address);
-        let (from, to) = (Host::Node(self.node), Host::Node(to.unwrap()));
+        let to = self.world.node_at(address);
         Box::pin(async move {
-            let socket = self.world.network.connect(from, to, Port::Peer).await?;
-            Ok(Box::new(socket) as Box<dyn Socket>)
+            let to = Host::Node(to.ok_or(ErrorKind::ConnectionRefused)?);
+            let network = &self.world.network;
+            let socket = network.connect(Host::Node(self.node), to, Port::Peer);
+            Ok(Box::new(socket.await?) as Box<dyn Socket>)
         })
     }
 
@@ -197,18 +191,17 @@ impl SimulatedHost for Machine {
     }
 
     fn wait_for_disk(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            loop {
-                sleep(random::millis(1..6)).await;
-                if !self.world.node(self.node).does_disk_hang {
-                    return;
-                }
+        let disk = || self.world.node(self.node).disk;
+        Box::pin(async move {
+            let sync = match disk() {
+                Disk::Slow(sync) => sync,
+                Disk::Fast | Disk::Hangs => random::millis(1..4),
+            };
+            sleep(sync).await;
+            while disk() == Disk::Hangs {
+                sleep(TICK).await;
             }
         })
-    }
-
-    fn trusts_late_acknowledgements(&self) -> bool {
-        is_planted(ServiceBug::StaleRead)
     }
 }
 

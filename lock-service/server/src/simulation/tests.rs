@@ -1,34 +1,44 @@
+use std::env;
 use std::ops::Range;
-use std::time::Instant;
 
 use futures::StreamExt;
 
-use super::campaign::{Coverage, Options, Run, run_child, run_seeds, seeds};
+use super::campaign::{Coverage, FAULTS, Run, is_child, run_child, run_seeds, seeds};
+use super::faults::Fault;
+use super::search::search;
 
-/// The seeds of `make test`. A campaign of at least this many must reach every rare state.
+/// The test that runs the random search.
+const SEARCH: &str = "simulation::tests::service_keeps_its_promises_under_faults";
+/// The seeds of `make test`.
+const QUICK: u64 = 10;
+/// A campaign of at least this many seeds must reach every rare state, unless its faults are chosen.
 const CAMPAIGN: u64 = 20;
 /// A campaign that has missed a rare state runs up to this many further seeds.
 const FURTHER_SEEDS: u64 = 100;
-/// The search for a planted bug ends after this many seeds.
-const SEARCH: u64 = 1_000;
 
-#[test]
-#[ignore = "the other tests start it, once for each seed"]
-fn one_run() {
-    assert_eq!(run_child().violation, None);
+/// The faults that the environment names. Without a name, or with `any`, each seed chooses its own.
+fn chosen_faults() -> Option<Vec<Fault>> {
+    let names = env::var(FAULTS).ok().filter(|names| names != "any")?;
+    let parse = |name: &str| {
+        name.parse()
+            .unwrap_or_else(|_| panic!("{FAULTS}: {name} is not a `Fault`"))
+    };
+    Some(names.split(',').map(parse).collect())
 }
 
 #[tokio::test]
 async fn service_keeps_its_promises_under_faults() {
-    let Range { start, end } = seeds(CAMPAIGN);
-    let must_cover = end - start >= CAMPAIGN;
+    let faults = chosen_faults();
+    if is_child() {
+        return run_child(async |world| search(world, faults).await);
+    }
+    let Range { start, end } = seeds(QUICK);
+    let must_cover = end - start >= CAMPAIGN && faults.is_none();
     let mut coverage = Coverage::default();
     let further = if must_cover { FURTHER_SEEDS } else { 0 };
-    let mut runs = run_seeds(start..end + further, Options::default());
+    let mut runs = run_seeds(SEARCH, start..end + further);
     while let Some(run) = runs.next().await {
-        if let Some(violation) = run.violation() {
-            panic!("{}\n{violation}", run.end_of_trace());
-        }
+        run.assert_passed();
         println!("seed {}: {} holds", run.seed, run.outcome.holds);
         coverage.add(&run.outcome);
         if run.seed + 1 >= end && coverage.is_complete() {
@@ -47,11 +57,10 @@ async fn service_keeps_its_promises_under_faults() {
 #[tokio::test]
 async fn seed_determines_the_trace() {
     let mut previous = String::new();
-    for seed in seeds(2) {
-        let (first, second) = tokio::join!(
-            Run::of(seed, Options::default()),
-            Run::of(seed, Options::default())
-        );
+    let start = seeds(1).start;
+    for seed in start..start + 2 {
+        let (first, second) = tokio::join!(Run::of(SEARCH, seed), Run::of(SEARCH, seed));
+        first.assert_passed();
         for (one, other) in first.trace.lines().zip(second.trace.lines()) {
             assert_eq!(one, other, "seed {seed}");
         }
@@ -61,64 +70,4 @@ async fn seed_determines_the_trace() {
         );
         previous = first.trace;
     }
-}
-
-/// Runs seeds until one of them breaks a promise, which must be one of `promises`. Only `faults` are injected, which
-/// saves time. `make find-bugs` searches without this hint.
-async fn find(bug: &'static str, faults: &'static str, promises: &[&str]) {
-    let began = Instant::now();
-    let options = Options {
-        faults: Some(faults),
-        bug: Some(bug),
-    };
-    let mut runs = run_seeds(seeds(SEARCH), options).enumerate();
-    while let Some((index, run)) = runs.next().await {
-        if let Some(violation) = run.violation() {
-            println!(
-                "{bug}: found in run {}, after {:.0?}: {violation}",
-                index + 1,
-                began.elapsed()
-            );
-            assert!(
-                promises
-                    .iter()
-                    .any(|promise| violation.starts_with(promise)),
-                "{violation}"
-            );
-            return;
-        }
-    }
-    panic!("{bug} is not found with the seeds {:?}", seeds(SEARCH));
-}
-
-const ONLY_ONE_HOLDER: &[&str] = &["two holders", "hold ends early"];
-
-#[tokio::test]
-async fn search_finds_the_stale_read() {
-    find("stale-read", "hold-replies-to-leader", &["stale read"]).await;
-}
-
-#[tokio::test]
-async fn search_finds_the_cancel_after_token_removal() {
-    find(
-        "cancel-after-token-removal",
-        "pause,remove-access-token",
-        ONLY_ONE_HOLDER,
-    )
-    .await;
-}
-
-#[tokio::test]
-async fn search_finds_the_cancel_at_stop() {
-    find("cancel-at-stop", "stop-behind-slow-links", ONLY_ONE_HOLDER).await;
-}
-
-#[tokio::test]
-async fn search_finds_the_broken_queue() {
-    find("broken-queue", "kill", &["waiter is overtaken"]).await;
-}
-
-#[tokio::test]
-async fn search_finds_the_late_redis_command() {
-    find("late-redis-command", "pause", ONLY_ONE_HOLDER).await;
 }

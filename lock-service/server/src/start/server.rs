@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use lock_api::END_EARLIER;
-use raft_core::{Node, Start, StartError};
+use raft_core::{Config, Node, Start, StartError};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::Signal;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::auth::Auth;
 use crate::cluster_clock::ClusterClock;
 use crate::connections::certificate::Certificate;
-use crate::connections::client_connections::{ClientListener, max_connections};
+use crate::connections::client_connections::{ClientListener, Listener, max_connections};
 use crate::events::EventBroadcaster;
 use crate::http::http_server;
-use crate::planted_bugs;
 use crate::redis::{self, TtlPolicy};
 use crate::replica::advice::{explain_error, explain_failure, log_advice, warn_of_new_cluster};
 use crate::replica::applied_record::AppliedRecord;
@@ -86,8 +86,70 @@ fn bind(address: SocketAddr) -> Result<TcpSocket, ServeError> {
     bound.map_err(|error| ServeError::Listen { address, error })
 }
 
-/// Serves until `shutdown` resolves or the node fails. Until this node is a member of a cluster, requests
-/// are answered with 503.
+/// Where a node accepts connections: on ports of its machine, or in the simulation.
+pub(crate) trait Ports {
+    type Clients: Listener + Send + 'static;
+
+    /// Begins to accept clients of the Redis port. `None` if the node has no such port.
+    fn listen_redis(&mut self) -> io::Result<Option<Self::Clients>>;
+
+    /// Starts a Raft node that accepts its peers. Can be called again after a failure.
+    async fn open_node(
+        &self,
+        config: Config,
+        machine: LockMachine,
+        clock: ClusterClock,
+    ) -> Result<Arc<Node<LockMachine>>, StartError>;
+}
+
+struct TcpPorts {
+    peers: std::net::TcpListener,
+    /// Does not listen yet, so that its clients try another node until this node can serve them.
+    redis: Option<TcpSocket>,
+    certificate: Option<Arc<Certificate>>,
+    max_connections: usize,
+}
+
+impl TcpPorts {
+    fn accept_clients(
+        &self,
+        listener: TcpListener,
+        idle_timeout: Option<Duration>,
+    ) -> ClientListener {
+        ClientListener {
+            listener,
+            certificate: self.certificate.clone(),
+            max_connections: self.max_connections,
+            idle_timeout,
+        }
+    }
+}
+
+impl Ports for TcpPorts {
+    type Clients = ClientListener;
+
+    fn listen_redis(&mut self) -> io::Result<Option<ClientListener>> {
+        let Some(socket) = self.redis.take() else {
+            return Ok(None);
+        };
+        // No idle timeout, because Redis clients keep their connections open.
+        Ok(Some(self.accept_clients(socket.listen(BACKLOG)?, None)))
+    }
+
+    async fn open_node(
+        &self,
+        config: Config,
+        machine: LockMachine,
+        clock: ClusterClock,
+    ) -> Result<Arc<Node<LockMachine>>, StartError> {
+        let listener = TcpListener::from_std(self.peers.try_clone()?)?;
+        Ok(Arc::new(
+            Node::open(config, listener, machine, clock).await?,
+        ))
+    }
+}
+
+/// Opens the ports of this machine, and calls [`serve`].
 pub async fn run(
     config: ServeConfig,
     exposition: Exposition,
@@ -95,14 +157,39 @@ pub async fn run(
     hangups: Signal,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
-    let http_listener = listen(config.listen_http).await?;
-    let peer_listener = listen(config.listen_peer).await?;
-    // Do not listen on the Redis port yet, so that its clients try another node until this node can serve them.
-    let redis_socket = config.listen_redis.map(bind).transpose()?;
+    let http = listen(config.listen_http).await?;
+    let peers = listen(config.listen_peer).await?.into_std()?;
+    let redis = config.listen_redis.map(bind).transpose()?;
     let protection = Protection::open(&config)?;
+    let _reloads =
+        AbortOnDropHandle::new(tokio::spawn(protection.clone().reload_on_hangup(hangups)));
+    let ports = TcpPorts {
+        // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
+        max_connections: max_connections() / if redis.is_some() { 2 } else { 1 },
+        peers,
+        redis,
+        certificate: protection.certificate.clone(),
+    };
+    let http = ports.accept_clients(http, Some(HTTP_IDLE_TIMEOUT));
+    serve(
+        config, http, ports, protection, exposition, recorder, shutdown,
+    )
+    .await
+}
+
+/// Serves until `shutdown` resolves or the node fails. Until this node is a member of a cluster, requests
+/// are answered with 503.
+pub(crate) async fn serve<P: Ports>(
+    config: ServeConfig,
+    http: P::Clients,
+    mut ports: P,
+    protection: Protection,
+    exposition: Exposition,
+    recorder: &SpanRecorder,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), ServeError> {
     // Start the tasks that need no cluster. They end when this function returns.
     let mut background = JoinSet::new();
-    background.spawn(protection.clone().reload_on_hangup(hangups));
     background.spawn(exposition.clone().upkeep());
     let traces = config.traces.as_ref();
     let exporter =
@@ -115,23 +202,14 @@ pub async fn run(
     let app = Arc::new(Shared::new(exposition.clone(), auth, details));
     // Accept clients from now on. Until the node has started, they get 503.
     let stopping = CancellationToken::new();
-    // If both ports are in use, HTTP clients and Redis clients each get half of the connections.
-    let max_connections = max_connections() / if redis_socket.is_some() { 2 } else { 1 };
-    let accept = |listener, idle_timeout| ClientListener {
-        listener,
-        certificate: protection.certificate.clone(),
-        max_connections,
-        idle_timeout,
-    };
     let router = router(app.clone(), sampling);
-    let listener = accept(http_listener, Some(HTTP_IDLE_TIMEOUT));
     let mut clients = JoinSet::new();
-    clients.spawn(http_server::run(listener, router, stopping.clone()));
+    clients.spawn(http_server::run(http, router, stopping.clone()));
 
     tokio::pin!(shutdown);
     // Start the node. This waits until the peers that it needs are available.
     let started = tokio::select! {
-        started = start_node(&config, peer_listener, &protection.auth) => Some(started?),
+        started = start_node(&config, &ports, &protection.auth) => Some(started?),
         () = &mut shutdown => None,
     };
     let mut failure = None;
@@ -147,9 +225,7 @@ pub async fn run(
         .await;
         background.spawn(log_advice(node.clone()));
         let service = serving.service.clone();
-        if let Some(socket) = redis_socket {
-            // No idle timeout, because Redis clients keep their connections open.
-            let listener = accept(socket.listen(BACKLOG)?, None);
+        if let Some(listener) = ports.listen_redis()? {
             let (service, auth) = (service.clone(), protection.auth.clone());
             let policy = TtlPolicy {
                 must_expire: config.redis_must_expire,
@@ -192,16 +268,16 @@ pub async fn run(
     failure.map_or(Ok(()), |why| Err(ServeError::Failed(why)))
 }
 
-/// The lock service on a node that has started. The simulation uses it, too.
-pub(crate) struct Serving {
-    pub service: Arc<Service>,
+/// The lock service on a node that has started.
+struct Serving {
+    service: Arc<Service>,
     ticker: AbortHandle,
     stopping: CancellationToken,
 }
 
 impl Serving {
     /// Starts the lock service and its tasks, and lets the routes of `app` use it.
-    pub async fn start(
+    async fn start(
         node: Arc<Node<LockMachine>>,
         context: NodeContext,
         app: &Shared,
@@ -240,7 +316,7 @@ impl Serving {
 
     /// Stops the node. `clients` are the servers of its ports. They may finish their requests, unless the node has
     /// failed.
-    pub async fn stop(self, clients: JoinSet<()>, has_failed: bool) -> Result<(), ServeError> {
+    async fn stop(self, clients: JoinSet<()>, has_failed: bool) -> Result<(), ServeError> {
         let node = self.service.node();
         // Hand the leadership over first, so that the other nodes can serve new requests immediately.
         node.resign().await;
@@ -261,13 +337,13 @@ impl Serving {
 
 /// Access tokens and certificate of the API. SIGHUP reloads both.
 #[derive(Clone)]
-struct Protection {
+pub(crate) struct Protection {
     auth: Arc<Auth>,
     certificate: Option<Arc<Certificate>>,
 }
 
 impl Protection {
-    fn open(config: &ServeConfig) -> Result<Self, ServeError> {
+    pub fn open(config: &ServeConfig) -> Result<Self, ServeError> {
         let auth = Auth::open(config.auth_file.as_deref(), config.initial_admin)
             .map_err(ServeError::Settings)?;
         let address = &config.node.member.service_address;
@@ -358,13 +434,9 @@ pub async fn init(config: &ServeConfig) -> Result<(), ServeError> {
 
 async fn start_node(
     config: &ServeConfig,
-    listener: TcpListener,
+    ports: &impl Ports,
     auth: &Arc<Auth>,
 ) -> Result<(Arc<Node<LockMachine>>, NodeContext), StartError> {
-    let mut settings = config.node.clone();
-    if let Some(planted) = planted_bugs::sync_policy() {
-        settings.sync = planted;
-    }
     let record = config
         .record_applied
         .as_deref()
@@ -377,17 +449,15 @@ async fn start_node(
         auth: auth.clone(),
         ..NodeContext::default()
     };
-    let listener = listener.into_std()?;
     loop {
-        let listener = TcpListener::from_std(listener.try_clone()?)?;
         let machine = LockMachine::new(context.clone());
         let clock = ClusterClock::new(context.clock.clone());
-        let start = Node::open(settings.clone(), listener, machine, clock);
-        match warn_of_new_cluster(&settings, start).await {
+        let start = ports.open_node(config.node.clone(), machine, clock);
+        match warn_of_new_cluster(&config.node, start).await {
             Err(StartError::ClusterReplaced) => {
                 tracing::info!("the peers have a new cluster; starting again")
             }
-            started => return Ok((Arc::new(started?), context)),
+            started => return Ok((started?, context)),
         }
     }
 }

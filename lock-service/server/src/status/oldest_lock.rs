@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use lock_model::HeldSince;
 use raft_core::Node;
+use raft_core::simulated_host::spawn_blocking;
 use tokio::sync::Mutex;
 
 use crate::replica::machine::LockMachine;
@@ -26,7 +27,7 @@ impl OldestLock {
             return held_ms;
         }
         let table = node.read(|machine| machine.table.clone());
-        let scanned = tokio::task::spawn_blocking(move || {
+        let scanned = spawn_blocking(move || {
             let oldest = table.oldest_holds(REMEMBERED_HOLDS);
             let held_ms = oldest.first().and_then(|held| table.held_ms(held));
             (oldest, held_ms)

@@ -12,7 +12,9 @@ use axum::extract::MatchedPath;
 use axum::response::Response;
 use lock_api::{ErrorCode, QuotaResponse, QuotaUsage};
 use lock_model::{EventKind, LockTable};
-use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{
+    BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
+};
 
 use crate::cluster_clock::tokens_ahead;
 use crate::redis_lease::is_redis_lease;
@@ -107,7 +109,8 @@ pub struct Exposition {
 }
 
 impl Exposition {
-    pub fn install() -> Result<Self, BuildError> {
+    /// Returns the recorder, too. It gets no metrics until the caller installs it.
+    pub fn new() -> Result<(Self, PrometheusRecorder), BuildError> {
         let suffix = |suffix: &str| Matcher::Suffix(suffix.to_owned());
         let recorder = PrometheusBuilder::new()
             .set_buckets_for_metric(suffix("_seconds"), &SECONDS)?
@@ -119,20 +122,16 @@ impl Exposition {
             recorder: recorder.handle(),
             started: Instant::now(),
         };
+        Ok((exposition, recorder))
+    }
+
+    pub fn install() -> Result<Self, BuildError> {
+        let (exposition, recorder) = Self::new()?;
         ::metrics::set_global_recorder(recorder).map_err(BuildError::FailedToSetGlobalRecorder)?;
         describe();
         raft_core::metrics::describe();
         gauge!(BACKUP_TIME).set(0.0);
         Ok(exposition)
-    }
-
-    /// Creates a recorder that is not installed and gets no metrics. A process can install only one recorder.
-    #[cfg(test)]
-    pub fn unused() -> Self {
-        Self {
-            recorder: PrometheusBuilder::new().build_recorder().handle(),
-            started: Instant::now(),
-        }
     }
 
     /// All metrics in Prometheus's text format.

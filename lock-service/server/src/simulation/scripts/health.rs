@@ -1,0 +1,186 @@
+//! Nodes that are alive but useless: disks that hang, links that drop large packets, and slow round trips.
+
+use std::time::Duration;
+
+use lock_api::path;
+
+use crate::simulation::scripted::*;
+
+/// A stall counts after 3 s. Then the followers must notice that the leader is silent, and elect another one.
+const TIME_TO_REPLACE: Duration = seconds(6);
+const SMALL_MTU: Disturbance = Disturbance::PassesOnly(1_200);
+
+async fn health(client: &Client) -> Value {
+    client.get(path::HEALTH).await.expect(200)
+}
+
+/// Waits until the client's node reports this sickness, and that no further node may fail.
+async fn until_sick(client: &Client, sick: usize, sickness: &str) {
+    until(sickness, async || {
+        let health = health(client).await;
+        let is_it = |it: &Value| it["name"] == format!("n{sick}") && it["sickness"] == sickness;
+        let is_named = health["members"].as_array().unwrap().iter().any(is_it);
+        is_named && health["commits"] == true && health["may_fail"].as_u64().unwrap_or(0) == 0
+    })
+    .await;
+}
+
+async fn until_healthy(client: &Client) {
+    until("a node may fail", async || {
+        health(client).await["may_fail"] == 1
+    })
+    .await;
+}
+
+/// Asserts that the other nodes soon grant a lock without this leader.
+async fn assert_is_replaced(cluster: &Cluster, sick: usize) {
+    let client = cluster.among(others(sick)).with_timeout(millis(500));
+    let replaced = async { tokio::join!(client.take("job", 1), cluster.leader_after(sick)) };
+    within(TIME_TO_REPLACE, "the leader is replaced", replaced).await;
+    assert!(cluster.log(sick).contains("gives up the leadership"));
+}
+
+#[test]
+fn leader_whose_disk_hangs_is_replaced_and_named() {
+    script(3, async |cluster| {
+        let sick = cluster.leader().await;
+        let [first, second] = others(sick);
+        let held = cluster.at(sick).granted(&Acquire::new("held")).await;
+        cluster.set_disk(sick, Disk::Hangs);
+        assert_is_replaced(cluster, sick).await;
+        assert!(cluster.log(sick).contains("the disk hangs"));
+        until_sick(&cluster.at(first), sick, "disk_hangs").await;
+        let unready = cluster.at(sick).get(path::READYZ).await.expect(503);
+        assert!(unready["detail"].to_string().contains("disk"), "{unready}");
+        let refused = cluster.at(sick).acquire(&Acquire::new("other")).await;
+        assert_eq!(refused.expect(503)["outcome"], "not_applied");
+
+        // The two nodes that are left answer, but commit nothing.
+        cluster.kill([first]).await;
+        let client = cluster.at(second);
+        assert_ne!(health(&client).await["commits"], true);
+        cluster.set_disk(sick, Disk::Fast);
+        within(seconds(10), "a grant", client.take("again", 1)).await;
+        client.assert_holds(&held).await;
+    });
+}
+
+/// Asserts that the leader refuses a change that relies on a follower whose disk has just begun to hang.
+async fn assert_hanging_disk_prevents(
+    cluster: &Cluster,
+    sick: usize,
+    path: &str,
+    body: Value,
+    code: &str,
+) {
+    let client = cluster.at(cluster.leader().await);
+    until_healthy(&client).await;
+    cluster.set_disk(sick, Disk::Hangs);
+    client.post(path, &body).await.expect_problem(409, code);
+    until_sick(&client, sick, "disk_hangs").await;
+    cluster.set_disk(sick, Disk::Fast);
+    until_healthy(&client).await;
+}
+
+#[test]
+fn idle_follower_whose_disk_hangs_gets_no_leadership() {
+    script(3, async |cluster| {
+        let [sick, _] = others(cluster.leader().await);
+        let body = json!({"to_node_id": cluster.node_id(sick).await});
+        assert_hanging_disk_prevents(cluster, sick, path::TRANSFER, body, "member_not_ready").await;
+    });
+}
+
+#[test]
+fn idle_follower_whose_disk_hangs_keeps_the_other_from_leaving() {
+    script(3, async |cluster| {
+        let [sick, healthy] = others(cluster.leader().await);
+        let body = json!({"node_id": cluster.node_id(healthy).await});
+        assert_hanging_disk_prevents(cluster, sick, path::REMOVE, body, "change_refused").await;
+    });
+}
+
+#[test]
+fn leader_that_commits_nothing_is_replaced() {
+    script(3, async |cluster| {
+        let sick = cluster.leader().await;
+        let _small = cluster.disturb_from(sick, SMALL_MTU);
+        let large = Acquire::new("large").with("value", "x".repeat(1_500));
+        let unanswered = cluster
+            .at(sick)
+            .with_timeout(millis(300))
+            .acquire(&large)
+            .await;
+        assert_eq!(unanswered.text("outcome"), "unknown");
+        assert_is_replaced(cluster, sick).await;
+        assert!(cluster.log(sick).contains("commits nothing"));
+    });
+}
+
+#[test]
+fn link_that_drops_large_packets_is_found_while_idle() {
+    script(3, async |cluster| {
+        let [sick, healthy] = others(cluster.leader().await);
+        let (small, client) = (cluster.disturb_to(sick, SMALL_MTU), cluster.at(healthy));
+        until_sick(&client, sick, "drops_large_packets").await;
+        drop(small);
+        until_healthy(&client).await;
+    });
+}
+
+#[test]
+fn round_trips_may_be_longer_than_the_heartbeat_interval() {
+    script(3, async |cluster| {
+        // Heartbeats are then sent every 250 ms.
+        cluster.set_election_timeout_ms(1_000).await;
+        let client = cluster.at(cluster.leader().await);
+        let term = client.view().await["term"].take();
+        let _far = NODES.map(|node| cluster.disturb_from(node, Disturbance::Delays(millis(200))));
+        for _ in 0..10 {
+            sleep(seconds(1)).await;
+            assert!(
+                client.view().await["leader"].is_object(),
+                "an idle leader has no quorum"
+            );
+        }
+        for node in NODES {
+            cluster.at(node).get(path::READYZ).await.expect(200);
+            cluster
+                .at(node)
+                .acquire(&Acquire::new(&format!("job-{node}")))
+                .await
+                .expect(200);
+        }
+        assert_eq!(client.view().await["term"], term);
+    });
+}
+
+async fn until_longer_election_timeout_is_advised(cluster: &Cluster, node: usize) {
+    cluster
+        .until_logged(node, "Raise election_timeout_ms")
+        .await;
+    until("the members show the timeout", async || {
+        let needs_more = |it: &Value| it["needed_election_timeout_ms"].as_u64() >= Some(750);
+        cluster.at(node).members().await.iter().any(needs_more)
+    })
+    .await;
+}
+
+#[test]
+fn round_trips_beyond_the_election_timeout_name_the_setting() {
+    script(3, async |cluster| {
+        let _far = NODES.map(|node| cluster.disturb_from(node, Disturbance::Delays(millis(125))));
+        until_longer_election_timeout_is_advised(cluster, 0).await;
+    });
+}
+
+#[test]
+fn slow_disk_of_a_follower_delays_no_grant_and_names_the_setting() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        cluster.set_disk(others(leader)[0], Disk::Slow(millis(300)));
+        let load = Load::start(cluster.at(leader));
+        until_longer_election_timeout_is_advised(cluster, leader).await;
+        assert!(load.longest_gap() < millis(200), "{:?}", load.longest_gap());
+    });
+}

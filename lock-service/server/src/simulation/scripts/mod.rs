@@ -1,0 +1,13 @@
+//! Known sequences of faults, by subject. `scripted` says how to write one.
+
+mod availability;
+mod dead_clients;
+mod failover;
+mod health;
+mod late_messages;
+mod leadership;
+mod membership;
+mod one_way;
+mod restore;
+mod rollback;
+mod slow_nodes;

@@ -1,0 +1,134 @@
+//! One run of the random search: starts the nodes and the clients, injects faults for a while, and checks that all
+//! clients are served again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::seq::IteratorRandom;
+use strum::IntoEnumIterator;
+use tokio::time::{sleep, timeout};
+
+use super::faults::{Fault, Nemesis};
+use super::habits::Habits;
+use super::lock_client::{LOCKS, LockClient};
+use super::network::{FAR_MS, NEAR_MS};
+use super::random;
+use super::reader::read_fences;
+use super::redis_client::{self, RedisClient};
+use super::system_calls::now;
+use super::world::{NODES, World, initial_settings, note};
+use crate::settings::config::ServeArgs;
+
+const LOCK_CLIENTS: usize = 8;
+const REDIS_CLIENTS: usize = 2;
+/// Faults are injected for this time, or until clients have had this many locks.
+const TIME_OF_FAULTS: Duration = Duration::from_secs(60);
+const MAX_HOLDS: u64 = 1_000;
+/// After the last fault, each client, lock and node must work within this time. Clients that hang can delay this.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(120);
+/// No correct run needs this much virtual time.
+const TIME_LIMIT: Duration = Duration::from_secs(300);
+/// How long late requests can take to arrive after the last fault.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// Without `faults`, the seed chooses them.
+pub async fn search(world: Arc<World>, faults: Option<Vec<Fault>>) {
+    let faults = faults.unwrap_or_else(choose_faults);
+    // Long ways keep short-lived states alive for longer.
+    world
+        .network
+        .set_latency(random::one_of(&[NEAR_MS, FAR_MS]));
+    for node in NODES {
+        let settings = ServeArgs {
+            // Often, so that nodes also catch up by snapshots.
+            snapshot_after_entries: Some(300),
+            keep_entries: Some(50),
+            ..initial_settings(node)
+        };
+        world.start(node, settings);
+    }
+    if timeout(TIME_LIMIT, drive(&world, faults)).await.is_err() {
+        world.judge().fail(format!(
+            "no recovery: an administrator's request has no answer after {TIME_LIMIT:?}"
+        ));
+    }
+}
+
+/// Each run has only a few kinds of faults, so that these meet each other often ("swarm testing").
+fn choose_faults() -> Vec<Fault> {
+    let mut faults = Fault::iter()
+        .filter(|fault| !fault.is_administrative())
+        .sample(&mut rand::rng(), rand::random_range(1..5));
+    faults.extend(Fault::iter().filter(|fault| fault.is_administrative() && random::chance(0.5)));
+    faults
+}
+
+async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
+    let habits = Habits::random();
+    // If the faults hit only one node, the clients of the other nodes are promised more.
+    let targets = random::one_of(&[NODES.to_vec(), vec![random::one_of(&NODES)]]);
+    note(format_args!("{faults:?} at {targets:?}, {habits:?}"));
+    let mut administrator = Nemesis::new(world.clone(), targets.clone());
+    administrator.add_access_token().await;
+
+    for number in 0..LOCK_CLIENTS {
+        tokio::spawn(LockClient::new(world.clone(), number, habits).run());
+    }
+    for number in LOCK_CLIENTS..LOCK_CLIENTS + REDIS_CLIENTS {
+        tokio::spawn(RedisClient::new(world.clone(), number, habits).run());
+    }
+    for node in NODES {
+        tokio::spawn(read_fences(world.clone(), node));
+    }
+
+    let end = now() + TIME_OF_FAULTS;
+    let longest_rest_ms = random::one_of(&[1_000, 5_000]);
+    let inject_in_turn = async |nemesis: &mut Nemesis, faults: &[Fault]| {
+        while now() < end && world.judge().hold_count < MAX_HOLDS && !faults.is_empty() {
+            sleep(random::millis(0..longest_rest_ms)).await;
+            nemesis.inject(random::one_of(faults)).await;
+        }
+    };
+    // The administrator works beside one or two other faults.
+    let (administrative, others): (Vec<_>, Vec<_>) = faults
+        .into_iter()
+        .partition(|fault| fault.is_administrative());
+    let second = if random::chance(0.4) {
+        &others[..]
+    } else {
+        &[]
+    };
+    let [mut one, mut other] = [(); 2].map(|()| Nemesis::new(world.clone(), targets.clone()));
+    tokio::join!(
+        inject_in_turn(&mut administrator, &administrative),
+        inject_in_turn(&mut one, &others),
+        inject_in_turn(&mut other, second)
+    );
+
+    sleep(SETTLE_TIME).await;
+    // A late copy of an earlier change may have replaced the clients' access token.
+    administrator.add_access_token().await;
+    check_recovery(world).await;
+}
+
+async fn check_recovery(world: &World) {
+    let healed = now();
+    let clients = (0..LOCK_CLIENTS + REDIS_CLIENTS).map(|number| format!("c{number}"));
+    let locks = LOCKS
+        .into_iter()
+        .chain([redis_client::LOCK])
+        .map(|lock| format!("lock {lock}"));
+    for who in clients
+        .chain(locks)
+        .chain(NODES.map(|node| format!("n{node}")))
+    {
+        while !world.judge().has_succeeded_since(&who, healed) {
+            if now() > healed + RECOVERY_LIMIT {
+                return world.judge().fail(format!(
+                    "no recovery: {who} has no success for {RECOVERY_LIMIT:?}"
+                ));
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+}

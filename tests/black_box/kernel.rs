@@ -1,0 +1,185 @@
+//! One test with real processes for each claim about the kernel on which the simulation relies. What nodes do under these
+//! faults, and how quickly, is in the scripts of the simulation.
+
+use std::sync::Arc;
+
+use faults::Rule;
+use lock_api::path;
+use parking_lot::Mutex;
+use power_cut::{Cut, Fsync};
+use serde_json::{Value, json};
+use tests::raw::{RawConnection, post_json};
+use tests::{Acquire, Cluster, Granted, Http, others, until};
+use tokio::task::JoinHandle;
+
+#[tokio::test]
+async fn port_of_a_killed_leader_refuses_connections() {
+    let mut cluster = Cluster::start().await;
+    let held = Acquire::new("job").granted(&cluster.http(0)).await;
+    let leader = cluster.leader().await;
+    cluster.kill9(leader);
+    until("a follower sees that the leader is gone", async || {
+        let has_seen = |node| cluster.log(node).contains("process or machine is gone");
+        others(leader).into_iter().any(has_seen)
+    })
+    .await;
+    let nodes = cluster.clients(others(leader));
+    Acquire::new("next").granted_by_any(&nodes).await;
+    held.assert_held(&nodes[0]).await;
+}
+
+/// Sends the request to one node after the other, in the background. Returns once `other` shows it in the queue.
+async fn queue_up(request: &Acquire, nodes: Vec<Http>, other: &Http) -> JoinHandle<Granted> {
+    let asking = request.clone();
+    let waiting = tokio::spawn(async move { asking.granted_by_any(&nodes).await });
+    request.seen_queued(other).await;
+    waiting
+}
+
+#[tokio::test]
+async fn everything_is_as_it_was_after_kill9_of_all_nodes() {
+    let mut cluster = Cluster::start().await;
+    let gone = Acquire::new("gone").granted(&cluster.http(0)).await;
+    gone.release(&cluster.http(0)).await.expect(200);
+    let open = json!({"lease": tests::new_secret(), "ttl_ms": 60_000, "owner": "batch"});
+    cluster.http(1).post("/v1/leases", &open).await.expect(200);
+    let secret = open["lease"].as_str().unwrap();
+    for lock in ["a", "b"] {
+        let request = Acquire::new(lock).on_lease(secret);
+        request.granted(&cluster.http(1)).await;
+    }
+    let held = Acquire::new("job")
+        .with("value", "10.0.0.1:80")
+        .with("owner", "billing")
+        .granted(&cluster.http(2))
+        .await;
+    let mut waiting = Vec::new();
+    for waiter in 0..4 {
+        let request = Acquire::new("job").wait_ms(120_000);
+        let nodes = cluster.clients([waiter % 3, (waiter + 1) % 3, (waiter + 2) % 3]);
+        waiting.push(queue_up(&request, nodes, &cluster.http(0)).await);
+    }
+    let before = cluster.http(0).state().await;
+
+    cluster.kill9_all();
+    cluster.restart_all_and_wait().await;
+    for node in 0..3 {
+        assert_eq!(cluster.http(node).state().await, before, "n{}", node + 1);
+    }
+    let http = cluster.http(1);
+    assert_eq!(gone.release(&http).await.expect(200)["was_held"], false);
+    held.renew(&http).await.expect(200);
+    assert_eq!(held.release(&http).await.expect(200)["was_held"], true);
+    let mut last = held.token;
+    for waiter in waiting {
+        let granted = waiter.await.unwrap();
+        assert!(granted.token > last, "{} after {last}", granted.token);
+        last = granted.token;
+        assert_eq!(granted.release(&http).await.expect(200)["was_held"], true);
+    }
+}
+
+#[tokio::test]
+async fn paused_node_gets_the_requests_that_came_meanwhile() {
+    let mut cluster = Cluster::start().await;
+    let paused = cluster.follower().await;
+    cluster.stop(paused);
+    let request = Acquire::new("job");
+    let mut connection = RawConnection::open(cluster.http_address(paused))
+        .await
+        .unwrap();
+    let late = post_json(path::ACQUIRE, request.body().to_string().as_bytes());
+    connection.send(&late).await.unwrap();
+    let granted = request
+        .granted_by_any(&cluster.clients(others(paused)))
+        .await;
+    cluster.cont(paused);
+    // The node may first have to find its leader again.
+    let answer: Value = serde_json::from_slice(&connection.receive().await.unwrap().body).unwrap();
+    assert!(
+        answer["token"] == granted.token || answer["retryable"] == true,
+        "{answer}"
+    );
+    cluster.wait_node_ready(paused).await;
+    granted.assert_held(&cluster.http(paused)).await;
+}
+
+async fn start_with_disks() -> (Cluster, Vec<Cut>) {
+    let disks = Arc::new(Mutex::new(Vec::new()));
+    let of_nodes = disks.clone();
+    let mut cluster = Cluster::builder(3)
+        .customise(move |files, command| {
+            let disk = Cut::begin(&files.data, files.data.with_extension("kept")).unwrap();
+            disk.env_for(command);
+            of_nodes.lock().push(disk);
+        })
+        .prepare();
+    (0..3).for_each(|node| cluster.restart(node));
+    cluster.wait_ready().await;
+    let disks = disks.lock().clone();
+    (cluster, disks)
+}
+
+fn name(node: usize) -> String {
+    format!("n{}", node + 1)
+}
+
+/// Waits until `palisade` says that `node` may not stop, because of the sickness of another node.
+async fn until_may_not_stop(cluster: &Cluster, node: usize, because_of: usize, sickness: &str) {
+    until(sickness, async || {
+        let line = format!("members may-stop {}", name(node));
+        let output = cluster.palisade(&line).output().await.unwrap();
+        let answer = String::from_utf8_lossy(&output.stdout);
+        let reason = format!("{} {sickness}", name(because_of));
+        output.status.code() == Some(75) && answer.contains(&reason)
+    })
+    .await;
+}
+
+async fn until_may_stop(cluster: &Cluster, node: usize) {
+    let line = format!("members may-stop {} --wait 2m", name(node));
+    cluster.run_palisade(&line, 0).await;
+}
+
+#[tokio::test]
+async fn node_whose_fsync_hangs_still_answers() {
+    let (mut cluster, disks) = start_with_disks().await;
+    let sick = cluster.leader().await;
+    let [first, second] = others(sick);
+    let held = cluster.take(sick, "held", 1).await;
+    disks[sick].set_fsync(Fsync::Hang);
+    cluster.until_logged(sick, &["the disk hangs"]).await;
+    until_may_not_stop(&cluster, first, sick, "has a disk that hangs").await;
+
+    // The two nodes that are left answer, but commit nothing.
+    cluster.kill9(first);
+    until("status names the disk", async || {
+        let status = cluster.palisade("status").output().await.unwrap();
+        let shown = String::from_utf8_lossy(&status.stdout);
+        status.status.code() == Some(69) && shown.contains("has a disk that hangs")
+    })
+    .await;
+    disks[sick].set_fsync(Fsync::Honest);
+    let nodes = cluster.clients([second]);
+    Acquire::new("again").granted_by_any(&nodes).await;
+    held[0].assert_held(&nodes[0]).await;
+}
+
+/// `tests/operations/nights` has this case with real packets, too.
+#[tokio::test]
+async fn small_mtu_blocks_only_connections_with_large_messages() {
+    let mut cluster = Cluster::builder(3).prepare();
+    let links = cluster.link_peers();
+    cluster.restart_all_and_wait().await;
+    let [sick, healthy] = others(cluster.leader().await);
+    links.set([sick], Rule::SmallOnly { max_bytes: 1_200 });
+    until_may_not_stop(
+        &cluster,
+        healthy,
+        sick,
+        "has a network link that drops large packets",
+    )
+    .await;
+    links.mend();
+    until_may_stop(&cluster, healthy).await;
+}
