@@ -55,7 +55,7 @@ async fn node_that_cannot_join_ends_with_advice() {
 
 #[tokio::test]
 async fn removed_node_ends_with_advice() {
-    let mut cluster = Cluster::builder(1).init().await;
+    let mut cluster = Cluster::builder(1).start().await;
     let learner = cluster.join(&["--learner"]);
     cluster.wait_node_ready(learner).await;
     let body = json!({"node_id": cluster.node_id(learner).await});
@@ -71,7 +71,7 @@ async fn removed_node_ends_with_advice() {
 
 #[tokio::test]
 async fn init_bootstraps_a_cluster_of_one_once() {
-    let mut cluster = Cluster::builder(1).init().await;
+    let mut cluster = Cluster::builder(1).start().await;
     let founded = cluster.http(0).cluster().await["cluster_id"].clone();
     cluster.terminate(0).await;
     let again = format!("init --data-dir {}", cluster.files(0).data.display());
@@ -83,7 +83,7 @@ async fn init_bootstraps_a_cluster_of_one_once() {
 
 #[tokio::test]
 async fn may_stop_refuses_the_only_node_without_waiting() {
-    let cluster = Cluster::builder(1).init().await;
+    let cluster = Cluster::builder(1).start().await;
     let line = "members may-stop n1 --wait 1h";
     let (answer, _) = cluster.run_palisade(line, 75).await;
     assert!(answer.starts_with("no: n1 is the only voter"), "{answer}");

@@ -131,7 +131,7 @@ impl Shims {
     }
 }
 
-/// The control experiment is in `jepsen/harness/tests/harness.rs`: without real syncs, acknowledged grants are lost.
+/// The control experiment is in `jepsen/harness/tests/harness/real_time`: without real syncs, acknowledged grants are lost.
 #[tokio::test]
 async fn everything_acknowledged_survives_power_cuts_of_all_nodes() {
     let shims = Shims::default();

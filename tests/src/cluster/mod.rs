@@ -189,7 +189,7 @@ impl ClusterBuilder {
     }
 
     /// Bootstraps a cluster of one with `palisaded init` and starts its node.
-    pub async fn init(self) -> Cluster {
+    async fn init(self) -> Cluster {
         assert_eq!(self.nodes, 1, "init bootstraps a cluster of one");
         let mut cluster = self.prepare();
         let node = &mut cluster.nodes[0];
