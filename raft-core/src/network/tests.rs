@@ -253,7 +253,7 @@ impl BootstrapHandler for NoBootstrap {
 async fn unverified_connections_do_not_keep_members_out() {
     const MAX: usize = 4;
     // While blocking work runs, the paused clock stands still. So no connection ends by a timeout.
-    let ((_until_the_end, ended), by) = (std::sync::mpsc::channel::<()>(), deadline());
+    let ((_until_the_end, ended), by) = (std::sync::mpsc::sync_channel::<()>(0), deadline());
     tokio::task::spawn_blocking(move || ended.recv_timeout(LONG));
     let mut server = Server::new(Channel::Plaintext).await;
     server.acceptor.max_connections = MAX;

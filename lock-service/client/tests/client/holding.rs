@@ -20,7 +20,7 @@ fn server(renew: impl Fn(usize) -> Reaction + Send + Sync + 'static) -> FakeServ
 }
 
 fn request(server: &FakeServer) -> LockRequest {
-    client(&[&server])
+    client(&[server])
         .lock("a")
         .ttl(TTL)
         .stop_time(Duration::from_millis(800))

@@ -45,7 +45,7 @@ fn healthy_answer(request: &Request) -> Reaction {
 }
 
 async fn open(server: &FakeServer, ttl_ms: u64) -> (Client, Session) {
-    let client = client(&[&server]);
+    let client = client(&[server]);
     let session = open_session(&client, ttl_ms).await;
     (client, session)
 }

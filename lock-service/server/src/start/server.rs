@@ -171,9 +171,9 @@ pub async fn run(
         certificate: protection.certificate.clone(),
     };
     let http = ports.accept_clients(http, Some(HTTP_IDLE_TIMEOUT));
-    serve(
+    Box::pin(serve(
         config, http, ports, protection, exposition, recorder, shutdown,
-    )
+    ))
     .await
 }
 
