@@ -13,17 +13,17 @@ mod workload;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
-use std::ops::Range;
 
 use lock_model::{self as model, Command, Entry, EntryOutcome, LockTable, Timestamp};
 use lock_specification::{Specification, difference};
+use property_tests::seeds;
 use raft_core::simulation::{
     Run, Subject, crash_all_repeatedly, cut_one_way_repeatedly, inject_random_faults,
     propose_to_a_leader_that_is_cut_off, read_at_a_replaced_leader,
     send_snapshots_to_troubled_followers, stop_a_leader_that_has_applied_nothing,
 };
 use raft_core::{EntryContext, MachineError, NodeId, SnapshotWriter, StateMachine};
-use workload::{Workload, number_from};
+use workload::Workload;
 
 /// The lock table, replicated as in `palisaded`.
 struct LockMachine {
@@ -126,14 +126,6 @@ impl Subject for Locks {
 
 /// The number of trace lines to print if a run fails.
 const TAIL: usize = 200;
-
-/// Returns the seeds to run: `count` seeds from 1, unless the environment sets another count or first seed.
-fn seeds(count: u64) -> Range<u64> {
-    let first = number_from("PALISADE_SEED").unwrap_or(1);
-    let count = number_from("PALISADE_CASES").unwrap_or(count);
-    println!("PALISADE_SEED={first} PALISADE_CASES={count}");
-    first..first + count
-}
 
 fn how_to_replay(seed: u64) -> String {
     format!(

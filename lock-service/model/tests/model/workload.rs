@@ -6,17 +6,6 @@ use lock_model::{Command, Entry, LeaseId, LockName, LockTable, ModelVersion, Tim
 
 use crate::commands::{Words, command};
 
-/// The number in an environment variable, if there is one.
-#[allow(
-    dead_code,
-    reason = "for the simulation of the log, which includes this file"
-)]
-pub fn number_from(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    let number = text.parse();
-    Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
-}
-
 /// Sebastiano Vigna's SplitMix64.
 struct Random(u64);
 

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::ops::Range;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +18,6 @@ use super::world::{RareState, World};
 use crate::telemetry::metrics::Exposition;
 
 const SEED: &str = "PALISADE_SEED";
-const CASES: &str = "PALISADE_CASES";
 /// With this variable, a test runs one seed in its own process, and prints the trace.
 const TRACE: &str = "PALISADE_SIMULATION_TRACE";
 /// Names of faults for the random search, separated by commas.
@@ -31,20 +29,6 @@ const REAL_TIME_LIMIT: Duration = Duration::from_secs(600);
 /// How many lines of the trace a failure shows.
 const TAIL_LINES: usize = 100;
 
-fn number_from(variable: &str) -> Option<u64> {
-    let text = env::var(variable).ok()?;
-    Some(
-        text.parse()
-            .unwrap_or_else(|_| panic!("{variable}={text} is not a number")),
-    )
-}
-
-/// The seeds to run: `count` seeds from 1, unless the environment sets another count or first seed.
-pub fn seeds(count: u64) -> Range<u64> {
-    let first = number_from(SEED).unwrap_or(1);
-    first..first + number_from(CASES).unwrap_or(count)
-}
-
 /// Whether this process is one run of a test. The test must then call [`run_child`].
 pub fn is_child() -> bool {
     env::var_os(TRACE).is_some()
@@ -52,7 +36,7 @@ pub fn is_child() -> bool {
 
 /// Runs the seed that the environment names. Prints the trace, the nodes' logs and the outcome.
 pub fn run_child(clients: impl AsyncFnOnce(Arc<World>) + Send + 'static) {
-    let seed = seeds(1).start;
+    let seed = property_tests::seed();
     let folder = tempfile::tempdir().unwrap();
     env::set_current_dir(&folder).unwrap();
     // The first recorder of metrics calibrates a clock, which would never end on virtual time.
@@ -65,7 +49,7 @@ pub fn run_child(clients: impl AsyncFnOnce(Arc<World>) + Send + 'static) {
 }
 
 /// Runs the test with this name on all cores. Returns the runs in the order of their seeds.
-pub fn run_seeds(test: &str, seeds: Range<u64>) -> impl Stream<Item = Run> + Unpin {
+pub fn run_seeds(test: &str, seeds: impl Iterator<Item = u64>) -> impl Stream<Item = Run> + Unpin {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     stream::iter(seeds)
         .map(move |seed| Run::of(test, seed))

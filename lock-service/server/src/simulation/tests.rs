@@ -1,16 +1,16 @@
 use std::env;
-use std::ops::Range;
 
 use futures::StreamExt;
+use property_tests::{cases, seed};
 
-use super::campaign::{Coverage, FAULTS, Run, is_child, run_child, run_seeds, seeds};
+use super::campaign::{Coverage, FAULTS, Run, is_child, run_child, run_seeds};
 use super::faults::Fault;
 use super::search::search;
 
 /// The test that runs the random search.
 const SEARCH: &str = "simulation::tests::service_keeps_its_promises_under_faults";
 /// The seeds of `make test`.
-const QUICK: u64 = 10;
+const QUICK: u32 = 10;
 /// A campaign of at least this many seeds must reach every rare state, unless its faults are chosen.
 const CAMPAIGN: u64 = 20;
 /// A campaign that has missed a rare state runs up to this many further seeds.
@@ -32,7 +32,8 @@ async fn service_keeps_its_promises_under_faults() {
     if is_child() {
         return run_child(async |world| search(world, faults).await);
     }
-    let Range { start, end } = seeds(QUICK);
+    let start = seed();
+    let end = start + u64::from(cases(QUICK));
     let must_cover = end - start >= CAMPAIGN && faults.is_none();
     let mut coverage = Coverage::default();
     let further = if must_cover { FURTHER_SEEDS } else { 0 };
@@ -57,7 +58,7 @@ async fn service_keeps_its_promises_under_faults() {
 #[tokio::test]
 async fn seed_determines_the_trace() {
     let mut previous = String::new();
-    let start = seeds(1).start;
+    let start = seed();
     for seed in start..start + 2 {
         let (first, second) = tokio::join!(Run::of(SEARCH, seed), Run::of(SEARCH, seed));
         first.assert_passed();

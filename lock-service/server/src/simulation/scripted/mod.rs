@@ -24,6 +24,7 @@ mod load;
 use std::time::Duration;
 
 use futures::StreamExt;
+use property_tests::seeds;
 use tokio::time::timeout;
 
 pub use serde_json::{Value, json};
@@ -32,14 +33,14 @@ pub use tokio::time::sleep;
 pub use self::client::{Acquire, Client, Grant, holder};
 pub use self::cluster::{Cluster, others};
 pub use self::load::Load;
-use super::campaign::{is_child, run_child, run_seeds, seeds};
+use super::campaign::{is_child, run_child, run_seeds};
 pub use super::http::Response;
 pub use super::network::Disturbance;
 pub use super::system_calls::now;
 pub use super::world::{Disk, NODES};
 
 /// With how many seeds each script runs. They vary latencies, elections and ids.
-const CASES: u64 = 1;
+const CASES: u32 = 1;
 /// How long [`until`] waits.
 const PATIENCE: Duration = seconds(30);
 /// No script needs this much time.
