@@ -72,7 +72,8 @@ impl Run {
         // A child that is killed cannot remove its own folder.
         let folder = tempfile::tempdir().unwrap();
         let child = Command::new(env::current_exe().unwrap())
-            .args([test, "--exact", "--nocapture"])
+            // With more threads, the test runner would add a line to the trace after a minute of real time.
+            .args([test, "--exact", "--nocapture", "--test-threads=1"])
             .env("TMPDIR", folder.path())
             .env(SEED, seed.to_string())
             .env(TRACE, "1")
