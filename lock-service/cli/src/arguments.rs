@@ -678,7 +678,7 @@ pub(crate) struct QuotaArguments {
     #[arg(long, value_name = "N")]
     pub(crate) leases_max: Option<u64>,
 
-    /// Each access token can have this many live and recently ended leases
+    /// Each access token can have this many leases and recently finished requests
     #[arg(long, value_name = "N")]
     pub(crate) tombstones_max: Option<u64>,
 

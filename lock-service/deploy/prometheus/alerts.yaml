@@ -75,6 +75,10 @@ groups:
           max by (cluster, namespace, service) (
             palisade_fencing_tokens_ahead_seconds - min_over_time(palisade_fencing_tokens_ahead_seconds[1d])
           ) > 600
+          or (
+            max by (cluster, namespace, service) (palisade_fencing_tokens_ahead_seconds) > 600
+            unless max by (cluster, namespace, service) (palisade_fencing_tokens_ahead_seconds offset 1d) > 600
+          )
         for: 1m
         labels: {severity: warning}
         annotations:

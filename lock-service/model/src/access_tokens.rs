@@ -60,6 +60,14 @@ pub enum TokenChange {
     Remove { name: Principal },
 }
 
+impl TokenChange {
+    pub(crate) fn name(&self) -> &Principal {
+        match self {
+            Self::Add { name, .. } | Self::Rotate { name, .. } | Self::Remove { name } => name,
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum TokenRefusal {
     #[error(

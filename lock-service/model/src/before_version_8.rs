@@ -2,7 +2,7 @@
 //! names the same lock in all databases, and afterwards it names another lock in each.
 
 use crate::state::LockTable;
-use crate::{LockName, ModelVersion, Timestamp, Token};
+use crate::{LockName, Timestamp, Token};
 
 /// A [`Command::CompareAndChange`](crate::Command::CompareAndChange) that names this lock is refused from model version
 /// 8 on, as if the lock had changed. This is a name and not a field, because older builds must read the command.
@@ -23,12 +23,12 @@ impl LockTable {
     }
 
     pub(crate) fn is_too_late_to_compare(&self, name: &LockName) -> bool {
-        name.as_str() == ONLY_BEFORE_VERSION_8 && self.model_version() >= Some(ModelVersion::V8)
+        name.as_str() == ONLY_BEFORE_VERSION_8 && self.rules().has_databases()
     }
 
     /// Remembers how long the delays last that exist when the cluster gets model version 8.
     pub(crate) fn remember_old_delays(&mut self) {
-        if self.model_version() >= Some(ModelVersion::V8) {
+        if self.rules().has_databases() {
             let ends = self
                 .locks
                 .values()

@@ -3,11 +3,13 @@
 //! The encoding of a command is a disk format: variants are **append-only**. Never remove or move a variant, and never
 //! add a field to it. For a new meaning, add a new variant and the model version that first allows it.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, LeaseId, LockName, Metadata, Mode, Owner, Position, Principal, Quota, RequestId,
-    Settings, Timestamp, Token, TokenChange, Value,
+    ClusterId, LeaseId, LockName, Metadata, Mode, Moment, Owner, Position, Principal, Quota,
+    RequestId, Settings, Timestamp, Token, TokenChange, Value,
 };
 
 /// The place of a command in the log, and the time at which the leader stamped the command.
@@ -41,6 +43,8 @@ pub enum ModelVersion {
     /// Attempts have a node, a node can withdraw a request without cancelling a known grant, the state remembers what
     /// a restore needs, and a new leader raises the fencing tokens. Adds [`Command::AcquireOneOf`].
     V8 = 8,
+    /// Finished requests are remembered by time. Adds [`Command::IfUnchanged`].
+    V9 = 9,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +52,7 @@ pub enum ModelVersion {
 pub struct UnknownModelVersion(pub u32);
 
 impl ModelVersion {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::V1,
         Self::V3,
         Self::V4,
@@ -56,9 +60,10 @@ impl ModelVersion {
         Self::V6,
         Self::V7,
         Self::V8,
+        Self::V9,
     ];
     /// The newest version that this build knows.
-    pub const LATEST: Self = Self::V8;
+    pub const LATEST: Self = Self::V9;
 }
 
 impl From<ModelVersion> for u32 {
@@ -352,9 +357,23 @@ pub enum Command {
         principal: Option<Principal>,
         minimum_hold_ms: u64,
     },
+    /// Runs `command`, unless it is [outdated](crate::Refusal::Outdated). Since model version 9.
+    IfUnchanged {
+        /// The state that the node had read before it found the client still connected.
+        since: Moment,
+        command: Arc<Command>,
+    },
 }
 
 impl Command {
+    /// The command without [`Command::IfUnchanged`] around it.
+    pub fn inner(&self) -> &Self {
+        match self {
+            Self::IfUnchanged { command, .. } => command.inner(),
+            other => other,
+        }
+    }
+
     /// The first model version that has this command. With an earlier version, the model refuses the command. A node
     /// whose build is too old stops when it reads the command.
     pub fn since(&self) -> ModelVersion {
@@ -391,12 +410,13 @@ impl Command {
             | Self::AcquireOneOf { .. }
             | Self::SetTokenLead { .. }
             | Self::RaiseTokens { .. } => ModelVersion::V8,
+            Self::IfUnchanged { .. } => ModelVersion::V9,
         }
     }
 
     /// The request, if the command is an acquire.
     pub fn acquire(&self) -> Option<&Acquire> {
-        match self {
+        match self.inner() {
             Self::Acquire(acquire)
             | Self::AcquireFor { acquire, .. }
             | Self::AcquireAt { acquire, .. }
@@ -407,7 +427,7 @@ impl Command {
 
     /// The principal whose quota is charged for the leases and tombstones that the command creates.
     pub fn principal(&self) -> Option<&Principal> {
-        match self {
+        match self.inner() {
             Self::AcquireFor { principal, .. }
             | Self::AcquireAt { principal, .. }
             | Self::AcquireOneOf { principal, .. }

@@ -38,6 +38,13 @@ impl Decided {
         }
     }
 
+    /// Records that a granted request has released one more lock.
+    pub(crate) fn add_token(&mut self, token: Token) {
+        if let Verdict::Ended { more, .. } = &mut self.verdict {
+            more.push(token);
+        }
+    }
+
     /// The fencing tokens of the locks that the request no longer holds.
     pub(crate) fn tokens(&self) -> impl Iterator<Item = Token> {
         let (first, more) = match &self.verdict {
@@ -81,30 +88,33 @@ impl RecentAnswers {
         self.all.get(self.find_index(request)?)
     }
 
-    /// Adds a request. If there are then more than `max` requests, forgets the oldest.
-    pub(crate) fn push(&mut self, decided: Decided, max: u64) {
-        self.fingerprints.push_back(decided.request.fingerprint());
-        self.all.push_back(decided);
-        while self.all.len() as u64 > max {
-            self.all.pop_front();
-            self.fingerprints.pop_front();
-        }
+    pub(crate) fn is_full(&self, max: u64) -> bool {
+        self.all.len() as u64 >= max
     }
 
-    /// Records that `request` no longer holds the lock with this fencing token.
+    /// Adds a request. If there are then more than `max` requests, removes the oldest and returns them.
+    pub(crate) fn push(&mut self, decided: Decided, max: u64) -> Vec<Decided> {
+        self.fingerprints.push_back(decided.request.fingerprint());
+        self.all.push_back(decided);
+        let surplus = (self.all.len() as u64).saturating_sub(max) as usize;
+        self.fingerprints.drain(..surplus);
+        self.all.drain(..surplus).collect()
+    }
+
+    /// Records that `request` no longer holds the lock with this fencing token. Returns what [`Self::push`] returns.
     pub(crate) fn push_ended(
         &mut self,
         request: RequestId,
         body: BodyHash,
         token: Token,
         max: u64,
-    ) {
+    ) -> Vec<Decided> {
         let known = self
             .find_index(&request)
             .and_then(|at| self.all.get_mut(at));
         if let Some(Verdict::Ended { more, .. }) = known.map(|decided| &mut decided.verdict) {
             more.push(token);
-            return;
+            return Vec::new();
         }
         let (first, more) = (token, Vec::new());
         let (body, verdict) = (Some(body), Verdict::Ended { first, more });
@@ -115,7 +125,7 @@ impl RecentAnswers {
                 verdict,
             },
             max,
-        );
+        )
     }
 }
 

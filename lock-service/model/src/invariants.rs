@@ -51,12 +51,17 @@ impl LockTable {
         indexed.locks = delayed.map(only_delayed).collect();
         (indexed.deadlines, indexed.usage, indexed.delays) = Default::default();
         indexed.access_tokens.names = Default::default();
+        indexed.older_answers.by_token.clear();
         indexed.index()?;
         let is_same = [
             ("locks", self.locks == indexed.locks),
             ("deadlines", self.deadlines == indexed.deadlines),
             ("usage", self.usage == indexed.usage),
             ("delays", self.delays == indexed.delays),
+            (
+                "released fencing tokens",
+                self.older_answers.by_token == indexed.older_answers.by_token,
+            ),
             (
                 "hashes of access tokens",
                 self.access_tokens.names == indexed.access_tokens.names,
@@ -89,6 +94,10 @@ impl LockTable {
         for (id, tombstone) in &self.tombstones.clone() {
             self.index_tombstone(*id, tombstone);
             self.check_tokens(tombstone.last_grant.iter().flat_map(|grant| grant.tokens()))?;
+        }
+        for (key, answer) in &self.older_answers.by_request.clone() {
+            self.index_answer(key, answer);
+            self.check_tokens(answer.decided.tokens())?;
         }
         let mut lock_of = BTreeMap::new();
         for (id, lease) in &self.leases.clone() {

@@ -74,6 +74,7 @@
 //! |---|---|
 //! | commands, answers, refusals, events | `command`, `outcome`, `refusal`, `event` |
 //! | the rules, step by step | `apply/` |
+//! | which model version has which rule | `rules` |
 //! | the state and its indexes | `state` |
 //! | reading the state | `read` |
 //! | snapshots | `snapshot` |
@@ -100,11 +101,14 @@ mod commands;
 mod decided_requests;
 mod event;
 mod invariants;
+mod older_answers;
 mod outcome;
 mod quota;
 mod read;
+mod recent_changes;
 mod refusal;
 mod restore_needs;
+mod rules;
 mod settings;
 mod snapshot;
 mod state;
@@ -132,7 +136,9 @@ pub use read::{
     Counts, Fence, HeldSince, HolderView, LeaseSummary, LeaseView, LockSummary, LockView,
     ObstacleView, QueuePlace, WaitView, WaiterView,
 };
+pub use recent_changes::{COMMAND_LIFETIME_MS, Moment};
 pub use refusal::{Field, Limit, LockHeldReason, Refusal};
+pub use rules::Rules;
 pub use settings::{Settings, SettingsError};
 pub use snapshot::{Frozen, ReadError};
 pub use state::{Delay as DelayView, DelayCounts, DelayReason, LockTable, Origin};

@@ -242,7 +242,7 @@ impl LockTable {
             leases: self.leases.len() as u64,
             locks: self.locks.len() as u64,
             waits: self.waits.len() as u64,
-            tombstones: self.tombstones.len() as u64,
+            tombstones: self.tombstone_count(),
             events: self.events.len() as u64,
             delays: self.delays,
         }

@@ -26,7 +26,7 @@ pub enum Field {
 pub enum Limit {
     #[display("live leases (leases_max)")]
     Leases,
-    #[display("live and recently ended leases (tombstones_max)")]
+    #[display("leases and recently finished requests (tombstones_max)")]
     Tombstones,
     #[display("locks (locks_max)")]
     Locks,
@@ -38,7 +38,7 @@ pub enum Limit {
     Tokens,
     #[display("live leases for one access token (quota leases_max)")]
     LeasesOfPrincipal,
-    #[display("live and recently ended leases for one access token (quota tombstones_max)")]
+    #[display("leases and recently finished requests for one access token (quota tombstones_max)")]
     TombstonesOfPrincipal,
     #[display("places in queues for one access token (quota queue_places_max)")]
     QueuePlacesOfPrincipal,
@@ -188,6 +188,9 @@ pub enum Refusal {
     SecretNeeded { lock: LockName },
     #[error(transparent)]
     Tokens(TokenRefusal),
+    /// See [`Command::IfUnchanged`](crate::Command::IfUnchanged). Nothing is remembered: the node can read again.
+    #[error("the command is too old, or what it would change has changed since its node read it")]
+    Outdated,
 }
 
 fn in_words(limit: &Option<u32>) -> String {

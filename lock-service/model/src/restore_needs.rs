@@ -1,11 +1,13 @@
 //! What a restore must know about the old cluster: how long its locks can stay blocked, and how far its fencing tokens
 //! are ahead of the wall clock. A backup lacks everything that happened later, so the state also remembers the past.
 
-use crate::state::{LockTable, RestoreNeeds};
-use crate::{ModelVersion, NEVER_MS, Timestamp, Token};
+use crate::state::{LateClock, LockTable, RestoreNeeds};
+use crate::{NEVER_MS, Timestamp, Token};
 
 /// A long hold is remembered until the end of the next period, so for 30 to 60 days of cluster time.
 const PERIOD_MS: u64 = 30 * 24 * 3_600_000;
+/// A leader raises the fencing tokens this many times more slowly than the floor of a restore rises.
+const RAISE_DIVISOR: u64 = 4;
 
 impl RestoreNeeds {
     /// The longest hold of the period that contains `now`, and of the period before it.
@@ -27,7 +29,7 @@ impl LockTable {
     /// Remembers a hold that `ttl_max_ms` does not limit: of a Redis client, or with a lock delay or a minimum hold.
     /// A hold of more than a period stands for "for ever", and is not remembered.
     pub(crate) fn remember_hold(&mut self, duration_ms: u64) {
-        if self.model_version() >= Some(ModelVersion::V8) && duration_ms <= PERIOD_MS {
+        if self.rules().remembers_for_restore() && duration_ms <= PERIOD_MS {
             let needs = &mut self.restore_needs;
             let [current, previous] = needs.longest_at(self.clock);
             needs.period = self.clock.0 / PERIOD_MS;
@@ -63,8 +65,9 @@ impl LockTable {
     }
 
     pub(crate) fn remember_first_token(&mut self) {
-        if self.model_version() >= Some(ModelVersion::V8) {
+        if self.rules().remembers_for_restore() {
             self.restore_needs.first_token = self.token_counter;
+            self.late_clock = None;
         }
     }
 
@@ -72,12 +75,65 @@ impl LockTable {
     /// the way from this cluster's first fencing token to where a restored cluster would begin.
     ///
     /// That is still faster than a cluster issues fencing tokens. But it leaves a restored cluster ahead, even if the old
-    /// one comes back, or had a leader whose clock was wrong. Half of all fencing tokens are always left for grants.
+    /// one comes back, or had a leader whose clock was wrong. A quarter of all fencing tokens is always left for grants.
+    ///
+    /// If the clock is behind the first fencing token, the way begins where such a clock was first seen. A correct clock
+    /// never uses this, so one leader with a date in the past does not put the fencing tokens ahead.
     pub fn raised_token_counter(&self, floor: Token) -> Token {
         let first = self.restore_needs.first_token.0;
-        let after_restore = floor.0.saturating_add(self.token_lead());
-        let raised = first + after_restore.saturating_sub(first) / 4;
-        Token(raised.min(Token::MAX.0 / 2))
+        let raised = match self.late_clock {
+            Some(late) if self.is_clock_late(floor) => {
+                let way = floor.0.saturating_sub(late.floor.0);
+                late.token_counter.0.saturating_add(way / RAISE_DIVISOR)
+            }
+            _ => {
+                let after_restore = floor.0.saturating_add(self.token_lead());
+                first + after_restore.saturating_sub(first) / RAISE_DIVISOR
+            }
+        };
+        // The floor of a restore can be as high as half of all fencing tokens.
+        let highest = if self.rules().always_follows_clock() {
+            Token::MAX.0 / 4 * 3
+        } else {
+            Token::MAX.0 / 2
+        };
+        Token(raised.min(highest))
+    }
+
+    fn is_clock_late(&self, floor: Token) -> bool {
+        floor.0.saturating_add(self.token_lead()) < self.restore_needs.first_token.0
+    }
+
+    /// Whether the fencing tokens follow the clock that gives `floor` only after a [`RaiseTokens`] with this floor.
+    ///
+    /// [`RaiseTokens`]: crate::Command::RaiseTokens
+    pub fn must_learn_of_late_clock(&self, floor: Token) -> bool {
+        self.rules().always_follows_clock()
+            && self.late_clock.is_none()
+            && self.is_clock_late(floor)
+    }
+
+    pub(crate) fn raise_tokens_to(&mut self, floor: Token) {
+        let token_counter = self.token_counter;
+        if self.must_learn_of_late_clock(floor) {
+            self.late_clock = Some(LateClock {
+                floor,
+                token_counter,
+            });
+        }
+        self.token_counter = token_counter.max(self.raised_token_counter(floor));
+    }
+
+    /// The floor at which the clock has caught up with the fencing tokens: from there on, neither a restore nor the
+    /// raise of a new leader depends on anything that the cluster has learned since it began.
+    pub fn caught_up_floor(&self) -> Token {
+        if !self.rules().remembers_for_restore() {
+            return self.token_counter;
+        }
+        let first = self.restore_needs.first_token.0;
+        let issued = self.token_counter.0.saturating_sub(first);
+        let floor = first.saturating_add(issued.saturating_mul(RAISE_DIVISOR));
+        Token(floor.saturating_sub(self.token_lead()))
     }
 
     /// See [`Command::SetTokenLead`](crate::Command::SetTokenLead).

@@ -3,7 +3,8 @@
 //! ```text
 //! magic "PALISADE" · format version (u32, little-endian)
 //! header · leases · waits · lock delays · tombstones · events · additions ·
-//! quota of locks · access tokens · attempts · needs of a restore · connections · waits for one of several locks · end mark
+//! quota of locks · access tokens · attempts · needs of a restore · connections · waits for one of several locks ·
+//! older answers · recent changes · end mark
 //! ```
 //!
 //! The header contains the number of leases, waits and so on. Everything is written in records. A record is a length
@@ -17,6 +18,7 @@
 //! - Format 6, attempts: the numbers of waits and of leases that have attempts, then these attempts.
 //! - Format 7: what a restore needs, the number of waits that have connections, then these connections.
 //!   The number of waits that need only one of their locks, then their positions.
+//! - Format 8: a late clock, and the numbers of older answers and of recent changes. Then these answers and changes.
 //!
 //! Damaged bytes are safe to read: the reader allocates no more than it has read, and rejects a state that contradicts
 //! itself. The reader does not detect every flipped bit, so the caller must keep a checksum.
@@ -40,7 +42,7 @@ const MAGIC: [u8; 8] = *b"PALISADE";
 
 /// The formats that this build reads, besides format 1. The build writes the oldest format that fits the cluster's
 /// model version. So older builds can read the snapshots until the model version is raised.
-const FORMATS: RangeInclusive<u32> = 3..=7;
+const FORMATS: RangeInclusive<u32> = 3..=8;
 
 /// No valid record is this long: a lease holds at most 10,000 locks (`Settings::validate`), and the name and value of
 /// each lock have less than 67,000 bytes together.
@@ -141,6 +143,7 @@ impl Frozen {
             Some(ModelVersion::V6) => 5,
             Some(ModelVersion::V7) => 6,
             Some(ModelVersion::V8) => 7,
+            Some(ModelVersion::V9) => 8,
         };
         to.write_all(&format.to_le_bytes())?;
         let mut writer = Writer {
@@ -204,6 +207,12 @@ impl Frozen {
             let one_of = || table.waits.iter().filter(|(_, it)| it.needs == Needs::One);
             writer.record(&(one_of().count() as u64))?;
             writer.records(one_of().map(|(place, _)| place))?;
+        }
+        if format >= 8 {
+            let (answers, changes) = (&table.older_answers.by_request, table.recent_changes.iter());
+            writer.record(&(table.late_clock, answers.len() as u64, changes.len() as u64))?;
+            writer.records(answers)?;
+            writer.records(changes)?;
         }
         writer.record(&END)
     }
@@ -400,6 +409,17 @@ impl Reader<'_> {
                 wait.map(|wait| wait.needs = Needs::One).is_some()
             })?;
         }
+        if format >= 8 {
+            let (late_clock, answers, changes) = self.record("number of older answers")?;
+            table.late_clock = late_clock;
+            self.read_pairs("older answer", answers, |key, answer| {
+                table.older_answers.by_request.insert(key, answer).is_none()
+            })?;
+            self.read_pairs("recent change", changes, |subject, moment| {
+                table.recent_changes.add(subject, moment);
+                true
+            })?;
+        }
         if self.record::<u32>("end mark")? != END {
             return Err(damage_error("the end mark is wrong".to_owned()));
         }
@@ -490,12 +510,12 @@ mod tests {
     #[test]
     fn read_names_an_unknown_format_or_version() {
         let mut of_another_format = encoded(&LockTable::new());
-        of_another_format[MAGIC.len()] = 9;
-        let of_another_version = write_records(|writer| writer.record(&header(9, 0)));
+        of_another_format[MAGIC.len()] = 99;
+        let of_another_version = write_records(|writer| writer.record(&header(99, 0)));
         for (bytes, expected) in [
             (b"SQLite format 3\0".to_vec(), "this is not a lock table"),
-            (of_another_format, "has format 9"),
-            (of_another_version, "model version 9"),
+            (of_another_format, "has format 99"),
+            (of_another_version, "model version 99"),
         ] {
             let error = LockTable::read(&mut bytes.as_slice()).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");

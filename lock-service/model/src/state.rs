@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::attempts::{Attempts, Connections};
 use crate::decided_requests::{Decided, RecentAnswers};
+use crate::older_answers::{AnswerKey, OlderAnswers};
+use crate::recent_changes::RecentChanges;
 use crate::{
     AccessTokens, BodyHash, ClusterId, Event, Grant, LeaseEnd, LeaseId, LockHeldReason, LockName,
     LockRequest, Metadata, Mode, ModelVersion, Owner, Position, Principal, Quota, Refusal,
@@ -41,6 +43,10 @@ pub struct LockTable {
     /// Waiting requests, by the position at which they were queued.
     pub(crate) waits: OrdMap<Position, Arc<Wait>>,
     pub(crate) tombstones: OrdMap<LeaseId, Arc<Tombstone>>,
+    /// Empty before model version 9.
+    pub(crate) older_answers: OlderAnswers,
+    /// Empty before model version 9.
+    pub(crate) recent_changes: RecentChanges,
     /// The newest events, oldest first. Only push at the back and pop at the front: other changes of an `imbl::Vector`
     /// can panic.
     pub(crate) events: Vector<Event>,
@@ -56,6 +62,8 @@ pub struct LockTable {
     /// Empty before model version 6.
     pub(crate) access_tokens: AccessTokens,
     pub(crate) restore_needs: RestoreNeeds,
+    /// `None` before model version 9.
+    pub(crate) late_clock: Option<LateClock>,
     /// Every deadline, earliest first. Derived from the other fields.
     pub(crate) deadlines: OrdSet<Deadline>,
     /// How many locks are delayed. Derived from `locks`.
@@ -82,6 +90,14 @@ pub(crate) struct RestoreNeeds {
     pub(crate) longest_ms: [u64; 2],
     /// The end of the last delay that a grant from before model version 8 has caused.
     pub(crate) old_delays_until: Timestamp,
+}
+
+/// The first time that a leader's wall clock was behind the cluster's first fencing token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LateClock {
+    /// What a new cluster would have begun with by that clock.
+    pub(crate) floor: Token,
+    pub(crate) token_counter: Token,
 }
 
 /// How a lease was created. Every lease ends at its deadline, but some origins also end a lease earlier.
@@ -312,6 +328,7 @@ pub(crate) enum Due {
     RestoreHold,
     /// An access token that was replaced.
     OldToken(TokenHash),
+    Answer(AnswerKey),
 }
 
 impl From<&Hold> for Grant {
@@ -875,7 +892,7 @@ impl LockTable {
             self.deadlines
                 .insert((delay.until, Due::Delay(name.clone())));
             *self.delays.count(delay.reason) += 1;
-            let is_counted = self.model_version() >= Some(ModelVersion::V4);
+            let is_counted = self.rules().has_quota_of_locks();
             self.count_delay_for(name, principal.filter(|_| is_counted));
         }
     }

@@ -118,14 +118,10 @@ pub fn token_floor_at(time: Duration) -> Token {
     Token(floor.min(Token::MAX.0 / 2))
 }
 
-/// Returns how long it takes until a new leader would raise the fencing tokens of `table` again.
+/// Returns how long it takes until this node's clock has caught up with the fencing tokens of `table`.
 pub fn tokens_ahead(table: &LockTable) -> Duration {
-    let now = since_1970();
-    let raised_at = |time| table.raised_token_counter(token_floor_at(time)).0;
-    let ahead = table.token_counter().0.saturating_sub(raised_at(now));
-    let per_second = raised_at(now + Duration::from_secs(1)) - raised_at(now);
-    // Nothing rises while the clock is behind the cluster's first fencing token.
-    Duration::from_secs(ahead.checked_div(per_second).unwrap_or(0))
+    let ahead = table.caught_up_floor().0.saturating_sub(token_floor().0);
+    Duration::from_secs(ahead >> 20)
 }
 
 /// Notices that the wall clock was set forward.

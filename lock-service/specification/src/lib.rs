@@ -20,6 +20,7 @@ mod compare;
 mod leases;
 mod locks;
 mod numbers;
+mod outdated;
 mod queues;
 mod quotas;
 mod record;
@@ -32,6 +33,7 @@ mod versions;
 
 use lock_model::*;
 
+use outdated::unwrapped;
 use quotas::principal_of;
 use settings::check_settings;
 
@@ -42,7 +44,7 @@ pub use lock_model::{
     RequestId, Response, Timestamp, WaitEnd,
 };
 pub use record::{AppliedCommand, AppliedLog, difference};
-pub use state::{Decided, Delay, Hold, Lease, Specification, Tombstone, Wait};
+pub use state::{Decided, Delay, Hold, Lease, OlderAnswer, Specification, Tombstone, Wait};
 
 impl Specification {
     /// Applies a command of the log, and returns the outcome that every node must produce.
@@ -52,16 +54,20 @@ impl Specification {
             let (index, ordinal) = (entry.index, 0);
             self.next_position = Position { index, ordinal };
         }
+        self.command_start = self.next_position;
         self.clock = self.clock.max(entry.now);
-        self.principal = principal_of(command);
+        self.principal = principal_of(unwrapped(command));
         self.leave_version_1(command);
         if let (Command::RaiseTokens { floor }, 8..) = (command, self.model_version) {
             self.raise_tokens(*floor);
         }
-        self.end_overdue(command, is_first);
+        self.end_overdue(unwrapped(command), is_first);
         self.grant_waiters();
         let position = self.next_position();
         let response = self.run(command, position);
+        if let Ok(response) = &response {
+            self.note_changes(unwrapped(command), response);
+        }
         self.grant_waiters();
         let events = std::mem::take(&mut self.new_events);
         self.events.extend_from_slice(&events);
@@ -93,6 +99,10 @@ impl Specification {
                 hold_ms,
             } => self.restore(*cluster_id, *token_floor, *hold_ms),
             Command::Tick => Ok(Response::Ticked),
+            Command::IfUnchanged { command, since } => {
+                self.check_is_current(command, *since)?;
+                self.run(command, position)
+            }
             Command::OpenLease {
                 lease,
                 metadata,

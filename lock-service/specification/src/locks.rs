@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lock_model::*;
 
 use crate::numbers::{LAST_TOKEN, after, left_ms};
+use crate::outdated::Thing;
 use crate::quotas::{check_limit, check_size};
 use crate::state::*;
 use crate::{Answer, ensure};
@@ -218,7 +219,7 @@ impl Specification {
             return released(&[]);
         };
         let held: Vec<Token> = lease.holds.values().map(|hold| hold.token).collect();
-        let past = || lease.decided.iter().chain(&lease.last_grant);
+        let past = || self.decided_of(id).chain(&lease.last_grant);
         let had = |token: &Token| past().any(|decided| decided.tokens.contains(token));
         tokens.iter().try_for_each(|&token| {
             let is_known = held.contains(&token) || had(&token);
@@ -238,7 +239,6 @@ impl Specification {
         by: ReleasedBy,
         is_ended: impl Fn(&LockName, &Hold) -> bool,
     ) -> Vec<Grant> {
-        let decided_max = self.settings.decided_max;
         let Some(lease) = self.leases.get_mut(&id) else {
             return Vec::new();
         };
@@ -247,7 +247,7 @@ impl Specification {
             .extract_if(.., |lock, hold| is_ended(lock, hold))
             .collect();
         for hold in ended.values() {
-            lease.remember_ended_hold(hold, decided_max);
+            self.remember_ended_hold(hold);
         }
         for (lock, hold) in &ended {
             if by == ReleasedBy::Cancel {
@@ -299,6 +299,9 @@ impl Specification {
                 reason != DelayReason::LockDelay,
             )
         };
+        if delay.until > self.clock {
+            self.note_change(Thing::Delay(lock.clone()));
+        }
         if delay.until > self.clock && self.delays.get(lock).map(weight) < Some(weight(&delay)) {
             self.delays.insert(lock.clone(), delay);
         }

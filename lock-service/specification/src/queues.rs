@@ -125,6 +125,7 @@ impl Specification {
         acquire.locks.sort_by(|a, b| a.lock.cmp(&b.lock));
         self.check_fields(&acquire, is_one_of, minimum_hold_ms)?;
         let ttl_ms = self.check_lease(&acquire)?;
+        self.check_room_for_answer(acquire.lease)?;
         let mut locks = acquire.locks.iter();
         if let Some(refusal) = locks.find_map(|lock| self.conflict(acquire.lease, lock)) {
             return Err(self.refuse(&acquire, refusal));
@@ -359,7 +360,7 @@ impl Specification {
         let Some(lease) = self.leases.get(&id) else {
             return self.cancel_without_lease(id, request);
         };
-        let is_decided = lease.decided.iter().any(|it| it.request == *request);
+        let is_decided = self.decided_of(id).any(|it| it.request == *request);
         let holds = lease
             .holds
             .values()
@@ -380,6 +381,7 @@ impl Specification {
         } else if is_decided {
             Cancelled::Decided
         } else {
+            self.check_room_for_answer(id)?;
             self.remember_request(id, Decided::cancelled_before(request));
             Cancelled::Unknown
         };
@@ -394,7 +396,7 @@ impl Specification {
             ensure(is_decided, self.missing_lease(id))?;
             return Ok(Response::Cancelled(Cancelled::Decided));
         }
-        self.check_room_for_tombstones(1)?;
+        self.check_room_for_tombstones(1, self.principal.as_ref())?;
         let (decided, principal) = (Decided::cancelled_before(request), self.principal.clone());
         self.leave_tombstone(id, LeaseEnd::CancelledBefore, vec![decided], principal, 0);
         Ok(Response::Cancelled(Cancelled::Unknown))

@@ -55,6 +55,8 @@ impl Specification {
         usage.locks += delays.filter(|delay| is_theirs(&delay.principal)).count() as u64;
         let tombstones = self.tombstones.values();
         usage.tombstones = tombstones.filter(|it| is_theirs(&it.principal)).count() as u64;
+        let answers = self.older_answers.values();
+        usage.tombstones += answers.filter(|it| is_theirs(&it.principal)).count() as u64;
         usage
     }
 
@@ -77,14 +79,32 @@ impl Specification {
             let all = self.usage(principal).leases + new;
             check_limit(Limit::LeasesOfPrincipal, all, self.quota.leases_max)?;
         }
-        self.check_room_for_tombstones(new)
+        self.check_room_for_tombstones(new, self.principal.as_ref())
+    }
+
+    /// The next finished request of a full lease makes an older answer, which counts as a tombstone.
+    pub(crate) fn check_room_for_answer(&self, id: LeaseId) -> Result<(), Refusal> {
+        match (self.model_version, self.leases.get(&id)) {
+            (9.., Some(lease)) if lease.decided.len() as u64 >= self.settings.decided_max => {
+                self.check_room_for_tombstones(1, lease.principal.as_ref())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Live leases count too, because each of them will need a tombstone when it ends.
-    pub(crate) fn check_room_for_tombstones(&self, new: u64) -> Result<(), Refusal> {
-        let all = (self.leases.len() + self.tombstones.len()) as u64 + new;
-        check_limit(Limit::Tombstones, all, self.settings.tombstones_max)?;
-        let Some(principal) = &self.principal else {
+    pub(crate) fn check_room_for_tombstones(
+        &self,
+        new: u64,
+        principal: Option<&Principal>,
+    ) -> Result<(), Refusal> {
+        let all = self.leases.len() + self.tombstones.len() + self.older_answers.len();
+        check_limit(
+            Limit::Tombstones,
+            all as u64 + new,
+            self.settings.tombstones_max,
+        )?;
+        let Some(principal) = principal else {
             return Ok(());
         };
         let usage = self.usage(principal);

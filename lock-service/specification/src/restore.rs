@@ -12,11 +12,19 @@ fn check_floor(given: Token) -> Result<(), Refusal> {
 }
 
 impl Specification {
-    /// The fencing tokens go a quarter of the way that the clock has gone. Half of all are left for grants.
+    /// The fencing tokens go a quarter of the way that the clock has gone. Many are left for grants.
     pub(crate) fn raise_tokens(&mut self, floor: Token) {
         let by_clock = floor.0.saturating_add(self.token_lead);
-        let wanted = self.first_token.0 + by_clock.saturating_sub(self.first_token.0) / 4;
-        self.last_token = self.last_token.max(Token(wanted.min(LAST_TOKEN.0 / 2)));
+        let mut wanted = self.first_token.0 + by_clock.saturating_sub(self.first_token.0) / 4;
+        let mut highest = LAST_TOKEN.0 / 2;
+        if self.model_version >= 9 {
+            highest = LAST_TOKEN.0 / 4 * 3;
+            if by_clock < self.first_token.0 {
+                let (then, token) = *self.late_clock.get_or_insert((floor, self.last_token));
+                wanted = token.0 + floor.0.saturating_sub(then.0) / 4;
+            }
+        }
+        self.last_token = self.last_token.max(Token(wanted.min(highest)));
     }
 
     pub(crate) fn bootstrap(
@@ -55,6 +63,7 @@ impl Specification {
             self.cluster_id = Some(cluster_id);
             self.last_token = self.last_token.max(token_floor);
             self.first_token = self.last_token;
+            self.late_clock = None;
             self.events.clear();
             let leases: Vec<LeaseId> = self.leases.keys().copied().collect();
             for id in leases {

@@ -33,46 +33,51 @@ impl Decided {
     }
 }
 
-impl Lease {
-    fn remember_request(&mut self, decided: Decided, max: u64) {
-        self.decided.push(decided);
-        while self.decided.len() as u64 > max {
-            self.decided.remove(0);
-        }
-    }
-
+impl Specification {
     /// Remembers that a hold has ended. A repeat of its request gets the fencing token of the hold that ended first.
-    pub(crate) fn remember_ended_hold(&mut self, hold: &Hold, max: u64) {
-        let token = hold.token;
-        let mut known = self.decided.iter_mut();
+    pub(crate) fn remember_ended_hold(&mut self, hold: &Hold) {
+        let (id, token) = (hold.acquire.lease, hold.token);
+        let mut known = self
+            .leases
+            .get_mut(&id)
+            .into_iter()
+            .flat_map(|it| &mut it.decided);
         if let Some(known) = known.find(|decided| decided.request == hold.acquire.request) {
             known.tokens.push(token);
             return;
         }
         let ended = Refusal::GrantEnded { token };
-        self.remember_request(Decided::new(&hold.acquire, vec![token], ended), max);
+        self.remember_request(id, Decided::new(&hold.acquire, vec![token], ended));
     }
-}
 
-impl Specification {
+    /// The finished requests of a lease, except those in its tombstone. Those that the lease has itself come first.
+    pub(crate) fn decided_of(&self, id: LeaseId) -> impl Iterator<Item = &Decided> {
+        let own = self.leases.get(&id).into_iter().flat_map(|it| &it.decided);
+        let older = self
+            .older_answers
+            .iter()
+            .filter(move |(key, _)| key.0 == id);
+        own.chain(older.map(|(_, answer)| &answer.decided))
+    }
+
     /// The response to a repeat; `None` if the request is new.
     pub(crate) fn find_earlier_answer(
         &self,
         acquire: &Acquire,
     ) -> Result<Option<Response>, Refusal> {
         let is_it = |decided: &&Decided| decided.request == acquire.request;
-        let Some(lease) = self.leases.get(&acquire.lease) else {
-            let Some(tombstone) = self.tombstones.get(&acquire.lease) else {
-                return Ok(None);
-            };
+        if let Some(tombstone) = self.tombstones.get(&acquire.lease) {
             return Err(match tombstone.decided.iter().find(is_it) {
                 Some(decided) => decided.refusal_for_repeat(acquire),
                 None => self.missing_lease(acquire.lease),
             });
-        };
-        if let Some(decided) = lease.decided.iter().find(is_it) {
+        }
+        if let Some(decided) = self.decided_of(acquire.lease).find(is_it) {
             return Err(decided.refusal_for_repeat(acquire));
         }
+        let Some(lease) = self.leases.get(&acquire.lease) else {
+            return Ok(None);
+        };
         let holds: Vec<_> = lease
             .holds
             .iter()
@@ -115,10 +120,29 @@ impl Specification {
         refusal
     }
 
-    /// Stores a finished request in its lease. If the lease then has too many such requests, it forgets the oldest.
+    /// Stores a finished request in its lease. If the lease then has too many such requests, it drops the oldest. Since
+    /// model version 9, these are remembered for as long as a tombstone.
     pub(crate) fn remember_request(&mut self, id: LeaseId, decided: Decided) {
-        if let Some(lease) = self.leases.get_mut(&id) {
-            lease.remember_request(decided, self.settings.decided_max);
+        let Some(lease) = self.leases.get_mut(&id) else {
+            return;
+        };
+        lease.decided.push(decided);
+        while lease.decided.len() as u64 > self.settings.decided_max {
+            let mut decided = lease.decided.remove(0);
+            if self.model_version < 9 {
+                continue;
+            }
+            let key = (id, decided.request);
+            if let Some(mut earlier) = self.older_answers.remove(&key) {
+                earlier.decided.tokens.append(&mut decided.tokens);
+                decided = earlier.decided;
+            }
+            let answer = OlderAnswer {
+                deadline: after(self.clock, self.settings.tombstone_ttl_ms),
+                principal: lease.principal.clone(),
+                decided,
+            };
+            self.older_answers.insert(key, answer);
         }
     }
 

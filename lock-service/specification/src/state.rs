@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lock_model::*;
 
 use crate::Attempts;
+use crate::outdated::Thing;
 
 #[derive(Debug, Default)]
 pub struct Specification {
@@ -19,10 +20,16 @@ pub struct Specification {
     pub token_lead: u64,
     /// `last_token` when the cluster began, was restored, or got model version 8.
     pub first_token: Token,
+    /// The floor and `last_token` when a clock was first behind `first_token`.
+    pub(crate) late_clock: Option<(Token, Token)>,
     pub restore_hold_until: Option<Timestamp>,
     /// Live leases, and overdue leases that have not been ended yet.
     pub leases: BTreeMap<LeaseId, Lease>,
     pub tombstones: BTreeMap<LeaseId, Tombstone>,
+    /// Finished requests that their leases have dropped, since model version 9.
+    pub older_answers: BTreeMap<(LeaseId, RequestId), OlderAnswer>,
+    /// The first position of the command that has last changed each thing.
+    pub(crate) changed_at: BTreeMap<Thing, Position>,
     /// All waiting requests, by the positions at which they were queued.
     pub waits: BTreeMap<Position, Wait>,
     pub delays: BTreeMap<LockName, Delay>,
@@ -31,6 +38,8 @@ pub struct Specification {
     /// The events of the current entry.
     pub(crate) new_events: Vec<Event>,
     pub(crate) next_position: Position,
+    /// The first position of the current command.
+    pub(crate) command_start: Position,
     /// The leases and tombstones that the current command creates count against this principal's quota.
     pub(crate) principal: Option<Principal>,
 }
@@ -108,6 +117,13 @@ pub struct Decided {
     pub(crate) tokens: Vec<Token>,
     /// The response to a repeat.
     pub(crate) refusal: Refusal,
+}
+
+#[derive(Debug)]
+pub struct OlderAnswer {
+    pub deadline: Timestamp,
+    pub principal: Option<Principal>,
+    pub(crate) decided: Decided,
 }
 
 /// The record of a lease that has ended recently.

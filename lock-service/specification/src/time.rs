@@ -9,6 +9,7 @@ use crate::{Specification, Wait};
 /// An item that ends at a deadline.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
+    Answer((LeaseId, RequestId)),
     Delay(LockName),
     Lease(LeaseId),
     OldHash(TokenHash),
@@ -58,6 +59,9 @@ impl Specification {
         for (hash, until) in self.access_tokens.values().flat_map(|token| &token.old) {
             add(*until, 6, Item::OldHash(*hash));
         }
+        for (key, answer) in &self.older_answers {
+            add(answer.deadline, 7, Item::Answer(*key));
+        }
         all
     }
 
@@ -93,7 +97,7 @@ impl Specification {
             Item::Lease(id) | Item::Tombstone(id) => *id,
             Item::Wait(place) => self.waits[place].acquire.lease,
             Item::Delay(lock) => return locks.contains(&lock),
-            Item::OldHash(_) | Item::RestoreHold => return false,
+            Item::Answer(_) | Item::OldHash(_) | Item::RestoreHold => return false,
         };
         let is_at_front = |waits: Vec<&Wait>| {
             waits
@@ -129,6 +133,7 @@ impl Specification {
             }
             Item::Delay(lock) => drop(self.delays.remove(&lock)),
             Item::Tombstone(id) => drop(self.tombstones.remove(&id)),
+            Item::Answer(key) => drop(self.older_answers.remove(&key)),
             Item::RestoreHold => self.restore_hold_until = None,
             Item::OldHash(hash) => {
                 for token in self.access_tokens.values_mut() {

@@ -181,7 +181,7 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
         let was_held = Some(held);
         operation.answer == LockAnswer::Ok { was_held }
     };
-    match (operation.function, command, &outcome.response) {
+    match (operation.function, command.inner(), &outcome.response) {
         // The request still waits. The node has only read its place in the queue.
         _ if operation.answer == LockAnswer::Waiting => true,
         (LockFunction::Acquire, ..) => {

@@ -16,7 +16,7 @@ use crate::state::{
 };
 use crate::{
     Acquire, BodyHash, EventKind, Field, Grant, Granted, LeaseEnd, LeaseId, Limit, LockRequest,
-    Mode, ModelVersion, ONE_OF_MAX, Owner, Position, Queued, Refusal, Response, Timestamp,
+    Mode, ONE_OF_MAX, Owner, Position, Queued, Refusal, Response, Timestamp,
 };
 
 /// How long a request stays in the queue if nobody repeats it or renews its lease. This applies only if an acquire
@@ -105,19 +105,19 @@ impl Transition<'_> {
         acquire: &Acquire,
         lease: Option<&Lease>,
     ) -> Result<Option<Response>, Refusal> {
-        let Some(lease) = lease else {
-            let Some(tombstone) = self.table.tombstones.get(&acquire.lease) else {
-                return Ok(None);
-            };
+        if let Some(tombstone) = self.table.tombstones.get(&acquire.lease) {
             return Err(match tombstone.decided(&acquire.request) {
                 Some((body, refusal)) => refusal_for_repeat(acquire, body, refusal),
                 None => Refusal::LeaseEnded { how: tombstone.how },
             });
-        };
+        }
         // Check this before the holds: a grant of several locks ends as soon as one of its locks is released.
-        if let Some(decided) = lease.decided.get(&acquire.request) {
+        if let Some(decided) = self.table.decided(acquire.lease, acquire.request) {
             return Err(refusal_for_repeat(acquire, decided.body, decided.refusal()));
         }
+        let Some(lease) = lease else {
+            return Ok(None);
+        };
         if let Some(granted) = self.find_earlier_grant(acquire, lease)? {
             return Ok(Some(granted));
         }
@@ -181,7 +181,7 @@ impl Transition<'_> {
     /// Extends a lease that holds no lock yet, because its client is still waiting.
     fn extend_waiting_lease(&mut self, id: LeaseId, wait_deadline: Timestamp) {
         let until = self.abandoned_wait_deadline(wait_deadline);
-        if self.table.model_version() >= Some(ModelVersion::V5)
+        if self.table.rules().ends_waits_without_client()
             && let Some(lease) = self.table.lease_mut(id)
             && lease.origin == Origin::Waiting
         {
@@ -194,7 +194,7 @@ impl Transition<'_> {
 
     /// When a lease without locks ends if its client does not repeat the request.
     fn abandoned_wait_deadline(&self, wait_deadline: Timestamp) -> Timestamp {
-        if self.table.model_version() >= Some(ModelVersion::V5) {
+        if self.table.rules().ends_waits_without_client() {
             wait_deadline.min(self.table.clock.plus_ms(WAIT_WITHOUT_CLIENT_MS))
         } else {
             wait_deadline
@@ -297,7 +297,7 @@ impl Transition<'_> {
                 given_ms,
                 fixed_ms: lease.ttl_ms,
             }),
-            _ => Ok(lease.ttl_ms),
+            _ => self.check_room_for_answer(lease).map(|()| lease.ttl_ms),
         }
     }
 

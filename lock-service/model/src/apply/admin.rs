@@ -13,7 +13,7 @@ impl LockTable {
         if let Command::RaiseTokens { floor } = command
             && self.model_version() >= Some(command.since())
         {
-            self.token_counter = self.token_counter.max(self.raised_token_counter(*floor));
+            self.raise_tokens_to(*floor);
         }
     }
 }
@@ -77,6 +77,7 @@ impl Transition<'_> {
         &mut self,
         model_version: ModelVersion,
     ) -> Result<Response, Refusal> {
+        let old_rules = self.table.rules();
         let Some(cluster) = &mut self.table.cluster else {
             return Err(Refusal::NotBootstrapped);
         };
@@ -88,7 +89,7 @@ impl Transition<'_> {
             });
         }
         cluster.model_version = model_version;
-        if current < ModelVersion::V8 {
+        if !old_rules.remembers_for_restore() {
             self.table.remember_first_token();
             self.table.remember_old_delays();
         }

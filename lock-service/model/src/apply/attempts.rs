@@ -5,13 +5,12 @@ use super::Transition;
 use crate::attempts::Attempts;
 use crate::state::Wait;
 use crate::{
-    Acquire, Attempt, AttemptState, LeaseId, ModelVersion, NodeNumber, Position, ReleasedBy,
-    Response, WaitEnd,
+    Acquire, Attempt, AttemptState, LeaseId, NodeNumber, Position, ReleasedBy, Response, WaitEnd,
 };
 
 impl Transition<'_> {
     pub(super) fn first_attempt(&self, position: Position) -> Attempts {
-        if self.table.model_version() >= Some(ModelVersion::V7) {
+        if self.table.rules().tracks_attempts() {
             Attempts::first(position)
         } else {
             Attempts::default()
@@ -25,7 +24,7 @@ impl Transition<'_> {
         answer: &Response,
         position: Position,
     ) {
-        if self.table.model_version() < Some(ModelVersion::V7) {
+        if !self.table.rules().tracks_attempts() {
             return;
         }
         match answer {
@@ -59,7 +58,7 @@ impl Transition<'_> {
 
     /// Records that a response names a fencing token of the lease. No report of a node can release its locks then.
     pub(super) fn mark_grant_as_known(&mut self, id: LeaseId) {
-        if self.table.model_version() >= Some(ModelVersion::V8)
+        if self.table.rules().knows_nodes_of_attempts()
             && let Some(lease) = self.table.lease_mut(id)
         {
             lease.attempts = Attempts::default();

@@ -61,6 +61,7 @@ impl Transition<'_> {
             Due::Tombstone(id) => self.table.remove_tombstone(id),
             Due::RestoreHold => self.table.set_restore_hold(None),
             Due::OldToken(hash) => self.table.end_old_token(hash),
+            Due::Answer(key) => drop(self.table.remove_answer(&key)),
         }
     }
 
@@ -69,7 +70,11 @@ impl Transition<'_> {
         let freed = match &deadline.1 {
             Due::Wait(place) => self.table.waits.get(place).map(|it| it.locks.len() as u64),
             Due::Lease(id) => self.table.leases.get(id).map(|lease| lease.lock_count()),
-            Due::Delay(_) | Due::Tombstone(_) | Due::RestoreHold | Due::OldToken(_) => None,
+            Due::Delay(_)
+            | Due::Tombstone(_)
+            | Due::RestoreHold
+            | Due::OldToken(_)
+            | Due::Answer(_) => None,
         };
         freed.unwrap_or(1).max(1)
     }
@@ -77,6 +82,7 @@ impl Transition<'_> {
     fn overdue_items_used_by(&self, command: &Command) -> BTreeSet<Deadline> {
         let mut overdue = BTreeSet::new();
         match command {
+            Command::IfUnchanged { command, .. } => return self.overdue_items_used_by(command),
             Command::Bootstrap { .. }
             | Command::Tick
             | Command::ChangeSettings { .. }
@@ -184,7 +190,11 @@ impl Transition<'_> {
             let id = match &deadline.1 {
                 Due::Wait(place) => self.table.waits.get(place).map(|wait| wait.lease),
                 Due::Lease(id) => Some(*id),
-                Due::Delay(_) | Due::Tombstone(_) | Due::RestoreHold | Due::OldToken(_) => None,
+                Due::Delay(_)
+                | Due::Tombstone(_)
+                | Due::RestoreHold
+                | Due::OldToken(_)
+                | Due::Answer(_) => None,
             };
             let holder = id.filter(|id| {
                 let lease = self.table.leases.get(id);

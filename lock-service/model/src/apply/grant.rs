@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Transition;
 use crate::attempts::Attempts;
+use crate::recent_changes::Subject;
 use crate::restore_needs::blocking_ms;
 use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Needs, Origin, Wait, change_lock};
 use crate::{
@@ -169,6 +170,7 @@ impl Transition<'_> {
                 let limit = grant.mode.limit();
                 self.table
                     .delay_lock(&grant.lock, limit, delay, principal.as_ref());
+                self.record_change(Subject::Delay(grant.lock.clone()));
             }
             self.event(EventKind::Granted {
                 lock: grant.lock.clone(),

@@ -4,8 +4,8 @@ use super::{Transition, WAIT_WITHOUT_CLIENT_MS};
 use crate::attempts::Attempts;
 use crate::state::{Lease, Origin};
 use crate::{
-    Field, Grant, LeaseEnd, LeaseId, Limit, LockName, Metadata, ModelVersion, Owner, Position,
-    Principal, Refusal, Renewal, Renewed, Response, Token,
+    Field, Grant, LeaseEnd, LeaseId, Limit, LockName, Metadata, Owner, Position, Principal,
+    Refusal, Renewal, Renewed, Response, Token,
 };
 
 impl Transition<'_> {
@@ -83,14 +83,27 @@ impl Transition<'_> {
             let max = self.table.quota.leases_max;
             check_limit(Limit::LeasesOfPrincipal, usage.leases + new, max)?;
         }
-        self.check_room_for_tombstones(new)
+        self.check_room_for_tombstones(new, self.principal.as_ref())
     }
 
-    pub(super) fn check_room_for_tombstones(&self, new: u64) -> Result<(), Refusal> {
-        let all = self.table.leases.len() + self.table.tombstones.len();
+    /// Checks that a new request of this lease can be remembered when it is finished. That cannot be refused later.
+    pub(super) fn check_room_for_answer(&self, lease: &Lease) -> Result<(), Refusal> {
+        let is_full = lease.decided.is_full(self.table.settings.decided_max);
+        if is_full && self.table.rules().remembers_by_time() {
+            self.check_room_for_tombstones(1, lease.principal.as_ref())?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_room_for_tombstones(
+        &self,
+        new: u64,
+        principal: Option<&Principal>,
+    ) -> Result<(), Refusal> {
+        let all = self.table.leases.len() as u64 + self.table.tombstone_count();
         let max = self.table.settings.tombstones_max;
-        check_limit(Limit::Tombstones, all as u64 + new, max)?;
-        if let Some(principal) = &self.principal {
+        check_limit(Limit::Tombstones, all + new, max)?;
+        if let Some(principal) = principal {
             let usage = self.table.usage_of(principal);
             let max = self.table.quota.tombstones_max;
             let all = usage.leases + usage.tombstones;
@@ -112,7 +125,7 @@ impl Transition<'_> {
             check_limit(Limit::Locks, all, self.table.settings.locks_max)?;
         }
         match principal {
-            Some(principal) if self.table.model_version() >= Some(ModelVersion::V4) => {
+            Some(principal) if self.table.rules().has_quota_of_locks() => {
                 let usage = self.table.usage_of(principal);
                 let all = usage.queue_places + usage.locks + wanted;
                 check_limit(Limit::LocksOfPrincipal, all, self.table.quota.locks_max)
@@ -145,7 +158,7 @@ impl Transition<'_> {
 
     fn renew_one(&mut self, id: LeaseId) -> Result<Renewed, Refusal> {
         let now = self.table.clock;
-        let ends_without_client = self.table.model_version() >= Some(ModelVersion::V5);
+        let ends_without_client = self.table.rules().ends_waits_without_client();
         let Some(lease) = self.table.lease_mut(id) else {
             return Err(self.missing_lease(id));
         };

@@ -1,7 +1,7 @@
 //! The transition function: how an entry changes the state. It never fails or panics, but it may refuse a command.
 //!
 //! An entry has four steps: it ends overdue items (`expiry`), grants locks to waiters (`grant`), runs the command
-//! (`acquire`, `attempts`, `release`, `lease`, `compare`, `admin`), and grants locks to waiters again.
+//! (`acquire`, `attempts`, `release`, `lease`, `compare`, `outdated`, `admin`), and grants locks to waiters again.
 
 mod acquire;
 mod admin;
@@ -10,12 +10,14 @@ mod compare;
 mod expiry;
 mod grant;
 mod lease;
+mod outdated;
 mod release;
 mod tokens;
 
 pub use self::acquire::WAIT_WITHOUT_CLIENT_MS;
 
 use crate::decided_requests::{Decided, Verdict};
+use crate::recent_changes::Subject;
 use crate::state::{
     Delay, DelayReason, Hold, LastGrant, Lease, LockTable, Needs, Origin, Tombstone, Wait,
 };
@@ -48,6 +50,7 @@ impl LockTable {
         self.clock = self.clock.max(at.now);
         self.leave_version_1(command);
         self.raise_tokens(command);
+        self.recent_changes.forget_old(self.clock);
         let continues_entry = at.index == last.index;
         let mut transition = Transition::new(self, at.index);
         transition.end_overdue(command, !continues_entry);
@@ -55,6 +58,7 @@ impl LockTable {
         let position = transition.next_position();
         let response = transition
             .run(command, position)
+            .inspect(|response| transition.record_changes(command.inner(), response))
             .unwrap_or_else(Response::Refused);
         transition.grant_waiters();
         let outcome = transition.finish(position, response);
@@ -241,14 +245,19 @@ impl<'a> Transition<'a> {
             }
             // It has had its effect before the first step.
             Command::RaiseTokens { .. } => Ok(Response::TokensRaised),
+            Command::IfUnchanged { since, command } => {
+                self.check_not_outdated(command, *since)?;
+                self.run(command, position)
+            }
         }
     }
 
-    /// Stores a finished request in its lease. If the lease then has too many such requests, it forgets the oldest.
+    /// Stores a finished request in its lease. If the lease then has too many such requests, the oldest moves out.
     fn remember_request(&mut self, id: LeaseId, decided: Decided) {
         let decided_max = self.table.settings.decided_max;
         if let Some(lease) = self.table.lease_mut(id) {
-            lease.decided.push(decided, decided_max);
+            let dropped = lease.decided.push(decided, decided_max);
+            self.table.keep_answers(id, dropped);
         }
     }
 
@@ -350,6 +359,9 @@ impl<'a> Transition<'a> {
             self.table
                 .delay_lock(lock, hold.mode.limit(), delay, principal);
             self.table.remember_old_delay(hold.token, until);
+            if !self.table.is_past(until) {
+                self.record_change(Subject::Delay(lock.clone()));
+            }
             free_at = free_at.max(until);
         }
         let (lock, lease, token) = (lock.clone(), id, hold.token);

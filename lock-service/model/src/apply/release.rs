@@ -34,7 +34,10 @@ impl Transition<'_> {
         held.sort_unstable();
         let is_held = |token: &Token| held.binary_search(token).is_ok();
         for &token in tokens {
-            if !is_held(&token) && !lease.has_released(token) {
+            let is_known = is_held(&token)
+                || lease.has_released(token)
+                || self.table.older_answers.has_released(id, token);
+            if !is_known {
                 return Err(Refusal::TokenStale { token });
             }
         }
@@ -80,13 +83,14 @@ impl Transition<'_> {
         let count = lease.holds.iter().filter(|hold| is_wanted(hold)).count();
         let mut holds = Vec::with_capacity(count);
         holds.extend(lease.holds.extract_if(.., |hold| is_wanted(hold)));
+        let mut dropped = Vec::new();
         for hold in &holds {
             let Hold { body, token, .. } = *hold;
-            lease
-                .decided
-                .push_ended(hold.request, body, token, decided_max);
+            let answers = &mut lease.decided;
+            dropped.extend(answers.push_ended(hold.request, body, token, decided_max));
         }
         let principal = lease.principal.clone();
+        self.table.keep_answers(id, dropped);
         self.table.change_usage(principal.as_ref(), |usage| {
             usage.locks -= holds.len() as u64;
         });
@@ -150,9 +154,10 @@ impl Transition<'_> {
             let released = holds.iter().map(Grant::from).collect();
             return Ok(Response::Cancelled(Cancelled::Granted { released }));
         }
-        if lease.decided.get(request).is_some() {
+        if self.table.decided(id, *request).is_some() {
             return Ok(Response::Cancelled(Cancelled::Decided));
         }
+        self.check_room_for_answer(lease)?;
         self.remember_request(id, cancelled_before(request));
         Ok(Response::Cancelled(Cancelled::Unknown))
     }
@@ -170,7 +175,7 @@ impl Transition<'_> {
                 None => Err(Refusal::LeaseEnded { how: tombstone.how }),
             };
         }
-        self.check_room_for_tombstones(1)?;
+        self.check_room_for_tombstones(1, self.principal.as_ref())?;
         let decided = Some(cancelled_before(request));
         let principal = self.principal.clone();
         self.leave_tombstone(id, LeaseEnd::CancelledBefore, None, decided, principal, 0);

@@ -1,7 +1,7 @@
 //! Parses the commands of the test scripts. Each line has one command.
 //!
 //! `now=N` before a command sets the cluster clock, which does not move otherwise. `index=N` sets the index of the
-//! command's entry. A lease is written as one capital letter.
+//! command's entry. `since=POSITION@CLOCK` puts `IfUnchanged` around the command. A lease is written as one capital letter.
 //!
 //! ```text
 //! bootstrap [floor=N] [cluster=N] [version=N] [SETTING=N]...       tick
@@ -206,6 +206,14 @@ fn compared(words: &[&str]) -> ComparedLock {
 
 /// Parses the command of a line; `None` if the line is not a command.
 pub fn command(words: &mut Words<'_>) -> Option<Command> {
+    if let Some(since) = words.pairs.remove("since") {
+        let (position, clock) = since.split_once('@').expect("since=POSITION@CLOCK");
+        let (position, clock) = (position.parse().unwrap(), Timestamp(number(clock)));
+        return Some(Command::IfUnchanged {
+            since: Moment { position, clock },
+            command: command(words)?.into(),
+        });
+    }
     let plain = words.plain.clone();
     Some(match plain[..] {
         ["bootstrap"] => Command::Bootstrap {

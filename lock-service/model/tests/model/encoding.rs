@@ -50,7 +50,8 @@ const COMMANDS: &str = "
     token-lead 300 | 19 ac02
     raise-tokens 300 | 1a ac02
     acquire A job as=r1 body=187 ttl=5000 owner=alice wait=300 value=here by=ci hold=1000 at=7 needs=one \
-        | 1b 07 41x16 027231 bbx16 01036a6f6200 018827 05616c696365 ac02 010468657265 00 01026369 e807";
+        | 1b 07 41x16 027231 bbx16 01036a6f6200 018827 05616c696365 ac02 010468657265 00 01026369 e807
+    revoke A since=300.2@70 | 1c ac02 02 46 07 41x16";
 
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";
@@ -85,10 +86,10 @@ fn encoding_of_commands_does_not_change() {
 fn model_version_rejects_an_unknown_number() {
     let version = postcard::from_bytes::<ModelVersion>(&[3]).unwrap();
     assert_eq!(version, ModelVersion::V3);
-    assert!(postcard::from_bytes::<ModelVersion>(&[9]).is_err());
+    assert!(postcard::from_bytes::<ModelVersion>(&[99]).is_err());
 }
 
-/// A snapshot of each format from 3 to 7.
+/// A snapshot of each format from 3 to 8.
 const SNAPSHOTS: &str = include_str!("../snapshots.hex");
 
 #[test]
@@ -141,6 +142,14 @@ fn encoding_of_snapshots_does_not_change() {
             "now=260 acquire L long as=r1 ttl=5000 delay=9000",
             "now=270 token-lead 300",
             "now=280 acquire M long other as=r1 ttl=5000 wait=60000 at=7 needs=one",
+        ]),
+        snapshot_after(&[
+            "now=290 model-version 9",
+            "now=300 settings decided_max=1",
+            "now=305 token-lead 0",
+            "now=310 raise-tokens 0",
+            "now=320 cancel E r1",
+            "now=330 cancel E r2",
         ]),
     ];
     let (newest, older) = written.split_last().unwrap();

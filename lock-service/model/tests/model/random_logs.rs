@@ -63,7 +63,7 @@ const REFUSALS: &str = "
     LeaseExists RequestMismatch LimitReached LockHeld AlreadyHeld AlreadyWaiting GrantEnded WaitTimedOut
     Cancelled LeaseEnded LeaseNotFound TokenStale LockNamedTwice PermitsOutOfBounds LockDelayTooLong
     ModeMismatch RestoreHold TokenFloorTooHigh ModelVersionGoesBack NeedsModelVersion MinimumHoldTooLong
-    MinimumHoldNotExclusive LockDiffers SecretNeeded Tokens(LastAdministrator";
+    MinimumHoldNotExclusive LockDiffers SecretNeeded Outdated Tokens(LastAdministrator";
 
 /// Runs a random log, and then moves the clock until everything has ended. Revokes the leases that never expire.
 fn run(

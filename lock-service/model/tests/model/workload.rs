@@ -49,9 +49,11 @@ pub struct Workload {
     /// Some of the last acquires, which later lines may repeat.
     repeatable: Vec<String>,
     clusters: u64,
+    /// The positions and times of some earlier states, as `since=` has them.
+    moments: Vec<String>,
 }
 
-const VERSIONS: [u64; 8] = [1, 3, 4, 5, 6, 7, 8, 8];
+const VERSIONS: [u64; 11] = [1, 3, 4, 5, 6, 7, 8, 9, 9, 9, 9];
 
 /// The values to choose from for each setting. They are small, so that limits and caps are sometimes reached.
 const SETTINGS: [(&str, &[u64]); 16] = [
@@ -84,6 +86,7 @@ impl Workload {
             requests: 0,
             repeatable: Vec::new(),
             clusters: 1,
+            moments: Vec::new(),
         }
     }
 
@@ -96,12 +99,12 @@ impl Workload {
         }
     }
 
-    fn settings(&mut self) -> String {
+    fn settings(&mut self, remembers_by_time: bool) -> String {
         let mut chosen = SETTINGS.map(|(name, values)| (name, self.random.from(values)));
         if self.has_long_memory {
             for (name, value) in &mut chosen {
                 match *name {
-                    "decided_max" => *value = 1_000,
+                    "decided_max" if !remembers_by_time => *value = 1_000,
                     "tombstone_ttl_ms" => *value = 3_600_000,
                     _ => {}
                 }
@@ -135,7 +138,7 @@ impl Workload {
             } else {
                 version
             };
-            let settings = self.settings();
+            let settings = self.settings(version >= 9);
             format!("bootstrap floor={floor} version={version} {settings}")
         };
         // A principal or a minimum hold would move the cluster out of model version 1.
@@ -147,8 +150,25 @@ impl Workload {
         if line.starts_with("acquire") && self.random.one_in(if has_nodes { 2 } else { 100 }) {
             line += &format!(" at={}", self.random.below(3));
         }
+        line += &self.since(table, &line);
         let command = command(&mut Words::of(&line));
         (self.entry, command.unwrap_or_else(|| panic!("{line}")))
+    }
+
+    /// Returns words to append to `line`: nothing, or the moment at which a node has read the state.
+    fn since(&mut self, table: &LockTable, line: &str) -> String {
+        self.moments
+            .push(format!("{}@{}", table.last_position(), table.clock()));
+        let is_of_cluster = ["bootstrap", "raise-tokens", "restore-cluster"];
+        let has_command = table.moment().is_some();
+        if is_of_cluster.iter().any(|name| line.starts_with(name))
+            || !self.random.one_in(if has_command { 3 } else { 200 })
+        {
+            return String::new();
+        }
+        let reach = self.random.from(&[1, 5, 30, 300]);
+        let back = self.below(self.moments.len().min(reach));
+        format!(" since={}", self.moments[self.moments.len() - 1 - back])
     }
 
     fn next_entry(&mut self, table: &LockTable) {
@@ -325,7 +345,8 @@ impl Workload {
             }
             915..=917 => {
                 let cap = self.random.rarely(5, " expiry_cap=0", "");
-                format!("settings {}{cap}", self.settings())
+                let settings = self.settings(table.rules().remembers_by_time());
+                format!("settings {settings}{cap}")
             }
             918 => format!("model-version {}", self.random.from(&VERSIONS)),
             919 => {

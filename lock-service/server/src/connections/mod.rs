@@ -3,5 +3,6 @@
 pub mod certificate;
 pub mod client_connections;
 pub mod plain_request;
+pub mod presence;
 pub mod refused_callers;
 pub mod tcp_state;

@@ -23,7 +23,8 @@ use tokio_util::io::InspectWriter;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::connections::client_connections::{Accepted, Activity, Listener, Stream};
+use crate::connections::client_connections::{Accepted, Listener};
+use crate::connections::presence::Presence;
 use crate::connections::refused_callers::RefusedCallers;
 use crate::http::problem::unavailable;
 
@@ -43,26 +44,23 @@ pub async fn run(listener: impl Listener, router: Router, stop: CancellationToke
     let stopping = stop.clone();
     let serve = move |accepted: Accepted| {
         let (unsent, router) = (unsent.clone(), router.clone());
-        serve(
-            accepted.stream,
-            accepted.activity,
-            unsent,
-            refused.clone(),
-            router,
-            stopping.clone(),
-        )
+        serve(accepted, unsent, refused.clone(), router, stopping.clone())
     };
     listener.run(stop, serve).await;
 }
 
 async fn serve(
-    stream: Box<dyn Stream>,
-    activity: Arc<Activity>,
+    Accepted {
+        stream,
+        activity,
+        state,
+    }: Accepted,
     unsent: Arc<Unsent>,
     refused: Arc<RefusedCallers>,
     router: Router,
     stop: CancellationToken,
 ) -> io::Result<()> {
+    let client = Arc::new(Presence::new(state));
     let answer = async |mut request: Request<Incoming>| {
         let Some(in_progress) = activity.begin_request() else {
             // The listener is closing this connection, and will abort this task.
@@ -71,6 +69,7 @@ async fn serve(
         if activity.user() == 0 {
             request.extensions_mut().insert(activity.clone());
         }
+        request.extensions_mut().insert(client.clone());
         let Ok(mut response) = router.clone().oneshot(request).await;
         if response.status() == StatusCode::UNAUTHORIZED {
             refused.log(activity.source, "http");
@@ -168,7 +167,7 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::*;
-    use crate::connections::client_connections::ClientListener;
+    use crate::connections::client_connections::{Activity, ClientListener};
     use crate::service::tests::PATIENCE;
 
     const MAX_CONNECTIONS: usize = 8;

@@ -115,6 +115,10 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
             retry_after_ms: Some(200),
             ..plain(ErrorCode::NoLeader, "; retry in a moment")
         },
+        Refusal::Outdated => Problem {
+            retry_after_ms: Some(200),
+            ..plain(ErrorCode::Overloaded, "; nothing was applied. Retry")
+        },
         // These stop the node before a client can see them; see `LockMachine::apply`.
         Refusal::EntryOutOfOrder { .. } | Refusal::TokenFloorTooHigh { .. } => {
             plain(ErrorCode::Internal, "")
@@ -180,9 +184,11 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
         Refusal::RequestMismatch => invalid("request_id", ""),
         Refusal::LimitReached { limit, .. } => {
             let (code, hint) = match limit {
-                Limit::LeasesOfPrincipal
-                | Limit::TombstonesOfPrincipal
-                | Limit::QueuePlacesOfPrincipal => (
+                Limit::TombstonesOfPrincipal => (
+                    ErrorCode::QuotaExceeded,
+                    "; nothing was applied. Acquire less often, retry later, or have an administrator raise the quota",
+                ),
+                Limit::LeasesOfPrincipal | Limit::QueuePlacesOfPrincipal => (
                     ErrorCode::QuotaExceeded,
                     "; nothing was applied. Use one lease for many locks, retry later, or have an \
                      administrator raise the quota",

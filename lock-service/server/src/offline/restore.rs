@@ -11,7 +11,7 @@ use anyhow::bail;
 use clap::Args;
 use humantime::format_rfc3339_millis;
 use lock_api::END_EARLIER;
-use lock_model::{ClusterId, Command, LockTable, ModelVersion, NEVER_MS, Response, Token};
+use lock_model::{ClusterId, Command, LockTable, NEVER_MS, Response, Token};
 use raft_core::{BackupInfo, EntryContext, StartError, StateMachine};
 
 use crate::cluster_clock::{token_floor, token_floor_at, unix_ms};
@@ -119,7 +119,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         }
         // Replace the access tokens, because the backup may contain some that were removed later.
         tokens = RestoredTokens::choose(&state.table, &args.keep_tokens)?;
-        let can_store_lead = state.table.model_version() >= Some(ModelVersion::V8);
+        let can_store_lead = state.table.rules().remembers_for_restore();
         let commands = tokens
             .iter()
             .flat_map(|tokens| tokens.changes())
@@ -229,7 +229,7 @@ mod tests {
     use std::fs::File;
     use std::time::Instant;
 
-    use lock_model::Settings;
+    use lock_model::{ModelVersion, Settings};
 
     use super::*;
     use crate::service::tests::{PATIENCE, cluster, open_lease};

@@ -40,7 +40,7 @@ impl Database {
 
     /// The database that has the locks of this one: database 0, until the cluster keeps databases apart.
     pub fn in_effect(self, table: &LockTable) -> Self {
-        if table.model_version() >= Some(DATABASES_SINCE) {
+        if table.rules().has_databases() {
             self
         } else {
             Self::FIRST
@@ -89,7 +89,7 @@ impl Key {
     /// The lock that this key names now.
     pub fn lock(&self, table: &LockTable) -> &LockName {
         let is_shared = self.is_in_first_database()
-            || table.model_version() < Some(DATABASES_SINCE)
+            || !table.rules().has_databases()
             || (table.is_taken_since_before_version_8(&self.name)
                 && table.lock(&self.own_lock, 1).is_none());
         if is_shared {
@@ -116,7 +116,7 @@ impl SeenKeys {
             .map(|key| (key.clone(), key.lock(table).clone()))
             .collect();
         let mut locks: BTreeSet<LockName> = names.values().cloned().collect();
-        let has_databases = table.model_version() >= Some(DATABASES_SINCE);
+        let has_databases = table.rules().has_databases();
         if !has_databases && !keys.iter().all(Key::is_in_first_database) {
             #[expect(clippy::expect_used, reason = "the constant is a valid name")]
             locks.insert(LockName::new(ONLY_BEFORE_VERSION_8).expect("a valid name"));

@@ -14,8 +14,8 @@ mod commands;
 mod database;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-mod late_commands;
 mod operation;
+mod own_holds;
 mod pattern;
 mod protocol;
 mod scan;
@@ -36,7 +36,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, copy, sink};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use self::late_commands::LateCommands;
 use self::protocol::{Reply, read_command};
 use self::script_cache::ScriptCache;
 pub use self::session::TtlPolicy;
@@ -44,6 +43,7 @@ use self::session::{Session, Shared};
 use self::unanswered::UnansweredLeases;
 use crate::auth::Auth;
 use crate::connections::client_connections::{Accepted, Listener, Stream};
+use crate::connections::presence::Presence;
 use crate::connections::refused_callers::RefusedCallers;
 use crate::service::Service;
 
@@ -86,7 +86,7 @@ pub async fn run(
                       }| {
         let connection = Connection {
             stream: BufWriter::with_capacity(BUFFER_BYTES, stream),
-            session: Session::new(shared.clone(), activity, LateCommands::new(state)),
+            session: Session::new(shared.clone(), activity, Arc::new(Presence::new(state))),
             stop: stopping.clone(),
         };
         connection.serve()

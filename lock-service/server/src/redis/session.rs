@@ -12,7 +12,7 @@ use lock_api::Outcome;
 use tokio::time::timeout;
 
 use super::database::Database;
-use super::late_commands::LateCommands;
+use super::own_holds::OwnHolds;
 use super::protocol::{CommandLimits, Reply, Version};
 use super::script_cache::ScriptCache;
 use super::subscriptions::Subscriptions;
@@ -20,6 +20,7 @@ use super::transaction::{Request, Transaction};
 use super::unanswered::UnansweredLeases;
 use crate::auth::{Auth, Caller, Role};
 use crate::connections::client_connections::Activity;
+use crate::connections::presence::Presence;
 use crate::connections::refused_callers::RefusedCallers;
 use crate::http::problem::Failure;
 use crate::service::Service;
@@ -63,13 +64,14 @@ pub struct Session {
     database: Database,
     transaction: Transaction,
     subscriptions: Subscriptions,
-    late_commands: LateCommands,
+    client: Arc<Presence>,
+    own_holds: OwnHolds,
     /// Whether the connection ends after the reply.
     pub has_quit: bool,
 }
 
 impl Session {
-    pub fn new(shared: Arc<Shared>, activity: Arc<Activity>, late_commands: LateCommands) -> Self {
+    pub fn new(shared: Arc<Shared>, activity: Arc<Activity>, client: Arc<Presence>) -> Self {
         Self {
             id: shared.next_session_id.fetch_add(1, Ordering::Relaxed),
             shared,
@@ -81,7 +83,8 @@ impl Session {
             database: Database::FIRST,
             transaction: Transaction::default(),
             subscriptions: Subscriptions::default(),
-            late_commands,
+            client,
+            own_holds: OwnHolds::default(),
             has_quit: false,
         }
     }
@@ -136,6 +139,7 @@ impl Session {
             Err(error) => Err(self.reject(&request, error)),
         };
         let reply = answer.unwrap_or_else(|error| error);
+        self.client.record_reply();
         measure_redis(&name, began, matches!(reply, Reply::Error(_)));
         reply
     }
@@ -149,7 +153,8 @@ impl Session {
                 let (shared, activity) = (self.shared.clone(), self.activity.clone());
                 *self = Self {
                     id: self.id,
-                    ..Self::new(shared, activity, self.late_commands.clone())
+                    own_holds: std::mem::take(&mut self.own_holds),
+                    ..Self::new(shared, activity, self.client.clone())
                 };
                 Ok(Reply::Status("RESET".to_owned()))
             }

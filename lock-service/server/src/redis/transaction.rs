@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lock_model::SeenHolder;
+use lock_model::{LockName, SeenHolder};
 
 use super::command_error::CommandError;
 use super::database::{Key, SeenKeys};
@@ -33,7 +33,11 @@ impl WatchedKey {
         }
     }
 
-    fn is_unchanged(&self, now: &SeenLock) -> bool {
+    pub fn lock(&self) -> &LockName {
+        self.changes.lock()
+    }
+
+    pub fn is_unchanged(&self, now: &SeenLock) -> bool {
         now.lock == *self.changes.lock()
             && now.holder.as_ref().map(|holder| holder.seen) == self.holder
             && !self.changes.has_changed()

@@ -56,6 +56,10 @@ impl Ticker {
         loop {
             // A machine that continues from a snapshot of its memory needs no election. But its clock is then set forward.
             *must_raise |= wall_clock.has_jumped();
+            // The clock can also be set back, or the cluster can get the model version that follows such a clock.
+            *must_raise |= self
+                .node
+                .read(|machine| machine.table.must_learn_of_late_clock(token_floor()));
             let raise = must_raise.then(|| self.node.read(LockMachine::after_election));
             let action = match raise.flatten() {
                 Some(command) => Action::Propose(Box::new(command)),
@@ -88,9 +92,9 @@ impl Ticker {
     fn next_action(&self) -> Action {
         // Until the pause is computed below, every new deadline fires the timer, so that none is missed.
         self.deadline_timer.set(Timestamp(u64::MAX));
-        let (version, next_deadline) = self.node.read(|machine| {
+        let (version, rules, next_deadline) = self.node.read(|machine| {
             let table = &machine.table;
-            (table.model_version(), table.next_deadline())
+            (table.model_version(), table.rules(), table.next_deadline())
         });
         if version.is_none() {
             return Action::Propose(Box::new(Command::Bootstrap {
@@ -100,7 +104,7 @@ impl Ticker {
                 model_version: ModelVersion::LATEST,
             }));
         }
-        if version >= Some(ModelVersion::V6)
+        if rules.has_access_tokens()
             && let Some(change) = self.auth.initial_admin_change()
         {
             return Action::Propose(Box::new(Command::ChangeTokens(change)));

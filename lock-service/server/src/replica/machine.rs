@@ -4,8 +4,7 @@
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
 use lock_model::{
-    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, ModelVersion, Refusal,
-    Response, Timestamp,
+    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, Refusal, Response, Timestamp,
 };
 use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 
@@ -78,7 +77,7 @@ impl StateMachine for LockMachine {
             // A watch may have begun on the old table after `restore`.
             self.context.watched_locks.notify_state_replaced();
         }
-        self.context.watched_locks.notify(&command, &outcome);
+        self.context.watched_locks.notify(command.inner(), &outcome);
         self.context.waiters.notify(&outcome.events);
         if let Command::ReportAttempts { attempts, .. } = &command {
             // If the lock table believes that a client is away while it still waits on this node, propose its request
@@ -100,7 +99,7 @@ impl StateMachine for LockMachine {
     }
 
     fn priority(command: &Command) -> Priority {
-        match command {
+        match command.inner() {
             // Even under overload, leases must be renewed and time must pass.
             Command::Bootstrap { .. }
             | Command::Restore { .. }
@@ -140,7 +139,7 @@ impl StateMachine for LockMachine {
 
     /// Before model version 8, members may run builds that cannot compare.
     fn freeze_for_comparison(&self) -> Option<SnapshotWriter> {
-        let can_compare = self.table.model_version() >= Some(ModelVersion::V8);
+        let can_compare = self.table.rules().compares_states();
         can_compare.then(|| self.freeze())
     }
 

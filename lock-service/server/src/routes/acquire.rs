@@ -16,7 +16,7 @@ use super::locks::obstacle_to;
 use crate::auth::{Caller, Role};
 use crate::http::json::Json;
 use crate::http::problem::{Failure, blocked, invalid_field};
-use crate::service::{Denial, Service, cancel_command, unexpected};
+use crate::service::{Asker, Denial, Service, cancel_command, unexpected};
 
 pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
     let targets = call.request.targets()?;
@@ -52,16 +52,14 @@ pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
         }
     };
     let wait_ms = request.wait_ms;
-    let (principal, locks) = (caller.principal(), targets.clone());
+    let asker = Asker {
+        client: &call.client,
+        principal: caller.principal(),
+        propose_timeout: options.timeout,
+        wait_until,
+    };
     let granted = service
-        .acquire(
-            principal,
-            request,
-            locks,
-            options.timeout,
-            wait_until,
-            denial,
-        )
+        .acquire(asker, request, targets.clone(), denial)
         .await
         .map_err(|failure| add_obstacle(failure, service, &targets, &caller))
         .map_err(|failure| add_choices(failure, choices))

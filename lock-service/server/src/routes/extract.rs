@@ -1,6 +1,7 @@
 //! Decodes request bodies, queries and headers. An error names the invalid field, and leaves the connection usable.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -13,12 +14,13 @@ use lock_api::{
     JSON_CONTENT_TYPE, LeaseQuery, LeasesQuery, LocksQuery, MAX_BODY_BYTES, MIN_POSITION_HEADER,
     RequestBody, TIMEOUT_HEADER,
 };
-use lock_model::{Command, ModelVersion, Position, Response};
+use lock_model::{Command, LockTable, ModelVersion, Position, Response};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
 use super::App;
 use crate::auth::Caller;
+use crate::connections::presence::Presence;
 use crate::http::problem::{Failure, invalid, invalid_field};
 use crate::service::Service;
 
@@ -33,6 +35,7 @@ const MAX_TIMEOUT_MS: u64 = 60_000;
 pub struct Call<T> {
     pub app: App,
     pub caller: Caller,
+    pub client: Arc<Presence>,
     pub options: RequestOptions,
     /// The decoded JSON body or, if its type is a [`UrlQuery`], the decoded query.
     pub request: T,
@@ -46,8 +49,18 @@ impl<T> Call<T> {
 
     /// Proposes a command, and waits until it is applied. Fails if the lock table refuses the command.
     pub async fn propose(&self, command: &Command) -> Result<(Response, Position), Failure> {
+        self.propose_from(|_| Ok(command.clone())).await
+    }
+
+    /// Like [`Self::propose`], for a command that depends on the lock table. `make` can be called more than once.
+    pub async fn propose_from(
+        &self,
+        mut make: impl FnMut(&LockTable) -> Result<Command, Failure>,
+    ) -> Result<(Response, Position), Failure> {
         let (service, deadline) = (self.service()?, self.options.deadline());
-        let outcome = service.propose(command, deadline).await?;
+        let outcome = service
+            .propose_for(&self.client, deadline, |table| make(table).map(Arc::new))
+            .await?;
         Ok((outcome.response, outcome.position))
     }
 
@@ -69,6 +82,7 @@ impl<T: RequestBody> FromRequest<App> for Call<T> {
         Ok(Self {
             app: app.clone(),
             caller,
+            client: client_of(&parts)?,
             options,
             request: T::from_json(&body)?,
         })
@@ -82,10 +96,16 @@ impl<T: UrlQuery> FromRequestParts<App> for Call<T> {
         Ok(Self {
             app: app.clone(),
             caller: Caller::from_request_parts(parts, app).await?,
+            client: client_of(parts)?,
             options: RequestOptions::of(&parts.headers)?,
             request: read_query(&parts.uri)?,
         })
     }
+}
+
+fn client_of(parts: &Parts) -> Result<Arc<Presence>, Failure> {
+    let client = parts.extensions.get().cloned();
+    client.ok_or_else(|| Failure::internal(&"the request has no connection"))
 }
 
 async fn read_json(headers: &HeaderMap, body: Body) -> Result<Vec<u8>, Failure> {

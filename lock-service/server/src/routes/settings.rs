@@ -23,21 +23,21 @@ pub async fn settings(State(app): State<App>, options: RequestOptions) -> Reply<
 pub async fn change_settings(call: Call<ChangeSettingsRequest>) -> Reply<SettingsResponse> {
     let service = call.service()?;
     service.node().read_barrier(call.options.deadline()).await?;
-    let before = service.read(current_settings);
-    let settings = call.request.over(&before.settings);
-    let new = bodies::model_settings(&settings);
-    let checked = new.validate();
-    checked.map_err(|error| invalid_field(&error.setting, &error))?;
-    let command = Command::ChangeSettings { settings: new };
-    let (Response::SettingsChanged, position) = call.propose(&command).await? else {
-        return Err(unexpected(&command));
+    let mut body = service.read(current_settings);
+    let merge = |table: &LockTable| {
+        body = current_settings(table);
+        body.settings = call.request.over(&body.settings);
+        let settings = bodies::model_settings(&body.settings);
+        let checked = settings.validate();
+        checked.map_err(|error| invalid_field(&error.setting, &error))?;
+        Ok(Command::ChangeSettings { settings })
     };
+    let (response, position) = call.propose_from(merge).await?;
+    if response != Response::SettingsChanged {
+        return Err(unexpected(&response));
+    }
     tracing::warn!(target: "audit", by = call.caller.name(), request = ?call.request, "changed settings");
-    let body = SettingsResponse {
-        settings,
-        position,
-        ..before
-    };
+    body.position = position;
     Ok(Json::at(position, &body))
 }
 
@@ -72,20 +72,23 @@ pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse
     }
     let service = call.service()?;
     service.node().read_barrier(call.options.deadline()).await?;
-    let before = service.read(LockTable::quota);
-    let quota = lock_model::Quota {
-        leases_max: change.leases_max.unwrap_or(before.leases_max),
-        tombstones_max: change.tombstones_max.unwrap_or(before.tombstones_max),
-        queue_places_max: change.queue_places_max.unwrap_or(before.queue_places_max),
-        locks_max: change.locks_max.unwrap_or(before.locks_max),
+    let merge = |table: &LockTable| {
+        let before = table.quota();
+        let quota = lock_model::Quota {
+            leases_max: change.leases_max.unwrap_or(before.leases_max),
+            tombstones_max: change.tombstones_max.unwrap_or(before.tombstones_max),
+            queue_places_max: change.queue_places_max.unwrap_or(before.queue_places_max),
+            locks_max: change.locks_max.unwrap_or(before.locks_max),
+        };
+        Ok(match change.locks_max {
+            None => Command::ChangeQuota { quota },
+            Some(_) => Command::ChangeCompleteQuota { quota },
+        })
     };
-    let command = match change.locks_max {
-        None => Command::ChangeQuota { quota },
-        Some(_) => Command::ChangeCompleteQuota { quota },
-    };
-    let (Response::QuotaChanged, _) = call.propose(&command).await? else {
-        return Err(unexpected(&command));
-    };
+    let (response, _) = call.propose_from(merge).await?;
+    if response != Response::QuotaChanged {
+        return Err(unexpected(&response));
+    }
     tracing::warn!(target: "audit", by = call.caller.name(), request = ?call.request, "changed the quota");
     // This node has applied the change, so a local read returns the new quota.
     let changed = service.read(quota_usage);

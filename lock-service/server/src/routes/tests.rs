@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use super::*;
+use crate::connections::presence::tests::patient_client;
+use crate::service::Asker;
 use crate::service::tests::{PATIENCE, cluster};
 
 struct Served {
@@ -85,7 +87,8 @@ impl Served {
         node.propose(&restore, deadline).await.unwrap();
     }
 
-    async fn exchange(&self, request: Request) -> (u16, Value) {
+    async fn exchange(&self, mut request: Request) -> (u16, Value) {
+        request.extensions_mut().insert(patient_client());
         let response = self.router.clone().oneshot(request).await.unwrap();
         let status = response.status().as_u16();
         let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
@@ -100,15 +103,14 @@ impl Served {
             ..AcquireRequest::exclusive(LockName::new(lock).unwrap())
         };
         let targets = request.targets().unwrap();
-        let until = Instant::now();
-        let acquired = self.service.acquire(
-            None,
-            request,
-            targets,
-            PATIENCE,
-            until,
-            std::future::pending(),
-        );
+        let asker = Asker {
+            client: &patient_client(),
+            principal: None,
+            propose_timeout: PATIENCE,
+            wait_until: Instant::now(),
+        };
+        let denial = std::future::pending();
+        let acquired = self.service.acquire(asker, request, targets, denial);
         acquired.await.unwrap()
     }
 }

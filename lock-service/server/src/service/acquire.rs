@@ -8,16 +8,18 @@ use lock_api::{
     Principal, Problem, QueuePlace, RequestId, ResponseBody,
 };
 use lock_model::{
-    Acquire, BodyHash, Command, Granted, LockRequest, LockTable, ModelVersion, NodeNumber, Refusal,
-    Response, WAIT_WITHOUT_CLIENT_MS, WaitEnd,
+    Acquire, BodyHash, Command, Granted, LockRequest, LockTable, NodeNumber, Refusal, Response,
+    WAIT_WITHOUT_CLIENT_MS, WaitEnd,
 };
 use sha2::{Digest, Sha256};
 use tokio::time::{MissedTickBehavior, interval, sleep_until};
 use tracing::{Instrument, info_span};
 
+use super::late_copies::is_outdated;
 use super::leader_loss::must_wait_elsewhere;
 use super::open_attempt::{Ending, OpenAttempt};
-use super::{Service, ttl_warning, unexpected};
+use super::{Service, fail_if_refused, ttl_warning, unexpected};
+use crate::connections::presence::Presence;
 use crate::http::bodies;
 use crate::http::problem::{Failure, refused, unavailable};
 use crate::replica::waiters::WaitOutcome;
@@ -37,6 +39,26 @@ pub struct Denial {
     pub has_other_token: bool,
 }
 
+/// Who sends an acquire, and how long this client waits.
+pub struct Asker<'a> {
+    pub client: &'a Presence,
+    pub principal: Option<Principal>,
+    /// For each proposal.
+    pub propose_timeout: Duration,
+    /// If the request still waits then, the call fails with `still_waiting`.
+    pub wait_until: Instant,
+}
+
+/// All that depends on the model version, for one request.
+struct Plan {
+    /// This node, if the command names it.
+    node: Option<NodeNumber>,
+    /// What happens to the request if its client disconnects.
+    ending: Ending,
+    /// What happens to it if its client no longer has any access token.
+    ending_without_token: Ending,
+}
+
 /// How the wait for an answer has ended, if the request was not refused.
 enum Answer {
     Granted(Granted, Position),
@@ -49,50 +71,60 @@ enum Answer {
 }
 
 impl Service {
-    /// Acquires `locks` for `principal`. If the request still waits at `wait_until`, the call fails with
-    /// `still_waiting`. Each proposal may take up to `propose_timeout`. If `denial` completes, the request stops waiting.
+    fn plan(&self, asker: &Asker<'_>, request: &AcquireRequest, ids: &Ids) -> Plan {
+        if self.read(LockTable::rules).knows_nodes_of_attempts() {
+            let has_node = request.wait_ms > 0 || request.one_of.is_some();
+            return Plan {
+                node: has_node.then(|| NodeNumber(self.node.id().0)),
+                ending: match (&request.lease, request.request_id) {
+                    (Some(_), Some(_)) => Ending::AwaitRepeat,
+                    _ => Ending::Withdraw,
+                },
+                ending_without_token: Ending::Withdraw,
+            };
+        }
+        let ending = if request.lease.is_some() {
+            Ending::AwaitRepeat
+        } else {
+            let cancel = cancel_command(asker.principal.clone(), ids.lease_id, ids.request_id);
+            Ending::Cancel(Box::new(cancel))
+        };
+        Plan {
+            node: None,
+            ending_without_token: ending.clone(),
+            ending,
+        }
+    }
+
+    /// Acquires `locks`. If `denial` completes, the request stops waiting.
     pub async fn acquire(
         self: &Arc<Self>,
-        principal: Option<Principal>,
+        mut asker: Asker<'_>,
         request: AcquireRequest,
         locks: Vec<(LockName, Mode)>,
-        propose_timeout: Duration,
-        wait_until: Instant,
         denial: impl Future<Output = Denial>,
     ) -> Result<GrantedResponse, Failure> {
         let ids = Ids::from_request(&request)?;
         let can_wait = request.wait_ms > 0;
-        let is_version_8 = self.read(LockTable::model_version) >= Some(ModelVersion::V8);
         let has_own_ids = request.lease.is_some() && request.request_id.is_some();
-        let ending = match (&request.lease, request.request_id) {
-            (Some(_), Some(_)) => Ending::AwaitRepeat,
-            _ if is_version_8 => Ending::Withdraw,
-            (None, _) => {
-                let cancel = cancel_command(principal.clone(), ids.lease_id, ids.request_id);
-                Ending::Cancel(Box::new(cancel))
-            }
-            (Some(_), None) => Ending::AwaitRepeat,
-        };
-        let has_node = (can_wait && is_version_8) || request.one_of.is_some();
-        let node = has_node.then(|| NodeNumber(self.node.id().0));
-        let command = Arc::new(acquire_command(principal, node, request, locks, &ids)?);
-        let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, ending);
+        let plan = self.plan(&asker, &request, &ids);
+        let principal = asker.principal.clone();
+        let command = Arc::new(acquire_command(principal, plan.node, request, locks, &ids)?);
+        let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, plan.ending);
         let can_move = can_wait && has_own_ids;
         let mut leader_losses = self.leader_losses.subscribe();
-        let propose_timeout = if can_move && !self.node.has_leader() {
-            propose_timeout.min(PROPOSE_TIMEOUT_WITHOUT_LEADER)
-        } else {
-            propose_timeout
-        };
+        if can_move && !self.node.has_leader() {
+            asker.propose_timeout = asker.propose_timeout.min(PROPOSE_TIMEOUT_WITHOUT_LEADER);
+        }
         let answer = tokio::select! {
             biased;
             denial = denial, if can_wait => {
-                if is_version_8 && !denial.has_other_token {
-                    attempt.ending = Ending::Withdraw;
+                if !denial.has_other_token {
+                    attempt.ending = plan.ending_without_token;
                 }
                 return Err(denial.failure);
             }
-            answer = self.propose_and_wait(&mut attempt, &command, &ids, propose_timeout, wait_until) => answer,
+            answer = self.propose_and_wait(&mut attempt, &command, &ids, &asker) => answer,
             // The proposal has no outcome yet. The leader may have granted it, and then the lock would lie idle until
             // `propose_timeout`. The attempt ends as if its client had disconnected.
             _ = leader_losses.changed(), if can_move => Err(must_wait_elsewhere()),
@@ -119,6 +151,8 @@ impl Service {
                 attempt.expect_return();
                 must_wait_elsewhere()
             }
+            // The client does not learn the ids, so the attempt ends as at any disconnection.
+            Err(failure) if !asker.client.is_there() => return Err(failure),
             Err(failure) => {
                 // If the outcome is unknown, the answer has the ids.
                 attempt.ending = Ending::AwaitRepeat;
@@ -133,18 +167,21 @@ impl Service {
         attempt: &mut OpenAttempt,
         command: &Arc<Command>,
         ids: &Ids,
-        propose_timeout: Duration,
-        wait_until: Instant,
+        asker: &Asker<'_>,
     ) -> Result<Answer, Failure> {
         let can_wait = command.acquire().is_some_and(|acquire| acquire.wait_ms > 0);
         let mut was_queued = false;
         loop {
             // Register before the proposal, so that no grant is missed.
             let waiter = can_wait.then(|| self.waiters.register(ids.lease_id, ids.request_id));
+            let proposal = self.prepare(asker.client, |_| Ok(command.clone()))?;
             let proposed = attempt
-                .propose(command, Instant::now() + propose_timeout)
+                .propose(proposal, Instant::now() + asker.propose_timeout)
                 .await;
-            let outcome = proposed.map_err(|failure| {
+            if proposed.as_ref().is_ok_and(is_outdated) && Instant::now() < asker.wait_until {
+                continue;
+            }
+            let outcome = proposed.and_then(fail_if_refused).map_err(|failure| {
                 if was_queued && failure.is_temporary() {
                     // The request was in the queue earlier, and this node does not know its outcome.
                     raft_core::ProposeError::Unknown.into()
@@ -168,7 +205,7 @@ impl Service {
                     decision = waiter.decision_after(outcome.position) => Ok(decision),
                     () = self.stopping.cancelled() => Err(Answer::StillWaiting(queued_position)),
                     _ = leader_losses.changed() => Err(Answer::NoLeader),
-                    () = sleep_until(wait_until.into()) => Err(Answer::StillWaiting(queued_position)),
+                    () = sleep_until(asker.wait_until.into()) => Err(Answer::StillWaiting(queued_position)),
                 }
             };
             match decision.instrument(info_span!("wait for lock")).await {

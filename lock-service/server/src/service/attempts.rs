@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lock_model::{Attempt, AttemptState, Command, LockTable, ModelVersion};
+use lock_model::{Attempt, AttemptState, Command, LockTable};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -79,7 +79,7 @@ impl Service {
     }
 
     pub(super) async fn report_attempts(&self, attempts: &[Attempt], state: AttemptState) {
-        if self.read(LockTable::model_version) < Some(ModelVersion::V7) {
+        if !self.read(LockTable::rules).tracks_attempts() {
             return;
         }
         let attempts = attempts.to_vec();

@@ -11,6 +11,7 @@ use lock_model::{
 use raft_core::ReadError;
 use tokio::time::timeout_at;
 
+use super::late_copies::proposal;
 use super::{Service, unexpected};
 use crate::http::problem::{Failure, refused};
 
@@ -91,16 +92,6 @@ impl SeenLock {
 }
 
 impl Service {
-    /// Reads locks from this node's state, which can be stale.
-    pub fn see_locks(&self, names: &[LockName]) -> Vec<SeenLock> {
-        self.read(|table| {
-            names
-                .iter()
-                .map(|name| SeenLock::read(table, name))
-                .collect()
-        })
-    }
-
     /// Waits until this node has applied an entry that was stamped after this call began. Calls that wait together share
     /// one entry.
     async fn advance_clock(&self, deadline: Instant) -> Result<(), ReadError> {
@@ -118,6 +109,8 @@ impl Service {
 
     /// Calls `decide` with the locks that `see` reads, and makes the changes that `decide` returns, one for each lock.
     /// If another client changes a lock first, both are called again. The answer is linearizable.
+    ///
+    /// `decide` must find its client still there: see `late_copies`.
     pub async fn change_locks<Seen: AsRef<[SeenLock]>, T>(
         &self,
         see: impl Fn(&LockTable) -> Seen,
@@ -126,10 +119,10 @@ impl Service {
         decide: impl Fn(&Seen) -> Decision<T>,
     ) -> Result<T, Failure> {
         // This node's state can be stale. If `decide` changes a lock based on a stale state, the lock table refuses the
-        // change. If `decide` changes nothing, a linearizable read must confirm the state.
+        // change. If `decide` only reads some lock, a linearizable read must confirm the state.
         let (mut is_fresh, mut is_clock_fresh) = (false, false);
         loop {
-            let locks = self.read(&see);
+            let (locks, since) = self.read(|table| (see(table), table.moment()));
             let Decision {
                 answer,
                 changes,
@@ -141,14 +134,15 @@ impl Service {
                 (is_fresh, is_clock_fresh) = (true, true);
                 continue;
             }
-            if changes.iter().all(Option::is_none) {
-                if is_fresh {
-                    return Ok(answer);
-                }
+            let changed = changes.iter().flatten().count();
+            if !is_fresh && (changed == 0 || changed < changes.len()) {
                 self.wait_for_consistency(Consistency::Linearizable, None, deadline)
                     .await?;
                 is_fresh = true;
                 continue;
+            }
+            if changed == 0 {
+                return Ok(answer);
             }
             let compared = locks
                 .as_ref()
@@ -164,12 +158,13 @@ impl Service {
                 owner: taker.owner.clone(),
                 locks: compared.collect(),
             };
+            let command = proposal(since, command.into());
             let outcome = self.node.propose(&command, deadline).await?.response;
             match outcome.response {
                 Response::LocksChanged => return Ok(answer),
-                Response::Refused(Refusal::LockDiffers { .. } | Refusal::LockHeld { .. })
-                    if Instant::now() < deadline =>
-                {
+                Response::Refused(
+                    Refusal::LockDiffers { .. } | Refusal::LockHeld { .. } | Refusal::Outdated,
+                ) if Instant::now() < deadline => {
                     // This node has applied the refusal, so it has the state that caused the refusal.
                     is_fresh = true;
                 }

@@ -1,13 +1,14 @@
 //! Turns requests into commands and outcomes into responses.
 //!
-//! Each change takes the same three steps. Its route makes a [`Command`]. [`Service::propose`] waits until the command
-//! is replicated and applied. Then the route makes the response body from the [`EntryOutcome`]. `raft-core` retries a
+//! Each change takes the same three steps. Its route makes a [`Command`]. [`Service::propose_for`] waits until the
+//! command is replicated and applied. Then the route makes the response body from the [`EntryOutcome`]. `raft-core` retries a
 //! proposal internally and never applies a command twice. Some requests do more, and have modules here. For example, an
 //! acquire can wait in a queue.
 
 mod acquire;
 mod attempts;
 mod compare;
+mod late_copies;
 mod leader_loss;
 mod lost_attempts;
 mod open_attempt;
@@ -24,7 +25,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span};
 
-pub use self::acquire::{Denial, cancel_command};
+pub use self::acquire::{Asker, Denial, cancel_command};
 use self::attempts::EndedAttempts;
 #[cfg(test)]
 pub use self::compare::Holder;
@@ -46,6 +47,13 @@ pub fn unexpected(what: &dyn std::fmt::Debug) -> Failure {
     Failure::internal(&format_args!(
         "unexpected outcome in the lock table: {what:?}"
     ))
+}
+
+fn fail_if_refused(outcome: EntryOutcome) -> Result<EntryOutcome, Failure> {
+    match &outcome.response {
+        Response::Refused(refusal) => Err(refused(refusal, outcome.position)),
+        _ => Ok(outcome),
+    }
 }
 
 pub struct Service {
@@ -113,20 +121,21 @@ impl Service {
         self.read(|table| Some(table.clock().ms_until(table.restore_hold_until()?)))
     }
 
-    /// Proposes the command, and waits until it is applied. Returns an error if the lock table refuses the command.
+    /// Proposes a command of this node, and waits until it is applied. Returns an error if the lock table refuses it.
     pub async fn propose(
         &self,
         command: &Command,
         deadline: Instant,
     ) -> Result<EntryOutcome, Failure> {
+        fail_if_refused(self.commit(command, deadline).await?)
+    }
+
+    /// Like [`Self::propose`], but a refusal is an outcome like any other.
+    async fn commit(&self, command: &Command, deadline: Instant) -> Result<EntryOutcome, Failure> {
         let proposed = self
             .node
             .propose_traced(command, deadline, current_context());
-        let outcome = proposed.await?.response;
-        match &outcome.response {
-            Response::Refused(refusal) => Err(refused(refusal, outcome.position)),
-            _ => Ok(outcome),
-        }
+        Ok(proposed.await?.response)
     }
 
     /// Checks that the lock table has model version `needed` or newer. A command must not be proposed before the table
@@ -154,8 +163,7 @@ impl Service {
 
     /// Waits until this node has applied all changes to access tokens that were acknowledged before this call.
     pub async fn catch_up_on_access_tokens(&self) -> Result<(), Failure> {
-        let version = self.read(LockTable::model_version);
-        if version.is_none_or(|version| version >= ModelVersion::V6) {
+        if self.read(|table| table.cluster_id().is_none() || table.rules().has_access_tokens()) {
             let deadline = Instant::now() + ACCESS_TOKENS_TIMEOUT;
             self.node.read_barrier(deadline).await?;
         }

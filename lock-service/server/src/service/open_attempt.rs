@@ -57,11 +57,11 @@ impl OpenAttempt {
     /// Proposes the acquire. If this future is dropped, the proposal continues when the attempt is dropped, too.
     pub async fn propose(
         &mut self,
-        command: &Arc<Command>,
+        command: Arc<Command>,
         deadline: Instant,
     ) -> Result<EntryOutcome, Failure> {
-        let (service, command) = (self.service.clone(), command.clone());
-        let proposal = Box::pin(async move { service.propose(&command, deadline).await });
+        let service = self.service.clone();
+        let proposal = Box::pin(async move { service.commit(&command, deadline).await });
         let outcome = self.proposal.insert(proposal).await;
         self.proposal = None;
         if let Ok(outcome) = &outcome
@@ -125,6 +125,7 @@ impl Drop for OpenAttempt {
             // outcome stays unknown, `lost_attempts` finds a request that waits, and a grant ends with its lease.
             if let Some(proposal) = proposal
                 && let Ok(outcome) = proposal.await
+                && !matches!(outcome.response, Response::Refused(_))
             {
                 positions.push(outcome.position);
             }

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::http::{ANSWER_TIMEOUT, HttpClient};
 use super::network::{Disturbance, Host, Link};
 use super::random::{self, chance};
+use super::settings::{Administrator, FIELDS};
 use super::system_calls::now;
 use super::world::{ADMIN_TOKEN, Disk, NODES, RareState, Wanted, World, note};
 
@@ -36,6 +37,8 @@ pub enum Fault {
     SmallMessagesOnly,
     ResetConnections,
     Pause,
+    /// Pauses a node, and for a part of that time a second one.
+    PauseMajority,
     Kill,
     /// Like `Kill`, but nobody learns of it until the machine is back.
     PowerCut,
@@ -46,6 +49,8 @@ pub enum Fault {
     RemoveAccessToken,
     ReplaceAccessToken,
     ForceRelease,
+    /// Several administrators change one field each, at the same time.
+    ChangeSettings,
     TransferLeadership,
 }
 
@@ -57,6 +62,7 @@ impl Fault {
             Self::RemoveAccessToken
                 | Self::ReplaceAccessToken
                 | Self::ForceRelease
+                | Self::ChangeSettings
                 | Self::TransferLeadership
         )
     }
@@ -69,6 +75,7 @@ pub struct Nemesis {
     administrator: HttpClient,
     /// The name of the clients' access token.
     user: String,
+    owners_of_fields: [Administrator; FIELDS.len()],
 }
 
 /// The links from `node` to its peers.
@@ -95,6 +102,7 @@ impl Nemesis {
     pub fn new(world: Arc<World>, targets: Vec<usize>) -> Self {
         Self {
             administrator: HttpClient::new(world.clone(), "admin".to_owned(), Some(ADMIN_TOKEN)),
+            owners_of_fields: FIELDS.map(|field| Administrator::new(world.clone(), field)),
             world,
             targets,
             user: String::new(),
@@ -119,6 +127,7 @@ impl Nemesis {
             | Fault::SlowLinks
             | Fault::SmallMessagesOnly
             | Fault::StopBehindSlowLinks
+            | Fault::PauseMajority
             | Fault::PowerCutOfAll => NODES.to_vec(),
             _ => vec![node],
         };
@@ -168,6 +177,13 @@ impl Nemesis {
             }
             Fault::ResetConnections => self.world.network.reset(Host::Node(node)),
             Fault::Pause => self.signal(node, Wanted::Paused, duration).await,
+            Fault::PauseMajority => {
+                let second = (node + rand::random_range(1..NODES.len())) % NODES.len();
+                tokio::join!(
+                    self.signal(node, Wanted::Paused, duration),
+                    self.signal(second, Wanted::Paused, duration / 2)
+                );
+            }
             Fault::Kill => self.signal(node, Wanted::Killed, duration).await,
             Fault::PowerCut => self.cut_power(node, duration).await,
             Fault::PowerCutOfAll => {
@@ -190,6 +206,10 @@ impl Nemesis {
             Fault::RemoveAccessToken => self.remove_access_token(duration / 10).await,
             Fault::ReplaceAccessToken => self.replace_access_token().await,
             Fault::ForceRelease => self.force_release().await,
+            Fault::ChangeSettings => {
+                self.check_settings().await;
+                join_all(self.owners_of_fields.iter_mut().map(Administrator::change)).await;
+            }
             Fault::TransferLeadership => {
                 let body = json!({});
                 // Any outcome will do.
@@ -285,6 +305,10 @@ impl Nemesis {
         self.world.network.reset(Host::Node(node));
     }
 
+    pub async fn check_settings(&mut self) {
+        join_all(self.owners_of_fields.iter_mut().map(Administrator::check)).await;
+    }
+
     /// Gives the clients an access token with a new name.
     pub async fn add_access_token(&mut self) {
         let token = random::hex();
@@ -319,22 +343,17 @@ impl Nemesis {
         if holds.is_empty() {
             return;
         }
-        let ((client, hold), is_now) = (random::one_of(&holds), chance(0.3));
-        let (token, lease_id) = hold.grant.unwrap();
-        self.world.judge().force_release(client, is_now);
-        let body = json!({"lock": hold.lock, "token": token, "lease_id": lease_id, "now": is_now});
+        let ((lock, token, lease_id), is_now) = (random::one_of(&holds), chance(0.3));
+        self.world.judge().force_release(&lease_id, is_now);
+        let body = json!({"lock": lock, "token": token, "lease_id": lease_id, "now": is_now});
         if self.administer("/v1/locks/force-release", body).await {
             self.world.reach(RareState::AdministratorEndsHold);
         }
     }
 
     /// Returns whether the request has succeeded.
-    async fn administer(&mut self, path: &str, body: Value) -> bool {
+    pub async fn administer(&mut self, path: &str, body: Value) -> bool {
         self.administrator.node = random::one_of(&NODES);
-        self.administrator
-            .send_until_answered(path, &body)
-            .await
-            .status
-            == 200
+        self.administrator.send_in_order(path, &body).await.status == 200
     }
 }

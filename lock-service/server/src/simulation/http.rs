@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::network::{Host, Port};
+use super::network::{Host, Port, SocketState, until_closed};
 use super::queue_order::Position;
 use super::random;
 use super::system_calls::now;
@@ -21,6 +21,8 @@ use super::world::{NODES, World, note};
 
 /// How long a client waits for the answer to a request that does not wait for a lock.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a proxy keeps a connection to a node after its client has left.
+pub const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct Response {
@@ -64,6 +66,7 @@ impl Response {
     #[track_caller]
     pub fn expect_problem(self, status: u16, code: &str) -> Value {
         assert_eq!(self.text("code"), code, "{}", self.body);
+        assert_eq!(self.headers["content-type"], "application/problem+json");
         self.expect(status)
     }
 
@@ -72,6 +75,8 @@ impl Response {
         self.status != 401 && self.text("outcome") != "unknown" && self.body["retryable"] != true
     }
 }
+
+type Connection = (SendRequest<Body>, SocketState);
 
 /// Clones share their connections.
 #[derive(Clone)]
@@ -84,7 +89,9 @@ pub struct HttpClient {
     pub node: usize,
     /// The value of `palisade-timeout-ms`.
     pub time_limit: Option<Duration>,
-    idle_connections: Arc<Mutex<BTreeMap<usize, SendRequest<Body>>>>,
+    idle_connections: Arc<Mutex<BTreeMap<usize, Connection>>>,
+    /// The connection of the newest request, until it is answered.
+    unanswered: Arc<Mutex<Option<SocketState>>>,
 }
 
 impl HttpClient {
@@ -96,6 +103,7 @@ impl HttpClient {
             node: random::one_of(&NODES),
             time_limit: None,
             idle_connections: Arc::default(),
+            unanswered: Arc::default(),
         }
     }
 
@@ -134,12 +142,31 @@ impl HttpClient {
     /// Repeats a request on one node after the other, until it gets a final answer. Has no time limit of its own.
     pub async fn send_until_answered(&mut self, path: &str, body: &Value) -> Response {
         loop {
-            match timeout(ANSWER_TIMEOUT, self.send(path, body)).await {
-                Ok(Some(response)) if response.is_final() => return response,
-                _ => self.choose_next_node(),
+            if let Some(response) = self.try_node(path, body).await {
+                return response;
             }
-            sleep(random::millis(0..100)).await;
         }
+    }
+
+    /// Like [`Self::send_until_answered`], but no copy of the request can take effect after the answer.
+    pub async fn send_in_order(&mut self, path: &str, body: &Value) -> Response {
+        loop {
+            if let Some(response) = self.try_node(path, body).await {
+                return response;
+            }
+            let unanswered = self.unanswered.lock().take();
+            until_closed(Vec::from_iter(unanswered)).await;
+        }
+    }
+
+    /// Returns a final answer, or goes on to the next node.
+    async fn try_node(&mut self, path: &str, body: &Value) -> Option<Response> {
+        match timeout(ANSWER_TIMEOUT, self.send(path, body)).await {
+            Ok(Some(response)) if response.is_final() => return Some(response),
+            _ => self.choose_next_node(),
+        }
+        sleep(random::millis(0..100)).await;
+        None
     }
 
     async fn exchange(
@@ -164,11 +191,15 @@ impl HttpClient {
                 .header("content-type", "application/json")
                 .body(Body::from(body.to_string())),
         };
-        let mut connection = self.connection().await?;
+        let (mut connection, socket) = self.connection().await?;
+        *self.unanswered.lock() = Some(socket.clone());
         let response = connection.send_request(request?).await?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let body = to_bytes(Body::new(response.into_body()), usize::MAX).await?;
-        self.idle_connections.lock().insert(self.node, connection);
+        *self.unanswered.lock() = None;
+        self.idle_connections
+            .lock()
+            .insert(self.node, (connection, socket));
         let body =
             serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into());
         Ok(Response {
@@ -179,10 +210,10 @@ impl HttpClient {
         })
     }
 
-    async fn connection(&self) -> Result<SendRequest<Body>, Box<dyn Error + Send + Sync>> {
+    async fn connection(&self) -> Result<Connection, Box<dyn Error + Send + Sync>> {
         let idle = self.idle_connections.lock().remove(&self.node);
         if let Some(mut connection) = idle
-            && connection.ready().await.is_ok()
+            && connection.0.ready().await.is_ok()
         {
             return Ok(connection);
         }
@@ -190,8 +221,9 @@ impl HttpClient {
         let socket = network
             .connect(Host::Clients, Host::Node(self.node), Port::Http)
             .await?;
+        let state = socket.state();
         let (connection, driver) = handshake(TokioIo::new(socket)).await?;
         tokio::spawn(driver);
-        Ok(connection)
+        Ok((connection, state))
     }
 }

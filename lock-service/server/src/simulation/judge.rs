@@ -6,18 +6,49 @@
 //! - Fencing tokens rise from holder to holder.
 //! - A waiter whose connection and node are healthy is not overtaken.
 //! - A linearizable read sees all that any client was told before the read began.
+//! - A lock that its client has released stays released, and an acknowledged value stays until the next one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::queue_order::{Position, QueueOrder, Request};
 use super::system_calls::now;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Exclusive,
+    Shared,
+    Permits { permits: u64, limit: u64 },
+}
+
+impl Mode {
+    /// The mode in the body of an acquire.
+    pub fn of(body: &Value) -> Self {
+        match body["mode"].as_str() {
+            Some("shared") => Self::Shared,
+            Some("permits") => Self::Permits {
+                permits: body["permits"].as_u64().unwrap_or(1),
+                limit: body["limit"].as_u64().unwrap(),
+            },
+            _ => Self::Exclusive,
+        }
+    }
+
+    fn permits(self) -> u64 {
+        match self {
+            Self::Permits { permits, .. } => permits,
+            Self::Exclusive | Self::Shared => 0,
+        }
+    }
+}
 
 /// A lock that a client may use.
 #[derive(Clone, Debug)]
 pub struct Hold {
     pub lock: &'static str,
-    pub is_shared: bool,
+    pub mode: Mode,
     /// The fencing token and the lease id. Clients of Redis know neither.
     pub grant: Option<(u64, String)>,
     /// The local deadline.
@@ -60,18 +91,30 @@ impl Judge {
 
     /// Call this when a client may begin to use a lock.
     pub fn begin_hold(&mut self, client: usize, hold: Hold) {
-        let excludes = |other: &Hold| {
-            other.lock == hold.lock && other.until > now() && !(other.is_shared && hold.is_shared)
+        let others: Vec<(&usize, &Hold)> = self
+            .holds
+            .iter()
+            .map(|(other, (held, _))| (other, held))
+            .filter(|(_, held)| held.lock == hold.lock && held.until > now())
+            .collect();
+        let mut modes = others.iter().map(|(_, held)| held.mode);
+        let has_room = match hold.mode {
+            Mode::Exclusive => others.is_empty(),
+            Mode::Shared => modes.all(|mode| mode == Mode::Shared),
+            Mode::Permits { permits, limit } => {
+                permits + modes.map(Mode::permits).sum::<u64>() <= limit
+            }
         };
-        if let Some((other, (held, _))) = self.holds.iter().find(|(_, (held, _))| excludes(held)) {
-            self.fail(format!(
-                "two holders: c{client} gets {hold:?} while c{other} has {held:?}"
-            ));
+        if !has_room {
+            let why = format!("two holders: c{client} gets {hold:?} beside {others:?}");
+            self.fail(why);
         }
-        if let Some((token, _)) = hold.grant
+        // Holders of permits can learn of their grants in any order.
+        let is_shared = hold.mode == Mode::Shared;
+        if let (Some((token, _)), 0) = (&hold.grant, hold.mode.permits())
             && let Some((last, was_shared)) =
-                self.last_holders.insert(hold.lock, (token, hold.is_shared))
-            && (token < last || (token == last && !(was_shared && hold.is_shared)))
+                self.last_holders.insert(hold.lock, (*token, is_shared))
+            && (*token < last || (*token == last && !(was_shared && is_shared)))
         {
             self.fail(format!(
                 "fencing token does not rise: c{client} gets {hold:?} after {last}"
@@ -110,21 +153,37 @@ impl Judge {
         }
     }
 
-    /// The exclusive holds that an administrator can name, each with its client.
-    pub fn named_holds(&self) -> Vec<(usize, Hold)> {
-        self.holds
-            .iter()
-            .filter(|(_, (hold, _))| !hold.is_shared && hold.grant.is_some())
-            .map(|(client, (hold, _))| (*client, hold.clone()))
+    /// The fencing token and the lease id of each hold that an administrator can name, with its lock.
+    pub fn named_holds(&self) -> Vec<(&'static str, u64, String)> {
+        let holds = self.holds.values().map(|(hold, _)| hold.clone());
+        holds
+            .filter(|hold| hold.mode != Mode::Shared)
+            .filter_map(|hold| hold.grant.map(|(token, lease)| (hold.lock, token, lease)))
             .collect()
     }
 
-    /// Call this before an administrator ends a hold. Unless `is_now`, the lock must stay blocked until the deadline.
-    pub fn force_release(&mut self, client: usize, is_now: bool) {
-        if is_now {
-            self.holds.remove(&client);
-        } else if let Some((_, is_forced)) = self.holds.get_mut(&client) {
-            *is_forced = true;
+    /// Call this before an administrator ends a lease. Unless `is_now`, its locks must stay blocked until the deadline.
+    pub fn force_release(&mut self, lease: &str, is_now: bool) {
+        self.holds.retain(|_, (hold, is_forced)| {
+            let is_ended = hold.grant.as_ref().is_some_and(|grant| grant.1 == lease);
+            *is_forced |= is_ended;
+            !(is_ended && is_now)
+        });
+    }
+
+    /// Call this when a node shows a client as holder of a lock, although the client has released all that it asked for.
+    pub fn find_released_lock(&mut self, client: usize, shown: &dyn std::fmt::Display) {
+        self.fail(format!(
+            "released lock is taken: c{client} still has {shown}"
+        ));
+    }
+
+    /// Checks a linearizable read of something that only one client changes, and is not changing now.
+    pub fn check_value(&mut self, what: &str, acknowledged: &Value, read: &Value) {
+        if read != acknowledged {
+            self.fail(format!(
+                "value is lost: {what} is {read} after {acknowledged}"
+            ));
         }
     }
 
@@ -192,10 +251,10 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn hold(token: u64, is_shared: bool) -> Hold {
+    fn hold(token: u64, mode: Mode) -> Hold {
         Hold {
             lock: "a",
-            is_shared,
+            mode,
             grant: Some((token, String::new())),
             until: now() + SECOND,
         }
@@ -207,7 +266,7 @@ mod tests {
             take_over_thread(1);
             let mut judge = Judge::default();
             judge.knowledge.tokens.insert("a", 5);
-            judge.begin_hold(0, hold(5, false));
+            judge.begin_hold(0, hold(5, Mode::Exclusive));
             steps(&mut judge);
             Some(judge.violation?.split(':').next()?.to_owned())
         };
@@ -219,24 +278,46 @@ mod tests {
         let after = |step: fn(&mut Judge)| {
             broken_promise(move |judge| {
                 step(judge);
-                judge.begin_hold(1, hold(6, true));
+                judge.begin_hold(1, hold(6, Mode::Shared));
             })
         };
         assert_eq!(after(|_| {}).unwrap(), "two holders");
         assert_eq!(
-            after(|judge| judge.force_release(0, false)).unwrap(),
+            after(|judge| judge.force_release("", false)).unwrap(),
             "two holders"
         );
-        assert_eq!(after(|judge| judge.force_release(0, true)), None);
+        assert_eq!(after(|judge| judge.force_release("", true)), None);
         assert_eq!(after(|judge| judge.end_hold(0)), None);
         assert_eq!(after(|_| advance_clock(SECOND)), None);
+    }
+
+    #[test]
+    fn begin_hold_counts_permits() {
+        let beside_two = |permits| {
+            broken_promise(move |judge| {
+                judge.end_hold(0);
+                judge.begin_hold(
+                    1,
+                    hold(
+                        7,
+                        Mode::Permits {
+                            permits: 2,
+                            limit: 3,
+                        },
+                    ),
+                );
+                judge.begin_hold(2, hold(6, Mode::Permits { permits, limit: 3 }));
+            })
+        };
+        assert_eq!(beside_two(1), None);
+        assert_eq!(beside_two(2).unwrap(), "two holders");
     }
 
     #[test]
     fn begin_hold_needs_a_larger_fencing_token() {
         let same_token = broken_promise(|judge| {
             judge.end_hold(0);
-            judge.begin_hold(1, hold(5, true));
+            judge.begin_hold(1, hold(5, Mode::Shared));
         });
         assert_eq!(same_token.unwrap(), "fencing token does not rise");
     }

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
-use super::http::{ANSWER_TIMEOUT, HttpClient, Response};
-use super::judge::Hold;
+use super::http::{ANSWER_TIMEOUT, HttpClient, PROXY_TIMEOUT, Response};
+use super::judge::{Hold, Mode};
 use super::queue_order::Request;
 use super::random::{self, chance};
 use super::system_calls::now;
@@ -20,8 +20,6 @@ pub const LOCKS: [&str; 2] = ["a", "b"];
 /// A client stops repeating a request after this time, plus the time that the request may wait.
 const REPEAT_LIMIT: Duration = Duration::from_secs(15);
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a proxy keeps a connection to a node after its client has left.
-const PROXY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A silent node counts as lost after this time.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 
@@ -252,7 +250,7 @@ impl LockClient {
         if deadline > now() {
             let hold = Hold {
                 lock: acquire.lock,
-                is_shared: acquire.is_shared,
+                mode: Mode::of(&acquire.body),
                 grant: Some((grant.number("token"), grant.text("lease_id").to_owned())),
                 until: deadline,
             };

@@ -11,8 +11,9 @@
 //! tests, search                        the random search
 //! campaign, run                        many seeds; one seed
 //! faults                               what goes wrong in the random search
-//! lock_client, redis_client, reader    the clients, which tell the judge what they were told
-//! http, habits                         what the clients share
+//! lock_client, session_client,         the clients, which tell the judge what they were told
+//! redis_client, reader, settings
+//! http, redis, habits                  what the clients share
 //! node                                 `palisaded` on a simulated machine
 //! world, judge, queue_order            what all share; the promises
 //! network, process                     connections; a runtime that can be paused and killed
@@ -31,11 +32,14 @@ mod process;
 mod queue_order;
 mod random;
 mod reader;
+mod redis;
 mod redis_client;
 mod run;
 mod scripted;
 mod scripts;
 mod search;
+mod session_client;
+mod settings;
 mod system_calls;
 mod tests;
 mod world;

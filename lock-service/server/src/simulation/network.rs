@@ -23,6 +23,8 @@ use crate::connections::tcp_state::ConnectionState;
 
 /// How often a host tries to connect over a link that holds everything back.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
+/// A node takes a client that has closed its connection this soon for one that still reads.
+const HALF_CLOSE_TIME: Duration = Duration::from_millis(100);
 /// The limits for the latency of an undisturbed link, if the hosts are in one room, and if they are far apart.
 pub const NEAR_MS: u64 = 4;
 pub const FAR_MS: u64 = 30;
@@ -331,9 +333,9 @@ pub struct SocketState {
 }
 
 impl SocketState {
-    /// Whether the other end is still there, and does not know that this end is closed.
-    pub fn looks_open_to_peer(&self) -> bool {
-        self.is_open(self.writes)
+    /// Whether the other end is still there, and cannot know that this end has given up.
+    fn looks_open_to_peer(&self) -> bool {
+        self.is_open(self.writes) || self.age() < HALF_CLOSE_TIME
     }
 
     fn is_open(&self, id: PipeId) -> bool {
@@ -342,6 +344,14 @@ impl SocketState {
             .pipes
             .get(&id)
             .is_some_and(|pipe| !pipe.has_end_arrived && !pipe.is_reset)
+    }
+}
+
+/// Waits until the nodes can know that a client has closed these connections. Before that, nothing is promised about the
+/// order of their requests and the next one, unless these have ids.
+pub async fn until_closed(connections: Vec<SocketState>) {
+    while connections.iter().any(SocketState::looks_open_to_peer) {
+        sleep(Duration::from_millis(5)).await;
     }
 }
 

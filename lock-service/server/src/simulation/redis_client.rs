@@ -1,39 +1,52 @@
-//! A client of the Redis port. It acquires with `SET NX PX`, and extends and releases with scripts that compare the
-//! value. After a timeout, it closes its connection and repeats the command on the next node.
+//! A client of the Redis port. It extends and releases with scripts that compare the value. After a timeout, it closes
+//! its connection and goes on at the next node.
 //!
-//! The client keeps its value from hold to hold, so a late command of an earlier hold would match. It takes a new value
-//! only where `docs/recipes/from-redis.md` promises nothing: while a node cannot know that an old connection is closed.
+//! The client keeps its value from hold to hold, so a late command of an earlier hold would match. It acquires only when
+//! the nodes can know that its old connections are closed, because `docs/recipes/from-redis.md` promises nothing before.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::{sleep, timeout};
 
 use super::habits::Habits;
 use super::http::ANSWER_TIMEOUT;
-use super::judge::Hold;
-use super::network::{Host, Port, Socket, SocketState};
-use super::random;
+use super::judge::{Hold, Mode};
+use super::network::{SocketState, until_closed};
+use super::random::{self, chance};
+use super::redis::{OBTAIN, RELEASE, RedisConnection};
 use super::system_calls::now;
-use super::world::{ADMIN_TOKEN, NODES, RareState, World, note};
+use super::world::{NODES, RareState, World, note};
 
 pub const LOCK: &str = "r";
 const TTL: Duration = Duration::from_secs(4);
-const EXTEND: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('pexpire', KEYS[1], ARGV[2]) \
-                      else return 0 end";
-const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end";
+/// Longer than any run.
+const FOR_EVER: Duration = Duration::from_secs(3_600);
+const EXTEND: &str = "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
+                      if ARGV[2] == '' then return 1 end return redis.call('pexpire', KEYS[1], ARGV[2])";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Way {
+    /// `SET NX PX`.
+    OnlyIfFree,
+    /// The script that also succeeds if the lock has the client's value.
+    Obtain,
+    ObtainForEver,
+}
 
 pub struct RedisClient {
     world: Arc<World>,
     number: usize,
     habits: Habits,
+    way: Way,
     node: usize,
-    connection: Option<BufReader<Socket>>,
+    connection: Option<RedisConnection>,
     value: String,
-    /// The connections on which a command with the current value may still run.
+    /// The connections on which a command may still run.
     unanswered: Vec<SocketState>,
+    /// Whether a release was confirmed, and no acquire has been left unanswered since.
+    has_released: bool,
 }
 
 impl RedisClient {
@@ -42,38 +55,81 @@ impl RedisClient {
             world,
             number,
             habits,
+            way: random::one_of(&[Way::OnlyIfFree, Way::Obtain, Way::ObtainForEver]),
             node: random::one_of(&NODES),
             connection: None,
             value: random::hex(),
             unanswered: Vec::new(),
+            has_released: true,
         }
     }
 
     pub async fn run(mut self) {
-        let ttl_ms = TTL.as_millis().to_string();
+        note(format_args!("c{} acquires by {:?}", self.number, self.way));
+        let mut is_exposed = false;
         loop {
             sleep(random::millis(1..200)).await;
             // Connection pools use different connections for the commands of one hold.
-            if random::chance(0.1) {
+            if chance(0.1) {
                 self.choose_next_node();
             }
-            if self.unanswered.iter().any(SocketState::looks_open_to_peer) {
-                self.value = random::hex();
-                self.unanswered.clear();
+            is_exposed |= !self.unanswered.is_empty();
+            until_closed(std::mem::take(&mut self.unanswered)).await;
+            let sent = now();
+            if !self.acquire().await {
+                continue;
             }
-            let (value, sent) = (self.value.clone(), now());
-            let reply = self.send(&["SET", LOCK, &value, "NX", "PX", &ttl_ms]).await;
-            if reply.as_deref() == Some("+OK") {
-                let is_exposed = !std::mem::take(&mut self.unanswered).is_empty();
-                if is_exposed {
-                    self.world
-                        .reach(RareState::RedisValueIsUsedAgainAfterTimeout);
-                }
-                self.keep_lock(self.habits.hold_time(is_exposed), sent + TTL * 99 / 100)
-                    .await;
-                let release = ["EVAL", RELEASE, "1", LOCK, &value];
-                // If this times out, the lock has expired anyway.
-                let _ = timeout(TTL, self.send_until_answered(&release)).await;
+            if is_exposed {
+                self.world
+                    .reach(RareState::RedisValueIsUsedAgainAfterTimeout);
+            }
+            let hold_time = self.habits.hold_time(std::mem::take(&mut is_exposed));
+            self.keep_lock(hold_time, self.local_deadline(sent)).await;
+            self.release().await;
+        }
+    }
+
+    /// The TTL as the scripts take it.
+    fn ttl_ms(&self) -> String {
+        match self.way {
+            Way::ObtainForEver => String::new(),
+            Way::OnlyIfFree | Way::Obtain => TTL.as_millis().to_string(),
+        }
+    }
+
+    fn local_deadline(&self, sent: Duration) -> Duration {
+        match self.way {
+            Way::ObtainForEver => FOR_EVER,
+            Way::OnlyIfFree | Way::Obtain => sent + TTL * 99 / 100,
+        }
+    }
+
+    async fn acquire(&mut self) -> bool {
+        let (value, ttl_ms) = (self.value.clone(), self.ttl_ms());
+        let command = match self.way {
+            Way::OnlyIfFree => ["SET", LOCK, &value, "NX", "PX", &ttl_ms],
+            Way::Obtain | Way::ObtainForEver => ["EVAL", OBTAIN, "1", LOCK, &value, &ttl_ms],
+        };
+        let Some(reply) = self.send(&command).await else {
+            self.has_released = false;
+            return false;
+        };
+        if reply == ":2" && self.has_released {
+            self.world.judge().find_released_lock(self.number, &LOCK);
+        } else if reply == ":2" {
+            self.world.reach(RareState::RedisLockIsObtainedAgain);
+        }
+        ["+OK", ":1", ":2"].contains(&reply.as_str())
+    }
+
+    /// Like many programs, the client does not always repeat a release.
+    async fn release(&mut self) {
+        let value = self.value.clone();
+        loop {
+            let reply = self.send(&["EVAL", RELEASE, "1", LOCK, &value]).await;
+            self.has_released = reply.is_some();
+            if self.has_released || chance(0.5) {
+                return;
             }
         }
     }
@@ -81,19 +137,19 @@ impl RedisClient {
     async fn keep_lock(&mut self, hold_time: Duration, mut deadline: Duration) {
         let hold = Hold {
             lock: LOCK,
-            is_shared: false,
+            mode: Mode::Exclusive,
             grant: None,
             until: deadline,
         };
         note(format_args!("c{} holds {hold:?}", self.number));
         self.world.judge().begin_hold(self.number, hold);
         let done_at = now() + hold_time;
-        let (value, ttl_ms) = (self.value.clone(), TTL.as_millis().to_string());
+        let (value, ttl_ms) = (self.value.clone(), self.ttl_ms());
         let extend = ["EVAL", EXTEND, "1", LOCK, &value, &ttl_ms];
         while now() < done_at {
             sleep((TTL / 3).min(done_at - now())).await;
             // A last extension at the end of the work shows whether the lock was held all the time.
-            if now() >= done_at && random::chance(0.7) {
+            if now() >= done_at && chance(0.7) {
                 break;
             }
             let extended = timeout(
@@ -102,7 +158,7 @@ impl RedisClient {
             );
             match extended.await {
                 Ok((reply, sent)) if reply == ":1" && now() < deadline => {
-                    deadline = sent + TTL * 99 / 100;
+                    deadline = self.local_deadline(sent);
                     self.world.judge().extend_hold(self.number, deadline);
                 }
                 _ => {
@@ -112,7 +168,7 @@ impl RedisClient {
             }
         }
         self.world.judge().end_hold(self.number);
-        if random::chance(0.3) {
+        if chance(0.3) {
             self.choose_next_node();
         }
     }
@@ -133,49 +189,29 @@ impl RedisClient {
         }
     }
 
-    /// Returns the reply, which must have one line. Returns `None` after an error or a timeout.
+    /// Returns `None` after an error or a timeout.
     async fn send(&mut self, command: &[&str]) -> Option<String> {
-        let (number, node) = (self.number, self.node);
-        note(format_args!("c{number} -> n{node}: {command:?}"));
-        let reply = timeout(ANSWER_TIMEOUT, self.exchange(command)).await;
-        note(format_args!("c{number} <- n{node}: {reply:?}"));
-        let reply = reply.ok().and_then(Result::ok);
-        if reply.is_none() {
-            self.choose_next_node();
+        match timeout(ANSWER_TIMEOUT, self.exchange(command)).await {
+            Ok(Ok(reply)) => return Some(reply),
+            failed => note(format_args!(
+                "c{} at n{}: {failed:?}",
+                self.number, self.node
+            )),
         }
-        reply
+        self.choose_next_node();
+        None
     }
 
     async fn exchange(&mut self, command: &[&str]) -> io::Result<String> {
+        let name = format!("c{}", self.number);
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => {
-                let network = &self.world.network;
-                let socket = network.connect(Host::Clients, Host::Node(self.node), Port::Redis);
-                let mut connection = BufReader::new(socket.await?);
-                call(&mut connection, &["AUTH", ADMIN_TOKEN]).await?;
-                connection
-            }
+            None => RedisConnection::open(&self.world, &name, self.node).await?,
         };
-        self.unanswered.push(connection.get_ref().state());
-        let reply = call(&mut connection, command).await?;
+        self.unanswered.push(connection.state());
+        let reply = connection.call(command).await?;
         self.unanswered.pop();
         self.connection = Some(connection);
         Ok(reply)
-    }
-}
-
-async fn call(connection: &mut BufReader<Socket>, command: &[&str]) -> io::Result<String> {
-    let words = command
-        .iter()
-        .map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    let text = format!("*{}\r\n{}", command.len(), words.collect::<String>());
-    connection.write_all(text.as_bytes()).await?;
-    let mut reply = String::new();
-    connection.read_line(&mut reply).await?;
-    match reply.strip_suffix("\r\n") {
-        Some(error) if error.starts_with('-') => Err(io::Error::other(error)),
-        Some(reply) => Ok(reply.to_owned()),
-        None => Err(io::ErrorKind::UnexpectedEof.into()),
     }
 }

@@ -1,10 +1,12 @@
 //! One run of the random search: starts the nodes and the clients, injects faults for a while, and checks that all
 //! clients are served again.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::IteratorRandom;
+use serde_json::json;
 use strum::IntoEnumIterator;
 use tokio::time::{sleep, timeout};
 
@@ -15,12 +17,15 @@ use super::network::{FAR_MS, NEAR_MS};
 use super::random;
 use super::reader::read_fences;
 use super::redis_client::{self, RedisClient};
+use super::session_client::{self, SessionClient};
 use super::system_calls::now;
 use super::world::{NODES, World, initial_settings, note};
 use crate::settings::config::ServeArgs;
 
-const LOCK_CLIENTS: usize = 8;
-const REDIS_CLIENTS: usize = 2;
+/// The numbers of the clients of each kind.
+const LOCK_CLIENTS: Range<usize> = 0..8;
+const REDIS_CLIENTS: Range<usize> = 8..10;
+const SESSION_CLIENTS: Range<usize> = 10..12;
 /// Faults are injected for this time, or until clients have had this many locks.
 const TIME_OF_FAULTS: Duration = Duration::from_secs(60);
 const MAX_HOLDS: u64 = 1_000;
@@ -70,15 +75,18 @@ async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
     note(format_args!("{faults:?} at {targets:?}, {habits:?}"));
     let mut administrator = Nemesis::new(world.clone(), targets.clone());
     administrator.add_access_token().await;
+    let settings = json!({"decided_max": habits.answers_per_lease});
+    assert!(
+        administrator
+            .administer("/v1/cluster/settings", settings)
+            .await
+    );
 
-    for number in 0..LOCK_CLIENTS {
-        tokio::spawn(LockClient::new(world.clone(), number, habits).run());
-    }
-    for number in LOCK_CLIENTS..LOCK_CLIENTS + REDIS_CLIENTS {
+    for number in REDIS_CLIENTS {
         tokio::spawn(RedisClient::new(world.clone(), number, habits).run());
     }
-    for node in NODES {
-        tokio::spawn(read_fences(world.clone(), node));
+    if !habits.is_quiet {
+        start_http_clients(world, habits);
     }
 
     let end = now() + TIME_OF_FAULTS;
@@ -106,17 +114,35 @@ async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
     );
 
     sleep(SETTLE_TIME).await;
-    // A late copy of an earlier change may have replaced the clients' access token.
-    administrator.add_access_token().await;
+    if habits.is_quiet {
+        start_http_clients(world, habits);
+    }
+    administrator.check_settings().await;
     check_recovery(world).await;
+}
+
+fn start_http_clients(world: &Arc<World>, habits: Habits) {
+    for number in LOCK_CLIENTS {
+        tokio::spawn(LockClient::new(world.clone(), number, habits).run());
+    }
+    for number in SESSION_CLIENTS {
+        tokio::spawn(SessionClient::new(world.clone(), number, habits).run());
+    }
+    for node in NODES {
+        tokio::spawn(read_fences(world.clone(), node));
+    }
 }
 
 async fn check_recovery(world: &World) {
     let healed = now();
-    let clients = (0..LOCK_CLIENTS + REDIS_CLIENTS).map(|number| format!("c{number}"));
+    let clients = LOCK_CLIENTS
+        .chain(REDIS_CLIENTS)
+        .chain(SESSION_CLIENTS)
+        .map(|number| format!("c{number}"));
     let locks = LOCKS
         .into_iter()
         .chain([redis_client::LOCK])
+        .chain(session_client::LOCKS)
         .map(|lock| format!("lock {lock}"));
     for who in clients
         .chain(locks)

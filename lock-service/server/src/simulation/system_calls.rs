@@ -20,6 +20,7 @@ const FIRST_MOMENT: Duration = Duration::from_secs(1_800_000_000);
 // These values have no destructors, so they can be read while a thread ends.
 thread_local! {
     static NOW: Cell<Option<Duration>> = const { Cell::new(None) };
+    static DATE_SET_BACK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The seed, and how many blocks of random bytes were made from it.
     static RANDOM: Cell<Option<(u64, u64)>> = const { Cell::new(None) };
 }
@@ -39,11 +40,20 @@ pub fn advance_clock(by: Duration) {
     NOW.set(Some(now() + by));
 }
 
+/// Sets the wall clocks of all machines back.
+pub fn set_date_back(by: Duration) {
+    DATE_SET_BACK.set(DATE_SET_BACK.get() + by);
+}
+
 /// # Safety
 /// As for the function of the C library: `time` must be writable.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-    let Some(now) = NOW.get().map(|now| FIRST_MOMENT + now) else {
+    let first_moment = match clock {
+        libc::CLOCK_REALTIME => FIRST_MOMENT - DATE_SET_BACK.get(),
+        _ => FIRST_MOMENT,
+    };
+    let Some(now) = NOW.get().map(|now| first_moment + now) else {
         // SAFETY: the kernel writes one `timespec`, which the caller permits.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
     };

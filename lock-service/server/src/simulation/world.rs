@@ -71,6 +71,8 @@ pub enum RareState {
     HolderPassesItsDeadline,
     AdministratorEndsHold,
     RedisValueIsUsedAgainAfterTimeout,
+    RedisLockIsObtainedAgain,
+    BusyLeaseRepeatsRequest,
 }
 
 /// What the process of a node shall do.

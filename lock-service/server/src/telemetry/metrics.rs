@@ -62,7 +62,7 @@ declare! {
     describe_gauge WAITERS = "palisade_waiters", Count:
         "Requests in the queues of all locks in the cluster.";
     describe_gauge ENDED_LEASES = "palisade_ended_leases", Count:
-        "Ended leases that the cluster remembers.";
+        "Ended leases, and older requests of busy leases, that the cluster remembers.";
     describe_gauge QUOTA_USED = "palisade_quota_used_ratio", Count:
         "The largest part of a quota that an access token uses, from 0 to 1, by quota.";
     describe_gauge PARKED_REQUESTS = "palisade_parked_requests", Count:
@@ -96,7 +96,7 @@ declare! {
         "Log lines that were dropped because standard error was not read in time.";
     describe_gauge FENCING_TOKENS_AHEAD = "palisade_fencing_tokens_ahead_seconds", Seconds:
         "How far the fencing tokens are ahead of this node's clock. Not 0 after a node with a clock in the future was \
-         the leader.";
+         the leader, or after a --token-floor that the cluster could not store.";
     describe_counter DROPPED_SPANS = "palisade_dropped_spans_total", Count:
         "Trace spans that were dropped because the collector did not accept them in time.";
 }

@@ -4,7 +4,7 @@ use super::{Session, not_authenticated};
 use crate::auth::Caller;
 use crate::redis::command_error::CommandError;
 use crate::redis::commands::{self, ANY};
-use crate::redis::database::{DATABASES_SINCE, Database};
+use crate::redis::database::Database;
 use crate::redis::operation::{keys_in, needed_role, script_keys};
 use crate::redis::protocol::{Reply, Version};
 use crate::redis::transaction::{Request, Transaction};
@@ -119,7 +119,10 @@ impl Session {
         }
         if let ("SELECT", [number]) = (name.as_str(), arguments.as_slice())
             && Database::parse(number).is_ok_and(|database| database != Database::FIRST)
-            && self.shared.service.read(|table| table.model_version()) < Some(DATABASES_SINCE)
+            && !self
+                .shared
+                .service
+                .read(|table| table.rules().has_databases())
         {
             return Err(CommandError::NoDatabasesYet);
         }

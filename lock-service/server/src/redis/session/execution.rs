@@ -11,14 +11,16 @@ use crate::auth::Caller;
 use crate::redis::command_error::CommandError;
 use crate::redis::commands::{Keys, TtlLimits, only_reads};
 use crate::redis::database::{Database, Key, SeenKeys};
-use crate::redis::late_commands;
 use crate::redis::operation::{Batch, Operation, keys_in, script_keys};
+use crate::redis::own_holds::OwnHolds;
 use crate::redis::protocol::Reply;
 use crate::redis::transaction::{Request, Watched, WatchedKey, are_unchanged};
 use crate::service::{Decision, SeenLock, Taker};
 
 /// The owner of locks whose client has no name.
 const DEFAULT_OWNER: &str = "redis client";
+const TOO_LATE: &str = "the connection was closed before the command ran, so it was not applied: the client may have \
+                        repeated it elsewhere. Keep the connection open until the reply arrives";
 const SHA_1_DIGITS: usize = 40;
 /// Each further database that a script selects makes the transaction run once more.
 const MAX_FURTHER_DATABASES: usize = 4;
@@ -27,8 +29,7 @@ const MAX_FURTHER_DATABASES: usize = 4;
 enum Run {
     Done {
         replies: Vec<Reply>,
-        /// The locks that are acquired or get a new TTL.
-        kept: Vec<LockName>,
+        changed: Vec<LockName>,
     },
     WatchedKeyChanged,
     NeedsKeys(Vec<Key>),
@@ -199,20 +200,20 @@ impl Session {
             if !batch.unread.is_empty() {
                 return Decision::only(Run::NeedsKeys(batch.unread));
             }
-            if self.late_commands.is_too_late(locks, &keys.changes) {
+            if !self.own_holds.cover(locks, &keys.changes) && !self.client.is_there() {
                 return Decision::only(Run::TooLate);
             }
-            let mut kept = Vec::new();
+            let mut changed = Vec::new();
             for (lock, change) in locks.iter().zip(&keys.changes) {
                 if let Some(LockChange::Grant { lease, .. }) = change {
                     attempt.add_lease(*lease);
                 }
-                if let Some(LockChange::Grant { .. } | LockChange::SetTtl { .. }) = change {
-                    kept.push(lock.lock.clone());
+                if change.is_some() {
+                    changed.push(lock.lock.clone());
                 }
             }
             Decision {
-                answer: Run::Done { replies, kept },
+                answer: Run::Done { replies, changed },
                 changes: keys.changes,
                 uses_remaining_time: keys.uses_remaining_time,
             }
@@ -221,16 +222,18 @@ impl Session {
         for _ in 0..=MAX_FURTHER_DATABASES {
             let see = |table: &LockTable| SeenKeys::read(table, &used);
             match service.change_locks(see, &taker, deadline, &decide).await? {
-                Run::Done { replies, kept } => {
+                Run::Done { replies, changed } => {
                     attempt.mark_answered();
-                    if !kept.is_empty() {
-                        self.late_commands.remember(service.see_locks(&kept));
+                    let mut holds = OwnHolds::watch(service, &changed);
+                    if !holds.is_empty() && !self.client.is_there() {
+                        holds.clear();
                     }
+                    self.own_holds.replace(&changed, holds);
                     return Ok(Some(replies));
                 }
                 Run::WatchedKeyChanged => return Ok(None),
                 Run::NeedsKeys(keys) => used.extend(keys),
-                Run::TooLate => return Err(Reply::error(late_commands::ERROR)),
+                Run::TooLate => return Err(Reply::error(TOO_LATE)),
             }
         }
         Err(CommandError::TooManyDatabases {

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::{Value, json, millis, until};
 use crate::simulation::http::{HttpClient, Response};
-use crate::simulation::judge::Hold;
+use crate::simulation::judge::{Hold, Mode};
 use crate::simulation::random;
 use crate::simulation::system_calls::now;
 use crate::simulation::world::{ADMIN_TOKEN, World};
@@ -151,7 +151,7 @@ impl Client {
             let lease_id = response.text("lease_id").to_owned();
             let hold = Hold {
                 lock: request.lock,
-                is_shared: request.body["mode"] == "shared",
+                mode: Mode::of(&request.body),
                 grant: Some((response.number("token"), lease_id)),
                 until: response.local_deadline(),
             };

@@ -11,6 +11,7 @@ use crate::settings::config::ServeArgs;
 use crate::simulation::faults::{links_to_peers, reversed};
 use crate::simulation::network::{Disturbance, DisturbedLink, Link};
 use crate::simulation::process::TICK;
+use crate::simulation::redis::RedisConnection;
 use crate::simulation::world::{
     Disk, MACHINES, NODES, Wanted, World, initial_settings, note, peer_address, settings,
 };
@@ -60,6 +61,12 @@ impl Cluster {
     /// A client that asks the first of these nodes, and repeats requests on one after the other.
     pub fn among(&self, nodes: impl IntoIterator<Item = usize>) -> Client {
         Client::new(self.world.clone(), nodes.into_iter().collect())
+    }
+
+    /// A new connection to the Redis port of a node. The judge is not told of its locks.
+    pub async fn redis(&self, node: usize) -> RedisConnection {
+        let connection = RedisConnection::open(&self.world, "client", node);
+        connection.await.unwrap()
     }
 
     /// The nodes that have a process, which may be paused.

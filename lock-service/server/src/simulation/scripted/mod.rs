@@ -36,7 +36,8 @@ pub use self::load::Load;
 use super::campaign::{is_child, run_child, run_seeds};
 pub use super::http::Response;
 pub use super::network::Disturbance;
-pub use super::system_calls::now;
+pub use super::redis::{OBTAIN, RELEASE, RedisConnection};
+pub use super::system_calls::{now, set_date_back};
 pub use super::world::{Disk, NODES};
 
 /// With how many seeds each script runs. They vary latencies, elections and ids.

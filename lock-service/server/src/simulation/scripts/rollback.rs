@@ -157,3 +157,22 @@ fn fencing_tokens_rise_after_all_disks_go_back() {
         assert_tables_are_equal(cluster).await;
     });
 }
+
+#[test]
+fn fencing_tokens_rise_after_a_rollback_if_the_cluster_began_in_the_future() {
+    script(3, async |cluster| {
+        let day = seconds(86_400);
+        set_date_back(day);
+        sleep(seconds(2)).await;
+        let snapshots = NODES.map(|node| cluster.snapshot_disk(node));
+        kill_all_after_a_grant(cluster).await;
+        for snapshot in &snapshots {
+            cluster.roll_back(snapshot);
+        }
+        cluster.restart(NODES).await;
+        take_job(cluster, "bob", 0).await;
+        let metric = "palisade_fencing_tokens_ahead_seconds";
+        let ahead = cluster.at(0).metric(metric).await.unwrap();
+        assert!((ahead - day.as_secs_f64()).abs() < 60.0, "{ahead}");
+    });
+}

@@ -31,7 +31,7 @@ pub enum ModelBug {
 impl ModelBug {
     /// Does what [`LockTable::apply`] does, with this bug.
     pub fn apply(self, table: &mut LockTable, at: Entry, command: &Command) -> EntryOutcome {
-        match (self, command) {
+        match (self, command.inner()) {
             (Self::ExpiryIgnoresRenewal, Command::Renew { leases }) => {
                 let before = deadlines(table, leases);
                 let outcome = table.apply(at, command);
@@ -161,7 +161,15 @@ fn restore_waiters(table: &mut LockTable, waiters: &BTreeSet<(LockName, Position
 }
 
 /// Removes all tombstones, and the finished requests of all live leases.
+/// Forgets the finished requests for which their leases have no more room.
+pub fn forget_older_answers(table: &mut LockTable) {
+    for key in table.older_answers.by_request.clone().keys() {
+        table.remove_answer(key);
+    }
+}
+
 fn forget_ended(table: &mut LockTable) {
+    forget_older_answers(table);
     let ended: Vec<LeaseId> = table.tombstones.iter().map(|(id, _)| *id).collect();
     for id in ended {
         table.remove_tombstone(id);

@@ -1,0 +1,51 @@
+//! Which rules a model version has. Old logs must replay as they did, so old rules stay. Code asks for a rule by its
+//! name, and only this table knows the numbers. [`Command::since`](crate::Command::since) does the same for commands.
+
+use crate::{LockTable, ModelVersion};
+
+/// The rules of a state. Before the bootstrap, it has none of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rules(Option<ModelVersion>);
+
+impl LockTable {
+    pub fn rules(&self) -> Rules {
+        Rules(self.model_version())
+    }
+}
+
+macro_rules! rules {
+    ($( $(#[$doc:meta])* $version:ident $rule:ident; )+) => {
+        impl Rules {
+            $(
+                $(#[$doc])*
+                pub fn $rule(self) -> bool {
+                    self.0 >= Some(ModelVersion::$version)
+                }
+            )+
+        }
+    };
+}
+
+rules! {
+    /// Held and delayed locks count against a quota.
+    V4 has_quota_of_locks;
+    /// A lease that only waits ends when its client is gone.
+    V5 ends_waits_without_client;
+    V6 has_access_tokens;
+    /// A request whose attempts are all over is skipped in its queues.
+    V7 tracks_attempts;
+    /// An attempt has a node, and this node can withdraw it.
+    V8 knows_nodes_of_attempts;
+    /// The state has its long holds, its first fencing token, and the lead of its fencing tokens.
+    V8 remembers_for_restore;
+    /// The same key names another lock in each database of the Redis port.
+    V8 has_databases;
+    /// All members have a build that can compare its state with the others'.
+    V8 compares_states;
+    /// A finished request is remembered for `tombstone_ttl_ms`, however many requests follow it.
+    V9 remembers_by_time;
+    /// The state knows its recent changes, and can refuse a command that they have outdated.
+    V9 refuses_outdated_commands;
+    /// Fencing tokens follow the clock, however far the cluster's first fencing token is ahead of it.
+    V9 always_follows_clock;
+}

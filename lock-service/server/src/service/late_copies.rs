@@ -1,0 +1,74 @@
+//! The node's half of the rule for late copies, which `docs/internals/rules.md` states.
+//!
+//! A node reads the lock table, *then* finds the client still there, and proposes the command with the moment of that
+//! read. So all that the client does after it has given up comes after this moment, and the lock table can refuse the
+//! command, however late it arrives. After such a refusal, the node begins again.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use lock_api::ErrorCode;
+use lock_model::{Command, EntryOutcome, LockTable, Moment, Refusal, Response};
+
+use super::{Service, fail_if_refused};
+use crate::connections::presence::Presence;
+use crate::http::problem::Failure;
+
+/// What a node proposes for a command that it has made from the state at `since`.
+pub(super) fn proposal(since: Option<Moment>, command: Arc<Command>) -> Arc<Command> {
+    match since {
+        Some(since) => Arc::new(Command::IfUnchanged { since, command }),
+        None => command,
+    }
+}
+
+pub(super) fn is_outdated(outcome: &EntryOutcome) -> bool {
+    matches!(outcome.response, Response::Refused(Refusal::Outdated))
+}
+
+/// Whether the command only gives up a request or hold that it names for all time. A client need not wait for that.
+fn is_safe_at_any_time(command: &Command, table: &LockTable) -> bool {
+    match command {
+        Command::Cancel { .. } | Command::CancelFor { .. } => true,
+        Command::Release { lease, tokens } => table.shared_holds(*lease, tokens).next().is_none(),
+        _ => false,
+    }
+}
+
+impl Service {
+    /// Makes a command from this node's state, and returns what to propose for it. Fails if the client is gone.
+    pub(super) fn prepare(
+        &self,
+        client: &Presence,
+        make: impl FnOnce(&LockTable) -> Result<Arc<Command>, Failure>,
+    ) -> Result<Arc<Command>, Failure> {
+        let (command, since, is_safe) = self.read(|table| {
+            let command = make(table)?;
+            let is_safe = is_safe_at_any_time(&command, table);
+            Ok::<_, Failure>((command, table.moment(), is_safe))
+        })?;
+        if !is_safe && !client.is_there() {
+            let why = "the connection was closed before the request was done. Keep it open until the response arrives";
+            return Err(Failure::new(ErrorCode::DeadlineExceeded, why));
+        }
+        Ok(proposal(since, command))
+    }
+
+    /// Proposes the command that `make` makes from this node's state, and waits until it is applied. If the command is
+    /// outdated by then, `make` is called again. Returns an error if the lock table refuses the command.
+    pub async fn propose_for(
+        &self,
+        client: &Presence,
+        deadline: Instant,
+        mut make: impl FnMut(&LockTable) -> Result<Arc<Command>, Failure>,
+    ) -> Result<EntryOutcome, Failure> {
+        loop {
+            let proposal = self.prepare(client, &mut make)?;
+            let outcome = self.commit(&proposal, deadline).await?;
+            // This node has applied a refusal, so it has the state that caused it.
+            if !is_outdated(&outcome) || Instant::now() >= deadline {
+                return fail_if_refused(outcome);
+            }
+        }
+    }
+}

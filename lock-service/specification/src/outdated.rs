@@ -1,0 +1,96 @@
+//! A command that names the moment at which its node has read the state runs only if nothing has outdated it since.
+
+use lock_model::*;
+
+use crate::numbers::after;
+use crate::{Specification, ensure};
+
+const LIFETIME_MS: u64 = 15_000;
+
+/// Something that a late command could overwrite.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Thing {
+    AccessToken(Principal),
+    Delay(LockName),
+    Key(LockName),
+    Quota,
+    Settings,
+    Value(LeaseId, Token),
+}
+
+/// The command that runs in the end.
+pub(crate) fn unwrapped(command: &Command) -> &Command {
+    match command {
+        Command::IfUnchanged { command, .. } => unwrapped(command),
+        _ => command,
+    }
+}
+
+fn thing_of(command: &Command) -> Option<Thing> {
+    Some(match command.clone() {
+        Command::ChangeCompleteQuota { .. } | Command::ChangeQuota { .. } => Thing::Quota,
+        Command::ChangeSettings { .. } => Thing::Settings,
+        Command::ChangeTokens(
+            TokenChange::Remove { name }
+            | TokenChange::Rotate { name, .. }
+            | TokenChange::Add { name, .. },
+        ) => Thing::AccessToken(name),
+        Command::EndDelay { lock } => Thing::Delay(lock),
+        Command::Update { lease, token, .. } => Thing::Value(lease, token),
+        _ => return None,
+    })
+}
+
+impl Specification {
+    pub(crate) fn check_is_current(&self, command: &Command, since: Moment) -> Result<(), Refusal> {
+        ensure(
+            self.clock <= after(since.clock, LIFETIME_MS),
+            Refusal::Outdated,
+        )?;
+        let mut things = Vec::from_iter(thing_of(command));
+        if let Command::CompareAndChange { locks, .. } = command {
+            things.extend(locks.iter().map(|it| Thing::Key(it.lock.clone())));
+        }
+        for thing in things {
+            let changed_at = self.changed_at.get(&thing);
+            ensure(changed_at <= Some(&since.position), Refusal::Outdated)?;
+        }
+        // A shared lock keeps its fencing token, so a lease can get the same one twice.
+        let (id, tokens) = match command {
+            Command::ForceRelease { lease, token, .. } | Command::Update { lease, token, .. } => {
+                (lease, &vec![*token])
+            }
+            Command::Release { lease, tokens } => (lease, tokens),
+            _ => return Ok(()),
+        };
+        let mut holds = self
+            .leases
+            .get(id)
+            .into_iter()
+            .flat_map(|it| it.holds.values());
+        let is_later = holds.any(|hold| {
+            hold.mode == Mode::Shared && hold.place > since.position && tokens.contains(&hold.token)
+        });
+        ensure(!is_later, Refusal::Outdated)
+    }
+
+    /// Notes what a command that was not refused has changed.
+    pub(crate) fn note_changes(&mut self, command: &Command, response: &Response) {
+        let mut things = Vec::from_iter(thing_of(command));
+        if let Response::Updated { lock } = response {
+            things.push(Thing::Key(lock.clone()));
+        }
+        if let Command::CompareAndChange { locks, .. } = command {
+            let changed = locks.iter().filter(|it| it.change.is_some());
+            things.extend(changed.map(|it| Thing::Key(it.lock.clone())));
+        }
+        things.into_iter().for_each(|thing| self.note_change(thing));
+    }
+
+    /// A change is never forgotten here.
+    pub(crate) fn note_change(&mut self, thing: Thing) {
+        if self.model_version >= 9 {
+            self.changed_at.insert(thing, self.command_start);
+        }
+    }
+}
