@@ -8,6 +8,8 @@ use crate::{NEVER_MS, Timestamp, Token};
 const PERIOD_MS: u64 = 30 * 24 * 3_600_000;
 /// A leader raises the fencing tokens this many times more slowly than the floor of a restore rises.
 const RAISE_DIVISOR: u64 = 4;
+/// A clock counts as late if it is behind by more than a minute. Smaller differences are normal, and soon over.
+const LATE_BY_TOKENS: u64 = 60 << 20;
 
 impl RestoreNeeds {
     /// The longest hold of the period that contains `now`, and of the period before it.
@@ -78,7 +80,7 @@ impl LockTable {
     /// one comes back, or had a leader whose clock was wrong. A quarter of all fencing tokens is always left for grants.
     ///
     /// If the clock is behind the first fencing token, the way begins where such a clock was first seen. A correct clock
-    /// never uses this, so one leader with a date in the past does not put the fencing tokens ahead.
+    /// never uses this, so a single date in the past does not put the fencing tokens ahead.
     pub fn raised_token_counter(&self, floor: Token) -> Token {
         let first = self.restore_needs.first_token.0;
         let raised = match self.late_clock {
@@ -101,7 +103,8 @@ impl LockTable {
     }
 
     fn is_clock_late(&self, floor: Token) -> bool {
-        floor.0.saturating_add(self.token_lead()) < self.restore_needs.first_token.0
+        let after_restore = floor.0.saturating_add(self.token_lead());
+        after_restore.saturating_add(LATE_BY_TOKENS) < self.restore_needs.first_token.0
     }
 
     /// Whether the fencing tokens follow the clock that gives `floor` only after a [`RaiseTokens`] with this floor.

@@ -19,7 +19,8 @@ impl Specification {
         let mut highest = LAST_TOKEN.0 / 2;
         if self.model_version >= 9 {
             highest = LAST_TOKEN.0 / 4 * 3;
-            if by_clock < self.first_token.0 {
+            // A minute of the clock.
+            if self.first_token.0.saturating_sub(by_clock) > 60 << 20 {
                 let (then, token) = *self.late_clock.get_or_insert((floor, self.last_token));
                 wanted = token.0 + floor.0.saturating_sub(then.0) / 4;
             }

@@ -2,8 +2,8 @@
 
 use super::Transition;
 use crate::recent_changes::Subject;
-use crate::state::LockTable;
-use crate::{Command, LeaseId, Mode, Moment, Position, Refusal, Response, Token};
+use crate::state::{Hold, LockTable};
+use crate::{Command, LeaseId, Mode, Moment, Refusal, Response, Token};
 
 impl LockTable {
     /// The moment of this state, for [`Command::IfUnchanged`]. `None` if the model version does not have that command.
@@ -13,13 +13,16 @@ impl LockTable {
         self.rules().refuses_outdated_commands().then_some(moment)
     }
 
-    /// When the lease asked for the shared locks that it holds with these fencing tokens. A lease that joins a shared
-    /// lock again can get the same fencing token, so that alone does not name the hold.
-    pub fn shared_holds(&self, id: LeaseId, tokens: &[Token]) -> impl Iterator<Item = Position> {
+    /// Whether the lease holds a lock with each of these fencing tokens, and can never get one of them again. A lease that
+    /// joins a shared lock again can get the same fencing token.
+    pub fn names_holds_for_ever(&self, id: LeaseId, tokens: &[Token]) -> bool {
+        let holds = self.holds_with(id, tokens);
+        holds.filter(|hold| hold.mode != Mode::Shared).count() == tokens.len()
+    }
+
+    fn holds_with(&self, id: LeaseId, tokens: &[Token]) -> impl Iterator<Item = &Hold> {
         let holds = self.leases.get(&id).into_iter().flat_map(|it| &it.holds);
-        holds
-            .filter(|hold| hold.mode == Mode::Shared && tokens.contains(&hold.token))
-            .map(|hold| hold.queued_position)
+        holds.filter(|hold| tokens.contains(&hold.token))
     }
 }
 
@@ -47,8 +50,8 @@ impl Transition<'_> {
     ) -> Result<(), Refusal> {
         let table = &*self.table;
         let is_joined_again = |lease: &LeaseId, tokens: &[Token]| {
-            let mut holds = table.shared_holds(*lease, tokens);
-            holds.any(|asked_at| asked_at > since.position)
+            let mut holds = table.holds_with(*lease, tokens);
+            holds.any(|hold| hold.mode == Mode::Shared && hold.queued_position > since.position)
         };
         let names_later_hold = match command {
             Command::Release { lease, tokens } => is_joined_again(lease, tokens),

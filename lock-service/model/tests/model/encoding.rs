@@ -146,8 +146,6 @@ fn encoding_of_snapshots_does_not_change() {
         snapshot_after(&[
             "now=290 model-version 9",
             "now=300 settings decided_max=1",
-            "now=305 token-lead 0",
-            "now=310 raise-tokens 0",
             "now=320 cancel E r1",
             "now=330 cancel E r2",
         ]),

@@ -132,7 +132,9 @@ impl Workload {
         let mut line = if is_bootstrapped || is_first || self.random.one_in(4) {
             self.line(table)
         } else {
-            let (floor, version) = (self.random.below(50), self.random.from(&VERSIONS));
+            // With the high floor, the clocks of later lines are behind the first fencing token.
+            let floor = self.random.below(50) + self.random.rarely(4, 1 << 30, 0);
+            let version = self.random.from(&VERSIONS);
             let version = if self.has_absent_clients {
                 version.max(7)
             } else {
@@ -382,7 +384,10 @@ impl Workload {
             980 => "end-restore-hold".to_owned(),
             981..=989 => self.token_change(),
             990..=992 => format!("token-lead {}", self.random.below(9)),
-            993..=995 => format!("raise-tokens {}", self.random.below(300)),
+            993..=995 => {
+                let floor = self.random.below(3_000) + self.random.rarely(4, 1 << 30, 0);
+                format!("raise-tokens {floor}")
+            }
             _ => "tick".to_owned(),
         }
     }

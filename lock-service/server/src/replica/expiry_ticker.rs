@@ -12,6 +12,7 @@ use crate::auth::Auth;
 use crate::cluster_clock::{AppliedClock, WallClockWatch, token_floor};
 use crate::replica::machine::LockMachine;
 use crate::replica::node_context::DeadlineTimer;
+use crate::service::proposal;
 use crate::telemetry::metrics::TICKS;
 
 /// While a deadline is pending, the leader commits at least this often. A failover extends leases by at
@@ -33,7 +34,7 @@ pub struct Ticker {
 }
 
 enum Action {
-    Propose(Box<Command>),
+    Propose(Arc<Command>),
     Wait(Duration),
 }
 
@@ -62,12 +63,12 @@ impl Ticker {
                 .read(|machine| machine.table.must_learn_of_late_clock(token_floor()));
             let raise = must_raise.then(|| self.node.read(LockMachine::after_election));
             let action = match raise.flatten() {
-                Some(command) => Action::Propose(Box::new(command)),
+                Some(command) => Action::Propose(Arc::new(command)),
                 None => self.next_action(),
             };
             let command = match action {
                 _ if more_due => Command::Tick,
-                Action::Propose(command) => *command,
+                Action::Propose(command) => Arc::unwrap_or_clone(command),
                 Action::Wait(pause) => {
                     // After the pause, or when an earlier deadline appears, decide again.
                     let _ = tokio::time::timeout(pause, self.deadline_timer.fired()).await;
@@ -92,12 +93,17 @@ impl Ticker {
     fn next_action(&self) -> Action {
         // Until the pause is computed below, every new deadline fires the timer, so that none is missed.
         self.deadline_timer.set(Timestamp(u64::MAX));
-        let (version, rules, next_deadline) = self.node.read(|machine| {
+        let (version, rules, moment, next_deadline) = self.node.read(|machine| {
             let table = &machine.table;
-            (table.model_version(), table.rules(), table.next_deadline())
+            (
+                table.model_version(),
+                table.rules(),
+                table.moment(),
+                table.next_deadline(),
+            )
         });
         if version.is_none() {
-            return Action::Propose(Box::new(Command::Bootstrap {
+            return Action::Propose(Arc::new(Command::Bootstrap {
                 cluster_id: ClusterId(self.node.cluster_id().0.to_be_bytes()),
                 token_floor: token_floor(),
                 settings: Settings::default(),
@@ -107,7 +113,7 @@ impl Ticker {
         if rules.has_access_tokens()
             && let Some(change) = self.auth.initial_admin_change()
         {
-            return Action::Propose(Box::new(Command::ChangeTokens(change)));
+            return Action::Propose(proposal(moment, Command::ChangeTokens(change).into()));
         }
         let Some(next_deadline) = next_deadline else {
             return Action::Wait(IDLE_INTERVAL);
@@ -118,7 +124,7 @@ impl Ticker {
             .max(QUIET_INTERVAL.saturating_sub(silent))
             .min(COMMIT_INTERVAL.saturating_sub(silent));
         if pause.is_zero() {
-            return Action::Propose(Box::new(Command::Tick));
+            return Action::Propose(Arc::new(Command::Tick));
         }
         self.deadline_timer.set(next_deadline);
         Action::Wait(pause)

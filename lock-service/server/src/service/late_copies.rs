@@ -15,7 +15,7 @@ use crate::connections::presence::Presence;
 use crate::http::problem::Failure;
 
 /// What a node proposes for a command that it has made from the state at `since`.
-pub(super) fn proposal(since: Option<Moment>, command: Arc<Command>) -> Arc<Command> {
+pub fn proposal(since: Option<Moment>, command: Arc<Command>) -> Arc<Command> {
     match since {
         Some(since) => Arc::new(Command::IfUnchanged { since, command }),
         None => command,
@@ -30,7 +30,7 @@ pub(super) fn is_outdated(outcome: &EntryOutcome) -> bool {
 fn is_safe_at_any_time(command: &Command, table: &LockTable) -> bool {
     match command {
         Command::Cancel { .. } | Command::CancelFor { .. } => true,
-        Command::Release { lease, tokens } => table.shared_holds(*lease, tokens).next().is_none(),
+        Command::Release { lease, tokens } => table.names_holds_for_ever(*lease, tokens),
         _ => false,
     }
 }

@@ -30,6 +30,7 @@ use self::attempts::EndedAttempts;
 #[cfg(test)]
 pub use self::compare::Holder;
 pub use self::compare::{Decision, SeenLock, Taker};
+pub use self::late_copies::proposal;
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::http::problem::{Failure, refused};

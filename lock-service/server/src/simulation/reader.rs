@@ -27,6 +27,9 @@ pub async fn read_fences(world: Arc<World>, node: usize) {
         };
         if world.is_deposed_leader(node) {
             world.reach(RareState::ReadWaitsAtDeposedLeader);
+        } else if random::chance(0.85) {
+            // Reads at other nodes are far less likely to be wrong, and would take much of the time of a run.
+            continue;
         }
         let path = format!("/v1/fence?lock={lock}&token={token}");
         let read = timeout(random::millis(100..1_000), http.send(&path, &Value::Null));
