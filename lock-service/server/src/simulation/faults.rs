@@ -18,6 +18,8 @@ use super::world::{ADMIN_TOKEN, Disk, NODES, RareState, Wanted, World, note};
 
 /// The longest wait for the election of a new leader.
 const ELECTION_LIMIT: Duration = Duration::from_secs(3);
+/// The longest wait for the moment at which a fault is aimed.
+const AIM_LIMIT: Duration = Duration::from_secs(1);
 /// The largest write that passes [`Fault::SmallMessagesOnly`]. Heartbeats are smaller.
 const SMALL_MESSAGE_BYTES: usize = 150;
 
@@ -111,10 +113,7 @@ impl Nemesis {
 
     /// Injects a fault, and returns when it is over.
     pub async fn inject(&mut self, fault: Fault) {
-        let leader = self.world.leader().filter(|leader| {
-            fault == Fault::HoldRepliesToLeader || (self.targets.contains(leader) && chance(0.3))
-        });
-        let node = leader.unwrap_or_else(|| random::one_of(&self.targets));
+        let node = self.choose_node(fault).await;
         let duration = if chance(0.5) {
             random::millis(300..2_000)
         } else {
@@ -142,6 +141,22 @@ impl Nemesis {
             .iter()
             .for_each(|node| self.world.judge().queue_order.end_trouble(*node));
         note(format_args!("fault ends: {fault:?} {troubled:?}"));
+    }
+
+    async fn choose_node(&self, fault: Fault) -> usize {
+        // A pause right after a grant holds up the release, which a client of Redis sends on the same connection.
+        if matches!(fault, Fault::Pause | Fault::PauseMajority) && chance(0.5) {
+            let mut grants = self.world.redis_grants.subscribe();
+            let has_grant = timeout(AIM_LIMIT, grants.changed()).await.is_ok();
+            let node = *grants.borrow();
+            if has_grant && self.targets.contains(&node) {
+                return node;
+            }
+        }
+        let leader = self.world.leader().filter(|leader| {
+            fault == Fault::HoldRepliesToLeader || (self.targets.contains(leader) && chance(0.3))
+        });
+        leader.unwrap_or_else(|| random::one_of(&self.targets))
     }
 
     async fn cause(&mut self, fault: Fault, node: usize, duration: Duration) {

@@ -79,6 +79,7 @@ impl RedisClient {
             if !self.acquire().await {
                 continue;
             }
+            self.world.redis_grants.send_replace(self.node);
             if is_exposed {
                 self.world
                     .reach(RareState::RedisValueIsUsedAgainAfterTimeout);

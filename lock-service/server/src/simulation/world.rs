@@ -10,6 +10,7 @@ use lock_api::TokenHash;
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::Node;
 use strum::{EnumIter, IntoStaticStr};
+use tokio::sync::watch;
 
 use super::judge::Judge;
 use super::network::Network;
@@ -118,6 +119,8 @@ pub struct World {
     nodes: [Mutex<NodeState>; MACHINES],
     /// The newest access token of the clients. They read it like a file.
     pub token_file: Mutex<String>,
+    /// The node that has last given a client of Redis its lock. For aiming faults.
+    pub redis_grants: watch::Sender<usize>,
     pub reached: Mutex<BTreeMap<RareState, u64>>,
 }
 

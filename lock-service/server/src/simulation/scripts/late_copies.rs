@@ -118,7 +118,11 @@ fn late_redis_release_ends_no_hold_for_ever_that_was_obtained_again() {
             obtained
         });
         assert_eq!(obtained.await.unwrap(), ":2");
-        assert_eq!(second.call(&["GET", &key]).await.unwrap(), "process");
+        assert_eq!(
+            second.call(&["GET", &key]).await.unwrap(),
+            "process",
+            "{delay:?}"
+        );
     });
 }
 
