@@ -2,10 +2,12 @@
 //! repeat of such a request gets a refusal that says how the request ended, and has no second effect.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::{BodyHash, Refusal, RequestId, Token};
+use crate::{BodyHash, LeaseId, Principal, Refusal, RequestId, Timestamp, Token};
 
 /// A request that is over, and the response to a repeat of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,5 +144,30 @@ impl From<VecDeque<Decided>> for RecentAnswers {
 impl Serialize for RecentAnswers {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.all.serialize(serializer)
+    }
+}
+
+/// A request id is large, so the indexes share it.
+pub(crate) type AnswerKey = Arc<(LeaseId, RequestId)>;
+
+/// A decided request for which its lease has no more room.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OlderAnswer {
+    pub(crate) deadline: Timestamp,
+    pub(crate) decided: Decided,
+    /// The principal of the lease.
+    pub(crate) principal: Option<Principal>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OlderAnswers {
+    pub(crate) by_request: OrdMap<AnswerKey, Arc<OlderAnswer>>,
+    /// How many of these requests have released a fencing token. Derived from `by_request`.
+    pub(crate) by_token: OrdMap<(Token, LeaseId), u64>,
+}
+
+impl OlderAnswers {
+    pub(crate) fn has_released(&self, lease: LeaseId, token: Token) -> bool {
+        self.by_token.contains_key(&(token, lease))
     }
 }

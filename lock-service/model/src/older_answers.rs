@@ -5,36 +5,9 @@
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
-use serde::{Deserialize, Serialize};
-
-use crate::decided_requests::Decided;
+use crate::decided_requests::{AnswerKey, Decided, OlderAnswer};
 use crate::state::{Due, LockTable};
-use crate::{LeaseId, Principal, RequestId, Timestamp, Token};
-
-/// A request id is large, so the indexes share it.
-pub(crate) type AnswerKey = Arc<(LeaseId, RequestId)>;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OlderAnswer {
-    pub(crate) deadline: Timestamp,
-    pub(crate) decided: Decided,
-    /// The principal of the lease.
-    pub(crate) principal: Option<Principal>,
-}
-
-#[derive(Debug, Clone, Default)]
-pub(crate) struct OlderAnswers {
-    pub(crate) by_request: OrdMap<AnswerKey, Arc<OlderAnswer>>,
-    /// How many of these requests have released a fencing token. Derived from `by_request`.
-    pub(crate) by_token: OrdMap<(Token, LeaseId), u64>,
-}
-
-impl OlderAnswers {
-    pub(crate) fn has_released(&self, lease: LeaseId, token: Token) -> bool {
-        self.by_token.contains_key(&(token, lease))
-    }
-}
+use crate::{LeaseId, RequestId};
 
 impl LockTable {
     /// The answer to a repeat of a finished request, unless only a tombstone has it.

@@ -11,8 +11,7 @@ use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::{Attempts, Connections};
-use crate::decided_requests::{Decided, RecentAnswers};
-use crate::older_answers::{AnswerKey, OlderAnswers};
+use crate::decided_requests::{AnswerKey, Decided, OlderAnswers, RecentAnswers};
 use crate::recent_changes::RecentChanges;
 use crate::{
     AccessTokens, BodyHash, ClusterId, Event, Grant, LeaseEnd, LeaseId, LockHeldReason, LockName,

@@ -144,12 +144,12 @@ impl Nemesis {
     }
 
     async fn choose_node(&self, fault: Fault) -> usize {
-        // A pause right after a grant holds up the release, which a client of Redis sends on the same connection.
+        // A pause at a random moment rarely holds up a release.
         if matches!(fault, Fault::Pause | Fault::PauseMajority) && chance(0.5) {
-            let mut grants = self.world.redis_grants.subscribe();
-            let has_grant = timeout(AIM_LIMIT, grants.changed()).await.is_ok();
-            let node = *grants.borrow();
-            if has_grant && self.targets.contains(&node) {
+            let mut releases = self.world.redis_releases.subscribe();
+            let is_coming = timeout(AIM_LIMIT, releases.changed()).await.is_ok();
+            let node = *releases.borrow();
+            if is_coming && self.targets.contains(&node) {
                 return node;
             }
         }

@@ -90,8 +90,6 @@ pub struct HttpClient {
     /// The value of `palisade-timeout-ms`.
     pub time_limit: Option<Duration>,
     idle_connections: Arc<Mutex<BTreeMap<usize, Connection>>>,
-    /// The connection of the newest request, until it is answered.
-    unanswered: Arc<Mutex<Option<SocketState>>>,
 }
 
 impl HttpClient {
@@ -103,7 +101,6 @@ impl HttpClient {
             node: random::one_of(&NODES),
             time_limit: None,
             idle_connections: Arc::default(),
-            unanswered: Arc::default(),
         }
     }
 
@@ -114,9 +111,19 @@ impl HttpClient {
     /// Sends one request: a GET if `body` is null, otherwise a POST. Returns `None` if the connection fails. Dropping
     /// the future closes the connection.
     pub async fn send(&self, path: &str, body: &Value) -> Option<Response> {
+        self.send_on(&mut None, path, body).await
+    }
+
+    /// Stores the connection of the request in `unanswered`, until the request is answered.
+    async fn send_on(
+        &self,
+        unanswered: &mut Option<SocketState>,
+        path: &str,
+        body: &Value,
+    ) -> Option<Response> {
         let (name, node) = (&self.name, self.node);
         note(format_args!("{name} -> n{node}: {path} {body}"));
-        match self.exchange(path, body).await {
+        match self.exchange(unanswered, path, body).await {
             Ok(response) => {
                 note(format_args!(
                     "{name} <- n{node}: {} {}",
@@ -142,7 +149,7 @@ impl HttpClient {
     /// Repeats a request on one node after the other, until it gets a final answer. Has no time limit of its own.
     pub async fn send_until_answered(&mut self, path: &str, body: &Value) -> Response {
         loop {
-            if let Some(response) = self.try_node(path, body).await {
+            if let Some(response) = self.try_node(&mut None, path, body).await {
                 return response;
             }
         }
@@ -151,17 +158,22 @@ impl HttpClient {
     /// Like [`Self::send_until_answered`], but no copy of the request can take effect after the answer.
     pub async fn send_in_order(&mut self, path: &str, body: &Value) -> Response {
         loop {
-            if let Some(response) = self.try_node(path, body).await {
+            let mut unanswered = None;
+            if let Some(response) = self.try_node(&mut unanswered, path, body).await {
                 return response;
             }
-            let unanswered = self.unanswered.lock().take();
             until_closed(Vec::from_iter(unanswered)).await;
         }
     }
 
     /// Returns a final answer, or goes on to the next node.
-    async fn try_node(&mut self, path: &str, body: &Value) -> Option<Response> {
-        match timeout(ANSWER_TIMEOUT, self.send(path, body)).await {
+    async fn try_node(
+        &mut self,
+        unanswered: &mut Option<SocketState>,
+        path: &str,
+        body: &Value,
+    ) -> Option<Response> {
+        match timeout(ANSWER_TIMEOUT, self.send_on(unanswered, path, body)).await {
             Ok(Some(response)) if response.is_final() => return Some(response),
             _ => self.choose_next_node(),
         }
@@ -171,6 +183,7 @@ impl HttpClient {
 
     async fn exchange(
         &self,
+        unanswered: &mut Option<SocketState>,
         path: &str,
         body: &Value,
     ) -> Result<Response, Box<dyn Error + Send + Sync>> {
@@ -192,11 +205,11 @@ impl HttpClient {
                 .body(Body::from(body.to_string())),
         };
         let (mut connection, socket) = self.connection().await?;
-        *self.unanswered.lock() = Some(socket.clone());
+        *unanswered = Some(socket.clone());
         let response = connection.send_request(request?).await?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let body = to_bytes(Body::new(response.into_body()), usize::MAX).await?;
-        *self.unanswered.lock() = None;
+        *unanswered = None;
         self.idle_connections
             .lock()
             .insert(self.node, (connection, socket));

@@ -79,7 +79,6 @@ impl RedisClient {
             if !self.acquire().await {
                 continue;
             }
-            self.world.redis_grants.send_replace(self.node);
             if is_exposed {
                 self.world
                     .reach(RareState::RedisValueIsUsedAgainAfterTimeout);
@@ -126,6 +125,9 @@ impl RedisClient {
     /// Like many programs, the client does not always repeat a release.
     async fn release(&mut self) {
         let value = self.value.clone();
+        // A fault can begin right now.
+        self.world.redis_releases.send_replace(self.node);
+        sleep(Duration::from_millis(2)).await;
         loop {
             let reply = self.send(&["EVAL", RELEASE, "1", LOCK, &value]).await;
             self.has_released = reply.is_some();

@@ -26,8 +26,8 @@ use crate::settings::config::ServeArgs;
 const LOCK_CLIENTS: Range<usize> = 0..8;
 const REDIS_CLIENTS: Range<usize> = 8..10;
 const SESSION_CLIENTS: Range<usize> = 10..12;
-/// Faults are injected for this time, or until clients have had this many locks.
-const TIME_OF_FAULTS: Duration = Duration::from_secs(60);
+/// Faults are injected for one of these times, or until clients have had this many locks.
+const SECONDS_OF_FAULTS: [u64; 3] = [15, 30, 60];
 const MAX_HOLDS: u64 = 1_000;
 /// After the last fault, each client, lock and node must work within this time. Clients that hang can delay this.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(120);
@@ -89,7 +89,7 @@ async fn drive(world: &Arc<World>, faults: Vec<Fault>) {
         start_http_clients(world, habits);
     }
 
-    let end = now() + TIME_OF_FAULTS;
+    let end = now() + Duration::from_secs(random::one_of(&SECONDS_OF_FAULTS));
     let longest_rest_ms = random::one_of(&[1_000, 5_000]);
     let inject_in_turn = async |nemesis: &mut Nemesis, faults: &[Fault]| {
         while now() < end && world.judge().hold_count < MAX_HOLDS && !faults.is_empty() {

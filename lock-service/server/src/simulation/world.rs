@@ -119,8 +119,8 @@ pub struct World {
     nodes: [Mutex<NodeState>; MACHINES],
     /// The newest access token of the clients. They read it like a file.
     pub token_file: Mutex<String>,
-    /// The node that has last given a client of Redis its lock. For aiming faults.
-    pub redis_grants: watch::Sender<usize>,
+    /// The node that gets the next release of a Redis client. For aiming faults.
+    pub redis_releases: watch::Sender<usize>,
     pub reached: Mutex<BTreeMap<RareState, u64>>,
 }
 
