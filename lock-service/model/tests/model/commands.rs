@@ -1,7 +1,8 @@
 //! Parses the commands of the test scripts. Each line has one command.
 //!
 //! `now=N` before a command sets the cluster clock, which does not move otherwise. `index=N` sets the index of the
-//! command's entry. `since=POSITION@CLOCK` puts `IfUnchanged` around the command. A lease is written as one capital letter.
+//! command's entry. `since=POSITION@CLOCK` puts `IfUnchanged` around the command.
+//! A lease is written as one capital letter.
 //!
 //! ```text
 //! bootstrap [floor=N] [cluster=N] [version=N] [SETTING=N]...       tick

@@ -10,9 +10,8 @@ use raft_core::{Node, StateMachine};
 
 use crate::auth::Auth;
 use crate::cluster_clock::{AppliedClock, WallClockWatch, token_floor};
-use crate::replica::machine::LockMachine;
+use crate::replica::machine::{LockMachine, proposal};
 use crate::replica::node_context::DeadlineTimer;
-use crate::service::proposal;
 use crate::telemetry::metrics::TICKS;
 
 /// While a deadline is pending, the leader commits at least this often. A failover extends leases by at

@@ -2,9 +2,11 @@
 //! notifies the tasks and requests that wait on this node.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::sync::Arc;
 
 use lock_model::{
-    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, Refusal, Response, Timestamp,
+    Command, ComparedLock, Entry, EntryOutcome, LockChange, LockTable, Moment, Refusal, Response,
+    Timestamp,
 };
 use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 
@@ -12,6 +14,14 @@ use crate::cluster_clock::token_floor;
 use crate::replica::node_context::NodeContext;
 use crate::replica::watched_locks::WatchedLocks;
 use crate::telemetry::metrics::EventCounters;
+
+/// What a node proposes for a command that it has made from the state at `since`.
+pub fn proposal(since: Option<Moment>, command: Arc<Command>) -> Arc<Command> {
+    match since {
+        Some(since) => Arc::new(Command::IfUnchanged { since, command }),
+        None => command,
+    }
+}
 
 #[derive(Debug)]
 pub struct LockMachine {

@@ -11,9 +11,9 @@ use lock_model::{
 use raft_core::ReadError;
 use tokio::time::timeout_at;
 
-use super::late_copies::proposal;
 use super::{Service, unexpected};
 use crate::http::problem::{Failure, refused};
+use crate::replica::machine::proposal;
 
 /// A lock as it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,19 +8,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use lock_api::ErrorCode;
-use lock_model::{Command, EntryOutcome, LockTable, Moment, Refusal, Response};
+use lock_model::{Command, EntryOutcome, LockTable, Refusal, Response};
 
 use super::{Service, fail_if_refused};
 use crate::connections::presence::Presence;
 use crate::http::problem::Failure;
-
-/// What a node proposes for a command that it has made from the state at `since`.
-pub fn proposal(since: Option<Moment>, command: Arc<Command>) -> Arc<Command> {
-    match since {
-        Some(since) => Arc::new(Command::IfUnchanged { since, command }),
-        None => command,
-    }
-}
+use crate::replica::machine::proposal;
 
 pub(super) fn is_outdated(outcome: &EntryOutcome) -> bool {
     matches!(outcome.response, Response::Refused(Refusal::Outdated))

@@ -1,9 +1,9 @@
 //! Turns requests into commands and outcomes into responses.
 //!
 //! Each change takes the same three steps. Its route makes a [`Command`]. [`Service::propose_for`] waits until the
-//! command is replicated and applied. Then the route makes the response body from the [`EntryOutcome`]. `raft-core` retries a
-//! proposal internally and never applies a command twice. Some requests do more, and have modules here. For example, an
-//! acquire can wait in a queue.
+//! command is replicated and applied. Then the route makes the response body from the [`EntryOutcome`]. `raft-core`
+//! retries a proposal internally and never applies a command twice. Some requests do more, and have modules here. For
+//! example, an acquire can wait in a queue.
 
 mod acquire;
 mod attempts;
@@ -30,7 +30,6 @@ use self::attempts::EndedAttempts;
 #[cfg(test)]
 pub use self::compare::Holder;
 pub use self::compare::{Decision, SeenLock, Taker};
-pub use self::late_copies::proposal;
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::http::problem::{Failure, refused};
