@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use lock_model::*;
 
 use crate::numbers::{LAST_TOKEN, after, left_ms};
-use crate::outdated::Thing;
 use crate::quotas::{check_limit, check_size};
 use crate::state::*;
 use crate::{Answer, ensure};

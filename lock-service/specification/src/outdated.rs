@@ -3,20 +3,10 @@
 use lock_model::*;
 
 use crate::numbers::after;
+use crate::state::Thing;
 use crate::{Specification, ensure};
 
 const LIFETIME_MS: u64 = 15_000;
-
-/// Something that a late command could overwrite.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Thing {
-    AccessToken(Principal),
-    Delay(LockName),
-    Key(LockName),
-    Quota,
-    Settings,
-    Value(LeaseId, Token),
-}
 
 /// The command that runs in the end.
 pub(crate) fn unwrapped(command: &Command) -> &Command {

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use lock_model::*;
 
 use crate::Attempts;
-use crate::outdated::Thing;
 
 #[derive(Debug, Default)]
 pub struct Specification {
@@ -134,4 +133,15 @@ pub struct Tombstone {
     pub(crate) how: LeaseEnd,
     /// The last granted request and the last refused request of the lease.
     pub(crate) decided: Vec<Decided>,
+}
+
+/// Something that a late command could overwrite.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Thing {
+    AccessToken(Principal),
+    Delay(LockName),
+    Key(LockName),
+    Quota,
+    Settings,
+    Value(LeaseId, Token),
 }
