@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::memory::delay_bytes;
 use crate::state::{Due, Lease, Lock, LockTable, Needs, Origin, WaitingRequest, change_lock};
 use crate::{LeaseId, LockName, LockRequest, Mode, Token};
 
@@ -50,7 +51,7 @@ impl LockTable {
         };
         indexed.locks = delayed.map(only_delayed).collect();
         (indexed.deadlines, indexed.usage, indexed.delays) = Default::default();
-        indexed.access_tokens.names = Default::default();
+        (indexed.access_tokens.names, indexed.memory) = Default::default();
         indexed.older_answers.by_token.clear();
         indexed.index()?;
         let is_same = [
@@ -66,6 +67,7 @@ impl LockTable {
                 "hashes of access tokens",
                 self.access_tokens.names == indexed.access_tokens.names,
             ),
+            ("memory", self.memory == indexed.memory),
         ];
         is_same.into_iter().try_for_each(|(index, is_same)| {
             ensure(is_same, || format!("the index of {index} is wrong"))
@@ -82,6 +84,7 @@ impl LockTable {
                 self.deadlines
                     .insert((delay.until, Due::Delay(name.clone())));
                 *self.delays.count(delay.reason) += 1;
+                self.memory.add(None, delay_bytes(name));
             }
         }
         for (name, principal) in &self.delay_principals.clone() {
@@ -90,6 +93,8 @@ impl LockTable {
                 format!("{principal} has delayed {name}, which is not delayed")
             })?;
             self.change_usage(Some(principal), |usage| usage.locks += 1);
+            self.memory
+                .transfer(None, Some(principal), delay_bytes(name));
         }
         for (id, tombstone) in &self.tombstones.clone() {
             self.index_tombstone(*id, tombstone);

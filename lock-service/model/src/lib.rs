@@ -77,6 +77,7 @@
 //! | which model version has which rule | `rules` |
 //! | the state and its indexes | `state` |
 //! | reading the state | `read` |
+//! | how much memory the state takes | `memory` |
 //! | snapshots | `snapshot` |
 //! | what must always be true | `invariants` |
 
@@ -101,6 +102,7 @@ mod commands;
 mod decided_requests;
 mod event;
 mod invariants;
+mod memory;
 mod older_answers;
 mod outcome;
 mod quota;
@@ -128,6 +130,7 @@ pub use lock_api::{
     ClusterId, FencingToken as Token, LeaseId, LockName, LockValue as Value, Metadata, Mode,
     NEVER_MS, Owner, Position, Principal, RequestId, TokenHash,
 };
+pub use memory::Growth;
 pub use outcome::{
     Cancelled, EntryOutcome, Grant, Granted, Queued, Released, Renewal, Renewed, Response,
 };

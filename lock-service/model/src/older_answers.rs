@@ -53,6 +53,7 @@ impl LockTable {
         self.deadlines
             .insert((answer.deadline, Due::Answer(key.clone())));
         self.change_usage(answer.principal.as_ref(), |usage| usage.tombstones += 1);
+        self.memory.add(answer.principal.as_ref(), answer.bytes());
     }
 
     pub(crate) fn remove_answer(&mut self, key: &AnswerKey) -> Option<Arc<OlderAnswer>> {
@@ -66,6 +67,8 @@ impl LockTable {
         self.deadlines
             .remove(&(answer.deadline, Due::Answer(key.clone())));
         self.change_usage(answer.principal.as_ref(), |usage| usage.tombstones -= 1);
+        self.memory
+            .remove(answer.principal.as_ref(), answer.bytes());
         Some(answer)
     }
 

@@ -45,12 +45,16 @@ pub(crate) struct RecentChanges {
     last: OrdMap<Subject, Moment>,
     /// Derived from `last`.
     by_age: OrdSet<(Timestamp, Subject)>,
+    /// How much memory the changes take. Derived from `last`.
+    bytes: u64,
 }
 
 impl RecentChanges {
     pub(crate) fn add(&mut self, subject: Subject, at: Moment) {
         if let Some(before) = self.last.insert(subject.clone(), at) {
             self.by_age.remove(&(before.clock, subject.clone()));
+        } else {
+            self.bytes += subject.bytes();
         }
         self.by_age.insert((at.clock, subject));
     }
@@ -68,8 +72,13 @@ impl RecentChanges {
             }
             if let Some((_, subject)) = self.by_age.remove_min() {
                 self.last.remove(&subject);
+                self.bytes -= subject.bytes();
             }
         }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// The last change of each subject, sorted by subject.

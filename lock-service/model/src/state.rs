@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attempts::{Attempts, Connections};
 use crate::decided_requests::{AnswerKey, Decided, OlderAnswers, RecentAnswers};
+use crate::memory::{MemoryUse, delay_bytes, trim};
 use crate::recent_changes::RecentChanges;
 use crate::{
     AccessTokens, BodyHash, ClusterId, Event, Grant, LeaseEnd, LeaseId, LockHeldReason, LockName,
@@ -67,6 +68,8 @@ pub struct LockTable {
     pub(crate) deadlines: OrdSet<Deadline>,
     /// How many locks are delayed. Derived from `locks`.
     pub(crate) delays: DelayCounts,
+    /// How much memory the items take. Derived from them.
+    pub(crate) memory: MemoryUse,
 }
 
 /// The facts about the cluster that exist only after the bootstrap.
@@ -729,6 +732,7 @@ impl LockTable {
     /// Adds the lease to `deadlines` and to the usage of its principal.
     pub(crate) fn index_lease(&mut self, id: LeaseId, lease: &Lease) {
         self.deadlines.insert((lease.deadline, Due::Lease(id)));
+        self.memory.add(lease.principal.as_ref(), lease.bytes());
         self.change_usage(lease.principal.as_ref(), |usage| {
             usage.leases += 1;
             usage.queue_places = usage.queue_places.saturating_add(lease.queue_places());
@@ -740,6 +744,13 @@ impl LockTable {
     pub(crate) fn take_lease(&mut self, id: LeaseId) -> Option<Lease> {
         let lease = Arc::unwrap_or_clone(self.leases.remove(&id)?);
         self.deadlines.remove(&(lease.deadline, Due::Lease(id)));
+        self.memory.remove(lease.principal.as_ref(), lease.bytes());
+        for waiting in &lease.waits {
+            if let Some(wait) = self.waits.get(&waiting.queued_position) {
+                self.memory
+                    .transfer(lease.principal.as_ref(), None, wait.bytes());
+            }
+        }
         self.change_usage(lease.principal.as_ref(), |usage| {
             usage.leases -= 1;
             usage.queue_places = usage.queue_places.saturating_sub(lease.queue_places());
@@ -765,6 +776,8 @@ impl LockTable {
     pub(crate) fn index_tombstone(&mut self, id: LeaseId, tombstone: &Tombstone) {
         let deadline = (tombstone.deadline, Due::Tombstone(id));
         self.deadlines.insert(deadline);
+        self.memory
+            .add(tombstone.principal.as_ref(), tombstone.bytes());
         self.change_usage(tombstone.principal.as_ref(), |usage| usage.tombstones += 1);
     }
 
@@ -772,6 +785,8 @@ impl LockTable {
         if let Some(tombstone) = self.tombstones.remove(&id) {
             self.deadlines
                 .remove(&(tombstone.deadline, Due::Tombstone(id)));
+            self.memory
+                .remove(tombstone.principal.as_ref(), tombstone.bytes());
             self.change_usage(tombstone.principal.as_ref(), |usage| usage.tombstones -= 1);
         }
     }
@@ -795,6 +810,11 @@ impl LockTable {
         }
         self.deadlines
             .insert((wait.deadline, Due::Wait(queued_position)));
+        let principal = self
+            .leases
+            .get(&wait.lease)
+            .and_then(|it| it.principal.as_ref());
+        self.memory.add(principal, wait.bytes());
     }
 
     pub(crate) fn put_wait(&mut self, queued_position: Position, wait: Wait) {
@@ -848,6 +868,11 @@ impl LockTable {
         let wait = Arc::unwrap_or_clone(self.waits.remove(&queued_position)?);
         self.deadlines
             .remove(&(wait.deadline, Due::Wait(queued_position)));
+        let principal = self
+            .leases
+            .get(&wait.lease)
+            .and_then(|it| it.principal.as_ref());
+        self.memory.remove(principal, wait.bytes());
         for request in &wait.locks {
             change_lock(&mut self.locks, &request.lock, |lock| {
                 lock.queue_of(&wait).remove(queued_position);
@@ -857,6 +882,7 @@ impl LockTable {
             lease
                 .waits
                 .retain(|waiting| waiting.queued_position != queued_position);
+            trim(&mut lease.waits);
             let principal = lease.principal.clone();
             let places = wait.locks.len() as u64;
             self.change_usage(principal.as_ref(), |usage| usage.queue_places -= places);
@@ -887,6 +913,8 @@ impl LockTable {
                 self.deadlines
                     .remove(&(before.until, Due::Delay(name.clone())));
                 *self.delays.count(before.reason) -= 1;
+            } else {
+                self.memory.add(None, delay_bytes(name));
             }
             self.deadlines
                 .insert((delay.until, Due::Delay(name.clone())));
@@ -906,6 +934,8 @@ impl LockTable {
         };
         self.change_usage(before.as_ref(), |usage| usage.locks -= 1);
         self.change_usage(principal, |usage| usage.locks += 1);
+        self.memory
+            .transfer(before.as_ref(), principal, delay_bytes(name));
     }
 
     /// Makes all delays overdue. The next entries end them, a few at a time.
@@ -943,6 +973,7 @@ impl LockTable {
             .remove(&(ended.until, Due::Delay(name.clone())));
         *self.delays.count(ended.reason) -= 1;
         self.count_delay_for(name, None);
+        self.memory.remove(None, delay_bytes(name));
         Some(ended)
     }
 }

@@ -106,7 +106,7 @@ impl Transition<'_> {
             return (Vec::new(), 0);
         };
         let (ttl_ms, owner, before) = (lease.ttl_ms, lease.owner.clone(), lease.deadline);
-        let principal = lease.principal.clone();
+        let (principal, bytes_before) = (lease.principal.clone(), lease.changing_bytes());
         let renewed = now.plus_ms(ttl_ms);
         let (deadline, origin) = match lease.origin {
             // The deadline of a waiting lease can be more than one TTL away. The first grant replaces this deadline.
@@ -152,6 +152,8 @@ impl Transition<'_> {
                 more: others.iter().map(|grant| grant.token).collect(),
             });
         }
+        let bytes = lease.changing_bytes();
+        table.memory.resize(principal.as_ref(), bytes_before, bytes);
         table.move_deadline(id, before, deadline);
         table.change_usage(principal.as_ref(), |usage| {
             usage.locks += grants.len() as u64;

@@ -256,7 +256,12 @@ impl<'a> Transition<'a> {
     fn remember_request(&mut self, id: LeaseId, decided: Decided) {
         let decided_max = self.table.settings.decided_max;
         if let Some(lease) = self.table.lease_mut(id) {
+            let bytes_before = lease.changing_bytes();
             let dropped = lease.decided.push(decided, decided_max);
+            let (principal, bytes) = (lease.principal.clone(), lease.changing_bytes());
+            self.table
+                .memory
+                .resize(principal.as_ref(), bytes_before, bytes);
             self.table.keep_answers(id, dropped);
         }
     }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::Transition;
 use super::lease::check_size;
 use crate::decided_requests::{Decided, Verdict};
+use crate::memory::trim;
 use crate::state::{Hold, LastGrant};
 use crate::{
     Cancelled, EventKind, Field, Grant, LeaseEnd, LeaseId, Refusal, Released, ReleasedBy,
@@ -80,16 +81,21 @@ impl Transition<'_> {
         let Some(lease) = self.table.lease_mut(id) else {
             return Vec::new();
         };
+        let bytes_before = lease.changing_bytes();
         let count = lease.holds.iter().filter(|hold| is_wanted(hold)).count();
         let mut holds = Vec::with_capacity(count);
         holds.extend(lease.holds.extract_if(.., |hold| is_wanted(hold)));
+        trim(&mut lease.holds);
         let mut dropped = Vec::new();
         for hold in &holds {
             let Hold { body, token, .. } = *hold;
             let answers = &mut lease.decided;
             dropped.extend(answers.push_ended(hold.request, body, token, decided_max));
         }
-        let principal = lease.principal.clone();
+        let (principal, bytes) = (lease.principal.clone(), lease.changing_bytes());
+        self.table
+            .memory
+            .resize(principal.as_ref(), bytes_before, bytes);
         self.table.keep_answers(id, dropped);
         self.table.change_usage(principal.as_ref(), |usage| {
             usage.locks -= holds.len() as u64;
@@ -125,12 +131,17 @@ impl Transition<'_> {
         let Some(lease) = self.table.lease_mut(id) else {
             return Err(self.missing_lease(id));
         };
+        let bytes_before = lease.changing_bytes();
         let hold = lease.holds.iter_mut().find(|hold| hold.token == token);
         let Some(hold) = hold else {
             return Err(Refusal::TokenStale { token });
         };
         hold.value.clone_from(value);
         let lock = hold.lock.clone();
+        let (principal, bytes) = (lease.principal.clone(), lease.changing_bytes());
+        self.table
+            .memory
+            .resize(principal.as_ref(), bytes_before, bytes);
         self.mark_grant_as_known(id);
         self.event(EventKind::Updated {
             lock: lock.clone(),

@@ -6,6 +6,7 @@ mod commands;
 mod encoding;
 mod fuzzing;
 mod judged;
+mod memory;
 mod queue;
 mod random_logs;
 mod reads;

@@ -1,0 +1,301 @@
+//! Estimates how much memory the state takes, and how much a command would add. No response depends on the estimate, so
+//! any build may change it. A node uses it to decide whether it proposes a command.
+//!
+//! Each number covers an item, its entries in the indexes, and the unused room in half-full tree nodes and arrays. A
+//! text counts each time that it is used, because a state that was read from a snapshot shares few texts. Events and
+//! access tokens do not count: clients cannot make them grow.
+
+use imbl::OrdMap;
+
+use crate::decided_requests::{Decided, OlderAnswer, Verdict};
+use crate::recent_changes::Subject;
+use crate::state::{LastGrant, Lease, LockTable, Needs, Tombstone, Wait};
+use crate::{
+    Acquire, Command, LeaseId, LockChange, LockHeldReason, LockName, LockRequest, Metadata, Mode,
+    Owner, Principal, Refusal, RequestId, Value,
+};
+
+const LEASE: u64 = 550;
+/// A hold or a place in a queue, with its lock.
+const HOLD: u64 = 520;
+/// The set of holders of a lock that is not exclusive.
+const HOLDERS: u64 = 330;
+const WAIT: u64 = 950;
+const DELAY: u64 = 380;
+const TOMBSTONE: u64 = 450;
+/// A finished request in its lease.
+const RECENT_ANSWER: u64 = 260;
+const OLDER_ANSWER: u64 = 420;
+const REFUSAL: u64 = 130;
+/// A fencing token in a list.
+const TOKEN: u64 = 16;
+const INDEXED_TOKEN: u64 = 80;
+const METADATA: u64 = 600;
+const METADATA_ENTRY: u64 = 80;
+const RECENT_CHANGE: u64 = 220;
+
+/// The bytes of all items, and of those that count against the quota of each principal.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct MemoryUse {
+    total: u64,
+    by_principal: OrdMap<Principal, u64>,
+}
+
+impl MemoryUse {
+    pub(crate) fn add(&mut self, principal: Option<&Principal>, bytes: u64) {
+        self.resize(principal, 0, bytes);
+    }
+
+    pub(crate) fn remove(&mut self, principal: Option<&Principal>, bytes: u64) {
+        self.resize(principal, bytes, 0);
+    }
+
+    pub(crate) fn transfer(
+        &mut self,
+        from: Option<&Principal>,
+        to: Option<&Principal>,
+        bytes: u64,
+    ) {
+        self.add(to, bytes);
+        self.remove(from, bytes);
+    }
+
+    /// Records that an item has changed its size.
+    pub(crate) fn resize(&mut self, principal: Option<&Principal>, before: u64, after: u64) {
+        let resized = |sum: u64| (sum + after).saturating_sub(before);
+        self.total = resized(self.total);
+        let Some(principal) = principal else { return };
+        match resized(self.of(principal)) {
+            0 => self.by_principal.remove(principal),
+            sum => self.by_principal.insert(principal.clone(), sum),
+        };
+    }
+
+    fn of(&self, principal: &Principal) -> u64 {
+        self.by_principal.get(principal).copied().unwrap_or(0)
+    }
+}
+
+/// About how much memory a command would add, and whose it would be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Growth<'a> {
+    pub bytes: u64,
+    pub principal: Option<&'a Principal>,
+}
+
+impl LockTable {
+    /// About how many bytes of memory the state takes.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory.total + self.recent_changes.bytes()
+    }
+
+    /// The part of [`Self::memory_bytes`] that belongs to the leases of a principal.
+    pub fn memory_bytes_of(&self, principal: &Principal) -> u64 {
+        self.memory.of(principal)
+    }
+
+    /// The principal that uses the most memory, and its bytes.
+    pub fn largest_memory_user(&self) -> Option<(&Principal, u64)> {
+        let all = self.memory.by_principal.iter();
+        all.map(|(name, bytes)| (name, *bytes))
+            .max_by_key(|(_, bytes)| *bytes)
+    }
+
+    /// What the command would add to this state. `None` for a repeat, and for all that only keeps, frees or
+    /// administers.
+    pub fn growth<'a>(&'a self, command: &'a Command) -> Option<Growth<'a>> {
+        let (lease, bytes) = match command.inner() {
+            Command::OpenLease {
+                lease,
+                owner,
+                metadata,
+                ..
+            }
+            | Command::OpenLeaseFor {
+                lease,
+                owner,
+                metadata,
+                ..
+            } => {
+                let is_new =
+                    !self.leases.contains_key(lease) && !self.tombstones.contains_key(lease);
+                (None, is_new.then(|| empty_lease_bytes(owner, metadata))?)
+            }
+            Command::Acquire(acquire)
+            | Command::AcquireFor { acquire, .. }
+            | Command::AcquireAt { acquire, .. } => (
+                Some(acquire.lease),
+                self.acquire_bytes(acquire, Needs::All)?,
+            ),
+            Command::AcquireOneOf { acquire, .. } => (
+                Some(acquire.lease),
+                self.acquire_bytes(acquire, Needs::One)?,
+            ),
+            // A cancel that comes before its request is remembered.
+            Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
+                let is_new = self.is_new_request(*lease, *request);
+                (Some(*lease), is_new.then_some(TOMBSTONE + REFUSAL)?)
+            }
+            Command::Update {
+                lease,
+                token,
+                value,
+            } => {
+                let mut holds = self.leases.get(lease)?.holds.iter();
+                let before = value_bytes(holds.find(|hold| hold.token == *token)?.value.as_ref());
+                (
+                    Some(*lease),
+                    value_bytes(value.as_ref()).saturating_sub(before),
+                )
+            }
+            Command::CompareAndChange { owner, locks, .. } => {
+                let is_free = |name| self.locks.get(name).is_none_or(|lock| lock.is_free());
+                let grants = locks.iter().filter_map(|compared| match &compared.change {
+                    Some(LockChange::Grant { value, .. }) if is_free(&compared.lock) => Some(
+                        empty_lease_bytes(owner, &Metadata::default())
+                            + hold_bytes(&compared.lock, Mode::Exclusive)
+                            + value_bytes(Some(value)),
+                    ),
+                    _ => None,
+                });
+                (None, grants.sum())
+            }
+            _ => return None,
+        };
+        let principal = match lease.and_then(|id| self.leases.get(&id)) {
+            Some(lease) => lease.principal.as_ref(),
+            None => command.principal(),
+        };
+        (bytes > 0).then_some(Growth { bytes, principal })
+    }
+
+    fn acquire_bytes(&self, acquire: &Acquire, needs: Needs) -> Option<u64> {
+        if !self.is_new_request(acquire.lease, acquire.request) {
+            return None;
+        }
+        let mut bytes = request_bytes(&acquire.locks, acquire.value.as_ref(), needs);
+        if !self.leases.contains_key(&acquire.lease) {
+            bytes += empty_lease_bytes(&acquire.owner, &Metadata::default());
+        }
+        Some(bytes + if acquire.wait_ms > 0 { WAIT } else { 0 })
+    }
+
+    /// Whether the state has no answer to this request yet.
+    fn is_new_request(&self, id: LeaseId, request: RequestId) -> bool {
+        let is_open = self.leases.get(&id).is_some_and(|lease| {
+            lease.waiting(&request).is_some()
+                || lease.holds.iter().any(|hold| hold.request == request)
+        });
+        !is_open && !self.tombstones.contains_key(&id) && self.decided(id, request).is_none()
+    }
+}
+
+impl Lease {
+    /// Without its waits.
+    pub(crate) fn bytes(&self) -> u64 {
+        empty_lease_bytes(&self.owner, &self.metadata) + self.changing_bytes()
+    }
+
+    /// The part of [`Self::bytes`] that changes while the lease lives.
+    pub(crate) fn changing_bytes(&self) -> u64 {
+        let holds = self.holds.iter();
+        let holds = holds.map(|it| hold_bytes(&it.lock, it.mode) + value_bytes(it.value.as_ref()));
+        let answers = self.decided.iter();
+        let answers = answers.map(|decided| RECENT_ANSWER + verdict_bytes(decided));
+        holds.chain(answers).sum::<u64>() + last_grant_bytes(self.last_grant.as_ref())
+    }
+}
+
+impl Wait {
+    /// Includes what the request will need when it is granted, because that cannot be refused.
+    pub(crate) fn bytes(&self) -> u64 {
+        WAIT + request_bytes(&self.locks, self.value.as_ref(), self.needs)
+    }
+}
+
+impl Tombstone {
+    pub(crate) fn bytes(&self) -> u64 {
+        TOMBSTONE
+            + last_grant_bytes(self.last_grant.as_ref())
+            + self.last_refused.as_ref().map_or(0, verdict_bytes)
+    }
+}
+
+impl OlderAnswer {
+    pub(crate) fn bytes(&self) -> u64 {
+        let tokens = self.decided.tokens().count() as u64;
+        OLDER_ANSWER + verdict_bytes(&self.decided) + INDEXED_TOKEN * tokens
+    }
+}
+
+impl Subject {
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Self::Key(lock) | Self::Delay(lock) => RECENT_CHANGE + text_bytes(lock.bytes()),
+            _ => RECENT_CHANGE,
+        }
+    }
+}
+
+pub(crate) fn delay_bytes(lock: &LockName) -> u64 {
+    DELAY + text_bytes(lock.bytes())
+}
+
+/// Frees the room of removed items, which the estimate does not count.
+pub(crate) fn trim<T>(items: &mut Vec<T>) {
+    if items.capacity() > 2 * items.len() + 4 {
+        items.shrink_to(items.len() + items.len() / 2 + 1);
+    }
+}
+
+/// A text has a header of 16 bytes, and the allocator rounds up by as much as a quarter.
+fn text_bytes(length: usize) -> u64 {
+    (length as u64 + 16) * 5 / 4
+}
+
+fn value_bytes(value: Option<&Value>) -> u64 {
+    value.map_or(0, |value| text_bytes(value.bytes()))
+}
+
+fn empty_lease_bytes(owner: &Owner, metadata: &Metadata) -> u64 {
+    let entry = |(key, value): (&str, &str)| {
+        METADATA_ENTRY + text_bytes(key.len()) + text_bytes(value.len())
+    };
+    let map = if metadata.is_empty() { 0 } else { METADATA };
+    LEASE + text_bytes(owner.bytes()) + map + metadata.iter().map(entry).sum::<u64>()
+}
+
+/// Without its value.
+fn hold_bytes(lock: &LockName, mode: Mode) -> u64 {
+    let holders = if mode == Mode::Exclusive { 0 } else { HOLDERS };
+    HOLD + holders + text_bytes(lock.bytes())
+}
+
+fn request_bytes(locks: &[LockRequest], value: Option<&Value>, needs: Needs) -> u64 {
+    let holds = locks.iter().map(|it| hold_bytes(&it.lock, it.mode));
+    holds.sum::<u64>() + needs.count(locks.len()) as u64 * value_bytes(value)
+}
+
+fn last_grant_bytes(grant: Option<&LastGrant>) -> u64 {
+    grant.map_or(0, |grant| TOKEN * grant.more.len() as u64)
+}
+
+fn verdict_bytes(decided: &Decided) -> u64 {
+    let refusal = match &decided.verdict {
+        Verdict::Ended { more, .. } => return TOKEN * more.len() as u64,
+        Verdict::Refused(refusal) => refusal.as_ref(),
+    };
+    let texts = match refusal {
+        Refusal::LockHeld {
+            lock,
+            reason: LockHeldReason::Held { owner, .. },
+            ..
+        } => text_bytes(lock.bytes()) + text_bytes(owner.bytes()),
+        Refusal::LockHeld { lock, .. }
+        | Refusal::AlreadyHeld { lock, .. }
+        | Refusal::AlreadyWaiting { lock, .. }
+        | Refusal::ModeMismatch { lock, .. } => text_bytes(lock.bytes()),
+        _ => 0,
+    };
+    REFUSAL + texts
+}
