@@ -8,13 +8,15 @@ use std::time::{Duration, SystemTime};
 use derive_more::Display;
 
 use crate::failure::StartError;
+use crate::timing::{DEFAULT_ELECTION_TIMEOUT, DEFAULT_HEARTBEAT_INTERVAL};
 use crate::trace::Tracer;
 use crate::types::Member;
 
 /// How a node with an empty data directory gets into a cluster. Ignored if the node already belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Fail if the data directory is empty.
+    /// Fail if the data directory is empty, unless the node [remembers other members](Config::remembered_peers). It
+    /// then joins them as a new member.
     Existing,
     /// Bootstrap a cluster with these peers, each `host:port`. The list includes this node's own advertised address.
     /// Every node gets the same list in the same order, and the first node coordinates the bootstrap. The bootstrap
@@ -48,6 +50,9 @@ pub struct Config {
     /// The minimum and the maximum time after which a follower without heartbeats starts an election. The follower
     /// chooses a random time in this range. After a heartbeat, a follower rejects candidates for the maximum time.
     /// Default 200 ms and 400 ms.
+    ///
+    /// These are the times on fast machines. The node measures syncs and round trips, and waits longer while they are
+    /// slow. It follows each up to 1.25 s, or up to the minimum if that is more.
     pub election_timeout: (Duration, Duration),
     /// A snapshot is taken after this many entries. Default 50,000.
     pub snapshot_after_entries: u64,
@@ -90,8 +95,8 @@ impl Config {
             member,
             start,
             bootstrap_until: None,
-            heartbeat_interval: Duration::from_millis(50),
-            election_timeout: (Duration::from_millis(200), Duration::from_millis(400)),
+            heartbeat_interval: DEFAULT_HEARTBEAT_INTERVAL,
+            election_timeout: DEFAULT_ELECTION_TIMEOUT,
             snapshot_after_entries: 50_000,
             snapshot_after_bytes: 256 << 20,
             keep_entries: 10_000,

@@ -202,7 +202,7 @@ pub enum NodeFailure {
 pub struct SecondCluster {
     /// The cluster that this node has begun.
     pub own_cluster: ClusterId,
-    /// A peer from [`Config::start`](crate::Config::start).
+    /// A peer from [`Config::start`](crate::Config::start), or from the cluster before a restore.
     pub peer: Member,
     /// The cluster of that peer.
     pub peer_cluster: ClusterId,

@@ -49,6 +49,7 @@ pub mod simulated_host;
 pub mod simulation;
 mod status;
 mod storage;
+mod timing;
 mod trace;
 mod types;
 
@@ -77,7 +78,9 @@ pub use node::{MAX_COMMAND_BYTES, Node, RaftNode};
 #[doc(hidden)]
 pub use released::{Founded, StatusWatch, found_alone, inspect};
 pub use sessions::{CommandId, SessionCommand, SessionError, SessionId, SessionResponse, Sessions};
-pub use status::{Health, MemberHealth, MemberStatus, NodeProgress, Role, Sickness, Status};
+pub use status::{
+    ClusterView, Health, MemberHealth, MemberStatus, NodeProgress, Report, Role, Sickness, Status,
+};
 pub use trace::{TraceContext, TracedStep, Tracer};
 pub use types::{ClusterId, Member, NodeId, ParseIdError, StateHash};
 

@@ -8,7 +8,6 @@ mod failure;
 mod skipped_fields;
 
 use std::io::{self, Read, Write};
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -158,16 +157,13 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
 /// loses its leadership after that, the commands get a new stamp or are rejected.
 pub trait Stamper: Send + 'static {
     /// Tells the stamper to continue from the applied state, because time has passed that must not count. Called when
-    /// this node has become the leader and applied its first entry, and when nothing was committed for a second.
+    /// this node has become the leader and applied its first entry, and when nothing was committed for a second, or
+    /// for longer while syncs or round trips are slow.
     fn rebase(&mut self);
 
     /// Returns the stamp of the next entry.
     fn stamp(&mut self) -> u64;
 }
-
-/// After this long without a commit, the [`Stamper`] is rebased, so that time during which nothing
-/// could commit does not count.
-pub(crate) const REBASE_AFTER: Duration = Duration::from_secs(1);
 
 /// For machines that need no stamps.
 impl Stamper for () {

@@ -61,8 +61,8 @@ declare! {
     describe_gauge SMALL_PACKET_LINKS = "raft_small_packet_links", Count:
         "On the leader: members whose network link drops large packets. 0 when not leading.";
     describe_gauge NEEDED_ELECTION_TIMEOUT_SECONDS = "raft_needed_election_timeout_seconds", Seconds:
-        "If a round trip to a voter and its sync are too slow for the election timeout: a timeout that would do. \
-         Else 0.";
+        "If syncs or round trips of this node are slower than its time limits follow: an election timeout that would \
+         do. Else 0.";
 
     describe_gauge OLDEST_WRITE_SECONDS = "raft_oldest_write_seconds", Seconds:
         "Age of the oldest write or sync of the log or of a snapshot that has not ended; 0 when there is none.";

@@ -17,6 +17,7 @@ use crate::machine::StateMachine;
 use crate::membership::{Membership, MembershipChange, MembershipError, MembershipVersion};
 use crate::node::{Node, RaftNode};
 use crate::status::{MetricsReceiver, NodeProgress, Status};
+use crate::timing::SharedTiming;
 use crate::types::{ClusterId, Member, NodeId};
 
 pub use crate::cluster::bootstrap::Bootstrapped as Founded;
@@ -38,12 +39,13 @@ pub fn inspect(directory: &Path) -> Result<Inspection, StartError> {
 #[derive(Clone)]
 pub struct StatusWatch {
     metrics: MetricsReceiver,
+    timing: SharedTiming,
 }
 
 impl StatusWatch {
     /// The status now.
     pub fn current(&self) -> Status {
-        Status::new(&self.metrics.borrow_watched())
+        Status::new(&self.metrics.borrow_watched(), self.timing.get())
     }
 
     /// Waits for a change since the last call. Returns `false` when the node is gone. Cancellation safe.
@@ -67,6 +69,7 @@ impl<M: StateMachine> Node<M> {
     pub fn watch(&self) -> StatusWatch {
         StatusWatch {
             metrics: self.raft.metrics(),
+            timing: self.timing.clone(),
         }
     }
 

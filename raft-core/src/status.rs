@@ -1,6 +1,7 @@
 //! A node's view of itself and its group.
 
 mod health;
+pub(crate) mod view;
 
 use std::time::Duration;
 
@@ -8,17 +9,15 @@ use openraft::{Instant as _, ServerState};
 use serde::{Deserialize, Deserializer, Serialize};
 
 pub use self::health::{Health, MemberHealth, Sickness};
+pub use self::view::{ClusterView, Report};
 use crate::membership::Membership;
 use crate::runtime::{Runtime, Tokio};
+use crate::timing::Timing;
 use crate::types::{Member, NodeId, TypeConfig};
 
 pub(crate) type Metrics<R = Tokio> = openraft::RaftMetrics<TypeConfig<R>>;
 pub(crate) type MetricsReceiver<R = Tokio> =
     openraft::type_config::alias::WatchReceiverOf<TypeConfig<R>, Metrics<R>>;
-
-/// A node that sends nothing for this long may be gone. A leader that no quorum answers for this long reports no
-/// leader.
-pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 
 /// A node's role in the group. Its encoding is part of the peer protocol: add variants only at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +64,8 @@ pub struct NodeProgress {
     pub role: Role,
     /// The newest term it knows.
     pub term: u64,
-    /// The leader of that term, as far as the node knows. `None` on a leader that no quorum has answered for a second.
+    /// The leader of that term, as far as the node knows. `None` on a leader that no quorum has answered for a second,
+    /// or for longer on slow machines.
     pub leader: Option<NodeId>,
     /// The last index in its log; `None` while the log is empty.
     pub last_log_index: Option<u64>,
@@ -110,7 +110,8 @@ pub struct MemberStatus {
     pub voter: bool,
     /// By how many entries the member lags behind the leader. Known only on the leader, after the member has answered.
     pub lag_entries: Option<u64>,
-    /// Whether the leader has heard from the member within the last second. Known only on the leader.
+    /// Whether the leader has heard from the member within the last second, or longer on slow machines. Known only on
+    /// the leader.
     pub heard: Option<bool>,
 }
 
@@ -131,10 +132,10 @@ pub struct Status {
 
 /// Returns the leader, as far as the node knows. Returns `None` on a leader that no quorum has answered recently,
 /// because the other nodes may have elected a new leader.
-pub(crate) fn leader<R: Runtime>(metrics: &Metrics<R>) -> Option<NodeId> {
+pub(crate) fn leader<R: Runtime>(metrics: &Metrics<R>, timing: Timing) -> Option<NodeId> {
     metrics
         .current_leader
-        .filter(|_| !has_lost_quorum(metrics, SILENCE))
+        .filter(|_| !has_lost_quorum(metrics, timing.silence()))
 }
 
 /// Whether this is a leader that no quorum has answered for `max_silence`.
@@ -153,7 +154,7 @@ pub(crate) fn stored_index(metrics: &Metrics, node: NodeId) -> Option<u64> {
 }
 
 impl Status {
-    pub(crate) fn new<R: Runtime>(metrics: &Metrics<R>) -> Self {
+    pub(crate) fn new<R: Runtime>(metrics: &Metrics<R>, timing: Timing) -> Self {
         let committed = metrics.membership_config == metrics.committed_membership_config;
         let membership = Membership::new(&metrics.membership_config, committed);
         let lag_entries = |node: &NodeId| {
@@ -166,14 +167,14 @@ impl Status {
         let heard = |node: &NodeId| {
             let heartbeats = metrics.heartbeat.as_ref()?;
             let acked = heartbeats.get(node).copied().flatten();
-            Some(*node == metrics.id || acked.is_some_and(|at| at.elapsed() < SILENCE))
+            Some(*node == metrics.id || acked.is_some_and(|at| at.elapsed() < timing.silence()))
         };
         Self {
             node: metrics.id,
             progress: NodeProgress {
                 role: Role::of(metrics.state),
                 term: metrics.current_term,
-                leader: leader(metrics),
+                leader: leader(metrics, timing),
                 last_log_index: metrics.last_log_index,
                 committed_index: metrics.local_committed.map(|log_id| log_id.index),
                 applied_index: metrics.last_applied.map(|log_id| log_id.index),

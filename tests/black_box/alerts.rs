@@ -217,6 +217,10 @@ async fn alerts_fire_only_for_their_outage() {
     let aged = |metric, days: f64| healthy.with(metric, |value| value + days * DAY);
     let clocks = |rate| healthy.with_clock_rate(rate);
     let all = |metric, value: f64| healthy.with(metric, |_| value);
+    let table_of = |bytes| {
+        all("palisade_table_memory_bytes", bytes)
+            .with("palisade_table_memory_limit_bytes", |_| 1_000.0)
+    };
     let certificate = "raft_certificate_expiry_timestamp_seconds";
     let mut tests = vec![
         healthy.test("healthy", ""),
@@ -233,6 +237,9 @@ async fn alerts_fire_only_for_their_outage() {
         aged(certificate, -340.0).test("25 days before a certificate ends", ""),
         aged(certificate, -355.0).test("10 days before", "PeerCertificateExpires"),
         all("raft_free_space_bytes", 400e6).test("a disk nearly full", "DiskNearlyFull"),
+        table_of(600.0).test("room in memory", ""),
+        table_of(720.0).test("a leak", "MemoryNearlyFull"),
+        table_of(990.0).test("no memory", "MemoryFull MemoryNearlyFull"),
         all("palisade_restore_hold_seconds", 600.0).test("after a restore", "RestoreHold"),
         all("raft_oldest_write_seconds", 20.0).test("a disk hangs", "DiskHangs"),
         all("raft_commit_stall_seconds", 20.0).test("no commits", "NothingCommitted"),

@@ -31,6 +31,7 @@ async fn backup_has_everything_that_was_acknowledged() {
         let grants = cluster.take(node, &format!("lock-{node}"), 10).await;
         let newest = grants.last().unwrap().position.index;
         let file = back_up(&cluster.http(node), folder.path()).await;
+        cluster.until_logged(node, &["audit", "backup"]).await;
         let verify = format!("verify --json --backup {}", file.display());
         let (told, _) = run_palisaded(&verify, 0).await;
         let told: Value = serde_json::from_str(&told).unwrap();

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use faults::Rule;
 use lock_api::path;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use parking_lot::Mutex;
 use power_cut::{Cut, Fsync};
 use serde_json::{Value, json};
@@ -163,6 +165,21 @@ async fn node_whose_fsync_hangs_still_answers() {
     let nodes = cluster.clients([second]);
     Acquire::new("again").granted_by_any(&nodes).await;
     held[0].assert_held(&nodes[0]).await;
+}
+
+#[tokio::test]
+async fn node_whose_fsync_hangs_ends_after_sigterm() {
+    let (mut cluster, disks) = start_with_disks().await;
+    let leader = cluster.leader().await;
+    let [sick, _] = others(leader);
+    disks[sick].set_fsync(Fsync::Hang);
+    cluster.take(leader, "job", 1).await;
+    cluster.until_logged(sick, &["the disk hangs"]).await;
+    let pid = Pid::from_raw(cluster.pid(sick).try_into().unwrap());
+    kill(pid, Signal::SIGTERM).unwrap();
+    cluster
+        .wait_failure(sick, &["has not stopped within"])
+        .await;
 }
 
 /// `tests/operations/nights` has this case with real packets, too.

@@ -113,7 +113,7 @@ async fn status_names_the_timeout_for_long_round_trips() {
     let links = cluster.link_peers();
     cluster.restart_all_and_wait().await;
     let delay = Rule::Delay {
-        least: Duration::from_millis(410),
+        least: Duration::from_millis(640),
         jitter: Duration::ZERO,
     };
     links.set(0..3, delay);

@@ -51,6 +51,14 @@ impl<'a> Details<'a> {
         }
     }
 
+    /// The name of each member that has told the date of its clock, and that date in Unix time.
+    pub(crate) fn clocks(&self) -> Vec<(&str, u64)> {
+        let members = self.details.iter();
+        members
+            .filter_map(|member| Some((member.name.as_str(), member.node.as_ref()?.clock?)))
+            .collect()
+    }
+
     pub(crate) fn describe(&self, output: Output) -> String {
         let now = unix_time().as_secs();
         let rows = self.details.iter().map(|member| {
@@ -122,6 +130,7 @@ async fn ask(member: &MemberView, connection: &Connection) -> anyhow::Result<Nod
                     commit: version.commit,
                     http_certificate_expires: None,
                     peer_certificate_expires: None,
+                    clock: None,
                     auth_file_hash: None,
                     settings: BTreeMap::new(),
                 })

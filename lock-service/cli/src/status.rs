@@ -9,7 +9,7 @@ use lock_api::{ClusterResponse, END_EARLIER, MemberRole, MemberView};
 use lock_client::{Client, Error};
 use tokio::time::timeout;
 
-use crate::blocked_connections;
+use crate::blocked_connections::{self, WrongClocks};
 use crate::connection::Connection;
 use crate::details::{Details, members_by_name};
 use crate::exit::{self, Failure, Outcome, say};
@@ -34,12 +34,13 @@ pub(crate) async fn run(
         }
         error => error.into(),
     })?;
+    let clocks = blocked_connections::find_wrong_clocks(&cluster, connection).await;
     let shown = if !with_details {
-        output.show(&cluster, |cluster| describe(cluster, output))
+        output.show(&cluster, |cluster| describe(cluster, &clocks, output))
     } else {
         let details = Details::ask_members(&cluster, connection).await;
         output.show(&details, |details| {
-            describe(&cluster, output) + "\n" + &details.describe(output)
+            describe(&cluster, &clocks, output) + "\n" + &details.describe(output)
         })
     };
     let shown = shown.unwrap_or_else(Failure::report);
@@ -71,7 +72,7 @@ async fn find_other_clusters<'a>(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-fn describe(cluster: &ClusterResponse, output: Output) -> String {
+fn describe(cluster: &ClusterResponse, clocks: &WrongClocks, output: Output) -> String {
     let has_quorum = has_quorum(cluster);
     let leader = match &cluster.leader {
         Some(leader) => {
@@ -114,7 +115,7 @@ fn describe(cluster: &ClusterResponse, output: Output) -> String {
             time(held_back_ms)
         ));
     }
-    text.push_str(&blocked_connections::describe(cluster));
+    text.push_str(&blocked_connections::describe(cluster, clocks));
     let full: Vec<_> = members_by_name(cluster)
         .into_iter()
         .filter(|member| member.low_on_space)
@@ -201,7 +202,7 @@ pub(crate) mod tests {
     /// Returns the status text of a cluster in which only these members answer.
     fn describe_members(answering: [bool; 3]) -> String {
         let cluster = cluster(answering.map(|reachable| json!({ "reachable": reachable })));
-        describe(&cluster, Output::new(false))
+        describe(&cluster, &WrongClocks::new(), Output::new(false))
     }
 
     #[test]
@@ -227,9 +228,9 @@ pub(crate) mod tests {
     #[test]
     fn describe_shows_the_version_of_the_answering_node() {
         let mut cluster = cluster([json!({}), json!({})]);
-        assert!(!describe(&cluster, Output::new(false)).contains("version"));
+        assert!(!describe(&cluster, &WrongClocks::new(), Output::new(false)).contains("version"));
         cluster.version = Some("1.2.3".to_owned());
-        let text = describe(&cluster, Output::new(false));
+        let text = describe(&cluster, &WrongClocks::new(), Output::new(false));
         assert!(text.contains("\nversion  1.2.3 on b\n"), "{text}");
     }
 

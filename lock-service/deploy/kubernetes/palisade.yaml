@@ -258,9 +258,9 @@ spec:
             - name: PALISADE_DATA_DIR
               value: /var/lib/palisade/data
             - name: PALISADE_LISTEN_HTTP
-              value: 0.0.0.0:7101
+              value: "[::]:7101"
             - name: PALISADE_LISTEN_PEER
-              value: 0.0.0.0:7201
+              value: "[::]:7201"
             - name: PALISADE_ADVERTISE_HTTP
               value: $(POD_NAME).palisade.svc.cluster.local:7101
             - name: PALISADE_ADVERTISE_PEER

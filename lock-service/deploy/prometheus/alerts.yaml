@@ -54,6 +54,13 @@ groups:
             {{ $value | humanizeDuration }}.
           description: Wait. If all old holders have stopped, `palisade end-restore-hold` ends it.
 
+      - alert: PalisadeMemoryFull
+        expr: max by (cluster, namespace, service) (palisade_table_memory_bytes / palisade_table_memory_limit_bytes) > 0.95
+        labels: {severity: critical}
+        annotations:
+          summary: The lock table has reached its memory limit. New locks are refused, but renewals and releases work.
+          description: Stop the client that leaks locks, which `palisade quota` shows, or give the nodes more memory.
+
       # Acknowledged changes may be lost.
 
       - alert: PalisadeNodeDiverged
@@ -247,13 +254,21 @@ groups:
           description: >-
             Use fewer clients or faster disks, or raise `--max-in-flight-proposals` and `--max-in-flight-bytes`.
 
+      # One access token is refused at 75%.
+      - alert: PalisadeMemoryNearlyFull
+        expr: max by (cluster, namespace, service) (palisade_table_memory_bytes / palisade_table_memory_limit_bytes) > 0.7
+        labels: {severity: warning}
+        annotations:
+          summary: The lock table takes {{ $value | humanizePercentage }} of its memory limit. New locks will soon be refused.
+          description: Look for a client that leaks locks with `palisade quota`, or give the nodes more memory.
+
       - alert: PalisadeQuotaNearlyUsed
         expr: max by (cluster, namespace, service) (palisade_quota_used_ratio) > 0.8
         labels: {severity: warning}
         annotations:
           summary: An access token uses {{ $value | humanizePercentage }} of a quota and will soon be refused.
           description: >-
-            `palisade quota` shows which one, and changes it.
+            `palisade quota` shows which one, and changes it. The quota `memory` grows with the memory of the nodes.
 
       # Something is wrong with a lock, and not with the cluster. The console shows which.
 

@@ -36,7 +36,7 @@ pub struct BackupInfo {
     pub term: u64,
     /// The log index of that entry. The backup includes everything that was acknowledged before it began.
     pub index: u64,
-    /// The members at the time of the backup, only for information. A restored cluster has new members.
+    /// The members at the time of the backup. A restored cluster has new members, and looks for them at these addresses.
     pub members: Vec<(NodeId, Member)>,
     /// When the backup was written, in milliseconds since 1970, according to the caller.
     pub taken_unix_ms: u64,
@@ -116,6 +116,7 @@ pub fn restore<M: StateMachine>(
     write_directory(
         directory,
         cluster,
+        &info,
         entry.index,
         M::COMMAND_VERSION,
         state.freeze(),
@@ -129,11 +130,14 @@ pub fn restore<M: StateMachine>(
 fn write_directory(
     directory: &Path,
     cluster: ClusterId,
+    backup: &BackupInfo,
     index: u64,
     command_version: u32,
     state: SnapshotWriter,
 ) -> Result<(), StartError> {
-    DataDirectory::create_restored(directory, cluster, |folder, node| {
+    let members = backup.members.iter();
+    let addresses: Vec<_> = members.map(|(_, it)| it.peer_address.as_str()).collect();
+    DataDirectory::create_restored(directory, cluster, &addresses, |folder, node| {
         let last = Some(LogId::new(0.into(), index));
         // Name and addresses are unknown until the node starts.
         let members = BTreeMap::from([(node, Member::default())]);

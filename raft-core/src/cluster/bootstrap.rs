@@ -6,11 +6,13 @@
 //!
 //! If an empty node finds that its initial peers already have a cluster, the node asks to join as a new member. It may
 //! have been a member before it lost its data, and it must not vote as that member. If the peers are empty too, they
-//! begin a cluster only if each of them has [permission](super::bootstrap_permission).
+//! begin a cluster only if each of them has [permission](super::bootstrap_permission). It asks all its
+//! [`contacts`], because the members may have changed since the settings were written.
 
+mod contacts;
 mod newcomer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,8 +23,10 @@ use openraft::Raft;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
 
+use self::contacts::Awaited;
 use super::bootstrap_permission::BootstrapPermission;
 use crate::config::{Config, Start};
 use crate::consensus::admission::Admission;
@@ -37,7 +41,11 @@ use crate::storage::data_directory::{Bootstrap, DataDirectory, Identity, Initial
 use crate::types::{ClusterId, Member, NodeId, TypeConfig};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Enough for a new connection, a question and its two syncs, if each round trip and each sync takes a second.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+/// Until [`Config::bootstrap_until`], new machines cannot tell a first start from a restore on a node that they do not
+/// know. So they all wait this long for its invitation, before they begin a cluster.
+const INVITATION_TIME: Duration = Duration::from_secs(3);
 
 /// Why a question to a peer has no useful answer.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +68,14 @@ pub(crate) struct BootstrapState {
     agreed: watch::Sender<Option<Bootstrap>>,
     /// Whether this node waits to be added and has stored nothing: see [`newcomer`].
     is_newcomer: AtomicBool,
+    /// The other members that this node has recorded last since its start.
+    remembered: Mutex<Option<BTreeSet<String>>>,
+    /// Set from a restore on this node until the new cluster has its members.
+    awaited: Mutex<Option<Awaited>>,
+    /// The tasks that invite other nodes, by their peer addresses.
+    invitations: Mutex<BTreeMap<String, AbortOnDropHandle<()>>>,
+    /// The peer address of a restored node that has invited this one.
+    inviter: Mutex<Option<String>>,
     dialer: Dialer,
     waits: LogThrottle,
 }
@@ -76,11 +92,19 @@ impl BootstrapState {
             .joined
             .as_ref()
             .map(|joined| joined_bootstrap(joined.cluster));
+        let awaited = directory.backup_members.as_ref().map(|members| {
+            let remembered = permission.members().unwrap_or_default();
+            Awaited::new(&config.member.peer_address, members, remembered)
+        });
         Self {
             dialer: Dialer::new(identity.node, None, channel),
             me: InitialMember::new(identity.node, config.member.clone()),
             agreed: watch::Sender::new(identity.bootstrap.clone().or(joined)),
             is_newcomer: AtomicBool::new(false),
+            remembered: Mutex::default(),
+            awaited: Mutex::new(awaited),
+            invitations: Mutex::default(),
+            inviter: Mutex::default(),
             config: config.clone(),
             waits: LogThrottle::default(),
             permission,
@@ -101,7 +125,9 @@ impl BootstrapState {
         run_blocking(move || Ok(state.directory.lock().change(change)?)).await
     }
 
+    /// Call this when the node has stopped. It then invites nobody any more.
     pub fn release_directory(&self) {
+        self.invitations.lock().clear();
         self.directory.lock().release_lock();
     }
 
@@ -123,7 +149,7 @@ impl BootstrapState {
         cluster.ok_or_else(|| StartError::Raft("the bootstrap ended without a cluster".to_owned()))
     }
 
-    /// Fails if this node is the only member of a new cluster, and a peer from its settings is in a different cluster.
+    /// Fails if this node is the only member of a new cluster, and a peer that should join it is in a different cluster.
     /// This happens if a backup is restored on every node, or while other nodes still have the old data.
     pub async fn refuse_second_cluster(
         self: &Arc<Self>,
@@ -137,19 +163,16 @@ impl BootstrapState {
         found.map_or(Ok(()), |found| Err(StartError::SecondCluster(found)))
     }
 
-    /// Checks whether a peer from the settings is in a different cluster. Call this only if this node is the only member
-    /// of its cluster. Returns `None` without a check if this node joined its cluster, or began it together with other
-    /// nodes.
+    /// Checks whether a peer from the settings, or from the cluster before a restore, is in a different cluster. Call
+    /// this only if this node is the only member of its cluster. Returns `None` without a check if this node joined its
+    /// cluster, or began it together with other nodes.
     pub async fn find_second_cluster(&self) -> Option<Box<SecondCluster>> {
         let began = self.identity().bootstrap?;
-        let (Start::InitialPeers(named) | Start::Join(named)) = &self.config.start else {
-            return None;
-        };
         if began.members.len() > 1 {
             return None;
         }
-        let others = named.iter().filter(|peer| **peer != self.me.peer_address);
-        let answers = join_all(others.map(|peer| self.identity_of(peer))).await;
+        let others = self.expected_peers();
+        let answers = join_all(others.iter().map(|peer| self.identity_of(peer))).await;
         // Peers that are stopped, empty or newcomers can join later.
         let (peer, theirs) = answers.into_iter().flatten().find_map(|(peer, agreed)| {
             let theirs = agreed?.cluster;
@@ -162,20 +185,17 @@ impl BootstrapState {
         }))
     }
 
-    /// Records the cluster outside the data directory, so that this node begins no new cluster if its data is missing.
-    pub async fn remember_cluster(self: &Arc<Self>, cluster: ClusterId) -> Result<(), StartError> {
-        let state = self.clone();
-        run_blocking(move || {
-            state.permission.remember(cluster);
-            Ok(())
-        })
-        .await
-    }
-
     async fn find_cluster(self: &Arc<Self>) -> Result<(), StartError> {
         let own_address = &self.me.peer_address;
         match &self.config.start {
-            Start::Existing => Err(StartError::EmptyDirectory),
+            Start::Existing if self.contacts().is_empty() => Err(StartError::EmptyDirectory),
+            Start::Existing => {
+                tracing::warn!(
+                    "the data directory is new or was erased, or its disk is not mounted; this node asks the members \
+                     that it remembers to add it as a new member"
+                );
+                self.join().await
+            }
             Start::Alone => {
                 self.agree(with_random_cluster_id(vec![self.me.clone()]))
                     .await
@@ -184,7 +204,10 @@ impl BootstrapState {
                 check_initial_peers(peers, own_address)?;
                 self.bootstrap(peers).await
             }
-            Start::Join(via) => self.join(via).await,
+            Start::Join(via) => {
+                check_members_to_join(via, own_address)?;
+                self.join().await
+            }
         }
     }
 
@@ -192,23 +215,32 @@ impl BootstrapState {
     /// cluster, this node joins that cluster instead.
     async fn bootstrap(self: &Arc<Self>, peers: &[String]) -> Result<(), StartError> {
         let own_address = &self.me.peer_address;
+        let mut all_empty_since = None;
         loop {
-            // Ask all other initial peers who they are, and whether they have a cluster.
-            let others = peers.iter().filter(|peer| *peer != own_address);
-            let answers = join_all(others.map(|peer| self.identity_of(peer))).await;
+            // Ask all other nodes who they are, and whether they have a cluster.
+            let contacts = self.contacts();
+            let answers = join_all(contacts.iter().map(|peer| self.identity_of(peer))).await;
+            let refusal = self.permission.refusal(now());
             let mut members = vec![self.me.clone()];
             let mut silent = Vec::new();
-            for answer in answers {
+            for (peer, answer) in contacts.iter().zip(answers) {
                 match answer {
-                    Ok((_, Some(bootstrap))) => return self.accept(bootstrap, peers).await,
+                    Ok((_, Some(bootstrap))) => return self.accept(bootstrap).await,
                     Ok((member, None)) => members.push(member),
+                    // Somebody has allowed a new cluster without this former member.
+                    Err(_) if refusal.is_none() && !peers.contains(peer) => {}
                     Err(error) => silent.push(error.to_string()),
                 }
             }
             // No peer has a cluster. Begin a cluster if this is allowed, all peers have answered, and this node is the
             // first.
             let silent = silent.join("; ");
-            if let Some(why) = self.permission.refusal(now()) {
+            let inviter = self.inviter.lock().clone();
+            let empty_since = all_empty_since.take().unwrap_or_else(Instant::now);
+            if let Some(inviter) = inviter {
+                self.wait_for(&format!("{inviter}, which has a restored backup"))
+                    .await;
+            } else if let Some(why) = refusal {
                 if self.waits.should_log(&silent) {
                     tracing::error!("{why}");
                     if !silent.is_empty() {
@@ -220,11 +252,17 @@ impl BootstrapState {
                 self.check_directory().await?;
             } else if !silent.is_empty() {
                 self.wait_for(&silent).await;
-            } else if peers[0] == *own_address {
-                return self.propose(peers, &members).await;
-            } else {
+            } else if peers[0] != *own_address {
                 self.wait_for(&format!("{} to begin the cluster", peers[0]))
                     .await;
+            } else if self.config.bootstrap_until.is_some()
+                && empty_since.elapsed() < INVITATION_TIME
+            {
+                all_empty_since = Some(empty_since);
+                self.wait_for("a moment, in case another node has a restored backup")
+                    .await;
+            } else {
+                return self.propose(peers, &members).await;
             }
         }
     }
@@ -246,11 +284,7 @@ impl BootstrapState {
 
     /// Agrees to a peer's bootstrap if it includes the id of this node. Otherwise the data directory is new or was
     /// erased, so this node joins the peer's cluster as a new member.
-    async fn accept(
-        self: &Arc<Self>,
-        bootstrap: Bootstrap,
-        peers: &[String],
-    ) -> Result<(), StartError> {
+    async fn accept(self: &Arc<Self>, bootstrap: Bootstrap) -> Result<(), StartError> {
         let mut members = bootstrap.members.iter();
         if members.any(|member| member.node == self.me.node) {
             return self.agree(bootstrap).await;
@@ -260,7 +294,7 @@ impl BootstrapState {
             "the initial peers already have a cluster, without this data directory, which is new or was erased, \
              or whose disk is not mounted; this node asks to join as a new member"
         );
-        self.join(peers).await
+        self.join().await
     }
 
     /// Proposes a bootstrap with these members, in the order of the initial peers.
@@ -294,6 +328,9 @@ impl BootstrapState {
                 }
                 None => {}
             }
+            if let Some(joined) = &directory.identity().joined {
+                return refuse(format!("this node has asked to join cluster {}", joined.cluster));
+            }
             if !bootstrap.members.contains(&state.me) {
                 return refuse(format!(
                     "the bootstrap does not include this node as {} ({})",
@@ -310,10 +347,10 @@ impl BootstrapState {
         .await
     }
 
-    /// Asks these members for their cluster id, and records it. Waits until one of the members answers.
-    async fn join(self: &Arc<Self>, given: &[String]) -> Result<(), StartError> {
-        let via = others_to_join(given, &self.me.peer_address)?;
+    /// Asks this node's contacts for their cluster id, and records it. Waits until one of them answers.
+    async fn join(self: &Arc<Self>) -> Result<(), StartError> {
         loop {
+            let via = self.contacts();
             let answers = join_all(via.iter().map(|peer| self.identity_of(peer))).await;
             let mut silent = Vec::new();
             for (peer, answer) in via.iter().zip(answers) {
@@ -322,16 +359,13 @@ impl BootstrapState {
                         tracing::info!(%cluster, via = peer, "joining");
                         let joined = Joined {
                             cluster,
-                            via,
+                            // Ask this peer first, because the others may be gone.
+                            via: self.other_peers([peer].into_iter().chain(&via).cloned()),
                             learner: self.config.stay_learner,
                             added: None,
                             promoted: false,
                         };
-                        self.change_identity(|identity| identity.joined = Some(joined))
-                            .await?;
-                        self.is_newcomer.store(true, Ordering::SeqCst);
-                        self.agreed.send_replace(Some(joined_bootstrap(cluster)));
-                        return Ok(());
+                        return self.record_joining(joined).await;
                     }
                     Ok((_, None)) => silent.push(format!("{peer}: it is in no cluster yet")),
                     Err(error) => silent.push(error.to_string()),
@@ -340,7 +374,25 @@ impl BootstrapState {
             let silent = silent.join("; ");
             self.wait_for(&format!("a member to join through: {silent}"))
                 .await;
+            // Stop if a disk was mounted meanwhile: the node must restart to use that disk.
+            self.check_directory().await?;
         }
+    }
+
+    /// Does nothing if this node has agreed to a bootstrap meanwhile.
+    async fn record_joining(self: &Arc<Self>, joined: Joined) -> Result<(), StartError> {
+        let cluster = joined.cluster;
+        self.change_identity(|identity| {
+            if identity.bootstrap.is_none() {
+                identity.joined = Some(joined);
+            }
+        })
+        .await?;
+        if self.identity().joined.is_some() {
+            self.is_newcomer.store(true, Ordering::SeqCst);
+            self.agreed.send_replace(Some(joined_bootstrap(cluster)));
+        }
+        Ok(())
     }
 
     /// Waits until the other initial members have agreed too, and writes the first membership. Does nothing unless this
@@ -438,7 +490,8 @@ impl BootstrapState {
             return Reply::Failed("it has no data, and waits to be added to a cluster".to_owned());
         }
         let agreed = self.agreed.borrow().clone();
-        if agreed.is_none() && self.permission.refusal(now()).is_some() {
+        let is_invited = self.inviter.lock().is_some();
+        if agreed.is_none() && (is_invited || self.permission.refusal(now()).is_some()) {
             let why = "it has no data either, and begins no new cluster";
             return Reply::Failed(why.to_owned());
         }
@@ -464,6 +517,13 @@ impl BootstrapHandler for BootstrapState {
                 Request::Identify { initial_peers } => self.identify(&initial_peers),
                 Request::Agree(bootstrap) => match self.agree(bootstrap).await {
                     Ok(()) => Reply::Agreed,
+                    Err(error) => Reply::Failed(error.to_string()),
+                },
+                Request::Invite {
+                    cluster,
+                    peer_address,
+                } => match self.accept_invitation(cluster, peer_address).await {
+                    Ok(()) => Reply::Noted,
                     Err(error) => Reply::Failed(error.to_string()),
                 },
                 _ => Reply::Failed("only a member of the cluster may ask this".to_owned()),
@@ -534,13 +594,15 @@ impl Config {
         }
         let own_address = &self.member.peer_address;
         match &self.start {
-            Start::Existing => Err(StartError::EmptyDirectory),
-            Start::Alone => Ok(None),
+            Start::Existing if self.remembered_peers().is_none_or(|peers| peers.is_empty()) => {
+                Err(StartError::EmptyDirectory)
+            }
+            Start::Existing | Start::Alone => Ok(None),
             Start::InitialPeers(peers) => {
                 check_initial_peers(peers, own_address)?;
                 Ok(BootstrapPermission::read(self).refusal(now()))
             }
-            Start::Join(via) => others_to_join(via, own_address).map(|_| None),
+            Start::Join(via) => check_members_to_join(via, own_address).map(|()| None),
         }
     }
 }
@@ -596,15 +658,14 @@ fn check_initial_peers(peers: &[String], own: &str) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Returns the given addresses without this node's own address, so that all nodes can use the same list.
-fn others_to_join(given: &[String], own: &str) -> Result<Vec<String>, StartError> {
-    let others: Vec<String> = given.iter().filter(|peer| *peer != own).cloned().collect();
-    if others.is_empty() {
+/// Fails unless the given addresses name another node.
+fn check_members_to_join(given: &[String], own: &str) -> Result<(), StartError> {
+    if given.iter().all(|peer| peer == own) {
         return Err(StartError::Configuration(format!(
             "cannot reach a member to join through ({}): name the peer addresses of members of the running \
              cluster",
             given.join(",")
         )));
     }
-    Ok(others)
+    Ok(())
 }

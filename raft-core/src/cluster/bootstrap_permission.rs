@@ -8,13 +8,21 @@
 //! - Otherwise a node has permission only if it has never belonged to a cluster. The node records its cluster in a
 //!   folder beside its data directory, so that the record remains if the data disk is missing, replaced or erased. It
 //!   does so even while `bootstrap_until` is set, because people delete a setting whose date has passed.
+//!
+//! The folder also has the peer addresses of the other members, because the lists in the settings go stale when members
+//! are replaced. A node without data asks these members, too. If one of them is no initial peer, the node has no
+//! permission: that member may have data, and the initial peers could begin a cluster without it. The addresses count
+//! only until somebody changes the settings, for example to use the machine for another cluster.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use humantime::format_rfc3339_seconds;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Start};
 use crate::storage::durable_fs;
@@ -24,29 +32,98 @@ use crate::types::ClusterId;
 const SUFFIX: &str = ".cluster";
 /// The file in that folder, which contains the cluster id.
 const CLUSTER_ID: &str = "cluster_id";
+/// The file in that folder, which contains the [`NotedMembers`].
+const MEMBERS: &str = "members.json";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct BootstrapPermission {
     config: Config,
     /// The cluster to which this node has belonged, according to the file.
     earlier_cluster: Option<String>,
+    /// `None` if there is no such file, or if it was written with other peers in the settings.
+    members: Mutex<Option<NotedMembers>>,
+}
+
+/// The other members, and the settings with which this node has known them. Its encoding is a disk format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct NotedMembers {
+    peer_addresses: BTreeSet<String>,
+    peers_in_settings: Vec<String>,
+    bootstrap_until_unix: Option<u64>,
+}
+
+impl NotedMembers {
+    fn new(config: &Config, peer_addresses: BTreeSet<String>) -> Self {
+        Self {
+            peer_addresses,
+            peers_in_settings: peers_in_settings(config).to_vec(),
+            bootstrap_until_unix: bootstrap_until_unix(config),
+        }
+    }
+
+    /// The addresses are only a help, so a node starts without them if their file is unusable. Blocking.
+    fn read(file: &Path) -> Option<Self> {
+        match fs::read(file).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
+            Ok(noted) => Some(noted),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                tracing::warn!("cannot read the members in {}: {error}", file.display());
+                None
+            }
+        }
+    }
+}
+
+/// The peer addresses in [`Config::start`].
+pub(super) fn peers_in_settings(config: &Config) -> &[String] {
+    match &config.start {
+        Start::InitialPeers(peers) | Start::Join(peers) => peers,
+        Start::Existing | Start::Alone => &[],
+    }
+}
+
+fn bootstrap_until_unix(config: &Config) -> Option<u64> {
+    let since_1970 = config
+        .bootstrap_until?
+        .duration_since(SystemTime::UNIX_EPOCH);
+    Some(since_1970.map_or(0, |time| time.as_secs()))
 }
 
 impl BootstrapPermission {
-    /// Reads the file with the node's earlier cluster. Blocking.
+    /// Reads the files with the node's earlier cluster and its members. Blocking.
     pub fn read(config: &Config) -> Self {
-        let file = note_folder(&config.data_directory).map(|folder| folder.join(CLUSTER_ID));
+        let folder = note_folder(&config.data_directory);
+        let file = folder.as_ref().map(|folder| folder.join(CLUSTER_ID));
         // A file that exists but cannot be read also shows that there was a cluster.
         let earlier_cluster = file.and_then(|file| match fs::read_to_string(file) {
             Ok(cluster) => Some(cluster.trim().to_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(_) => Some("of an unknown id".to_owned()),
         });
+        let members = folder
+            .and_then(|folder| NotedMembers::read(&folder.join(MEMBERS)))
+            .filter(|noted| noted.peers_in_settings == peers_in_settings(config));
         Self {
             config: config.clone(),
             earlier_cluster,
+            members: Mutex::new(members),
         }
+    }
+
+    /// The peer addresses of the other members that this node has known last. `None` if it has no record of them.
+    pub fn members(&self) -> Option<BTreeSet<String>> {
+        Some(self.members.lock().as_ref()?.peer_addresses.clone())
+    }
+
+    /// Returns a member that is no initial peer, unless somebody has allowed a new cluster since it was recorded.
+    fn later_member(&self) -> Option<String> {
+        let noted = self.members.lock().clone()?;
+        let is_allowed_anew = noted.bootstrap_until_unix != bootstrap_until_unix(&self.config);
+        let mut members = noted.peer_addresses.into_iter();
+        members
+            .find(|member| !noted.peers_in_settings.contains(member))
+            .filter(|_| !is_allowed_anew)
     }
 
     /// Says why this node may not begin a cluster, and what to do; `None` if it may.
@@ -57,7 +134,10 @@ impl BootstrapPermission {
                 format_rfc3339_seconds(until)
             ),
             (None, Some(cluster)) => format!("it belonged to cluster {cluster}"),
-            _ => return None,
+            _ => format!(
+                "its cluster also had the member {}, which is no initial peer",
+                self.later_member()?
+            ),
         };
         // Use only the date, so that the message stays the same all day.
         let timestamp = format_rfc3339_seconds(now + DAY).to_string();
@@ -71,17 +151,23 @@ impl BootstrapPermission {
         ))
     }
 
-    /// Records the cluster of this node, if its settings name peers. Blocking.
-    pub fn remember(&self, cluster: ClusterId) {
+    /// Records the cluster of this node and the peer addresses of the other members, unless this node has always been
+    /// alone. Blocking.
+    pub fn remember(&self, cluster: ClusterId, others: BTreeSet<String>) {
         let cluster = cluster.to_string();
         let names_peers = matches!(self.config.start, Start::InitialPeers(_) | Start::Join(_));
-        if !names_peers || self.earlier_cluster.as_ref() == Some(&cluster) {
+        if !names_peers && others.is_empty() && self.members().is_none() {
+            return;
+        }
+        let members = NotedMembers::new(&self.config, others);
+        let before = self.members.lock().replace(members.clone());
+        if before.as_ref() == Some(&members) && self.earlier_cluster.as_ref() == Some(&cluster) {
             return;
         }
         let Some(folder) = note_folder(&self.config.data_directory) else {
             return;
         };
-        let Err(error) = write(&folder, &cluster) else {
+        let Err(error) = write(&folder, &cluster, &members) else {
             return;
         };
         let why = format!(
@@ -102,11 +188,18 @@ impl BootstrapPermission {
     }
 }
 
-fn write(folder: &Path, cluster: &str) -> io::Result<()> {
+fn write(folder: &Path, cluster: &str, members: &NotedMembers) -> io::Result<()> {
     durable_fs::create_durable(folder)?;
-    let file = folder.join(CLUSTER_ID);
-    fs::write(&file, format!("{cluster}\n"))?;
-    fs::File::open(&file)?.sync_all()?;
+    for (name, text) in [
+        (MEMBERS, serde_json::to_string_pretty(members)?),
+        (CLUSTER_ID, cluster.to_owned()),
+    ] {
+        let partial = folder.join(format!("{name}.partial"));
+        let mut file = fs::File::create(&partial)?;
+        writeln!(file, "{text}")?;
+        file.sync_all()?;
+        fs::rename(partial, folder.join(name))?;
+    }
     durable_fs::sync(folder)
 }
 
@@ -137,10 +230,35 @@ mod tests {
                 |start| Config::new(folder.path().join("data/"), Member::new("a", "a:1"), start);
             let mut first = config(start);
             first.bootstrap_until = bootstrap_until;
-            BootstrapPermission::read(&first).remember(ClusterId(7));
+            BootstrapPermission::read(&first).remember(ClusterId(7), BTreeSet::new());
             let refusal =
                 BootstrapPermission::read(&config(peers.clone())).refusal(SystemTime::UNIX_EPOCH);
             assert_eq!(refusal.is_some(), is_remembered, "{first:?}");
+        }
+    }
+
+    #[test]
+    fn later_member_prevents_a_new_cluster_until_the_settings_change() {
+        let list = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        for (members, peers, days, is_refused, knows_members) in [
+            ("b:1", "a:1 b:1", 1, false, true),
+            ("b:1 d:1", "a:1 b:1", 1, true, true),
+            ("b:1 d:1", "a:1 b:1", 2, false, true),
+            ("b:1 d:1", "a:1 x:1", 1, false, false),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let read = |peers, days: u32| {
+                let (member, start) = (Member::new("a", "a:1"), Start::InitialPeers(list(peers)));
+                let mut config = Config::new(folder.path().join("data"), member, start);
+                config.bootstrap_until = Some(SystemTime::UNIX_EPOCH + days * DAY);
+                BootstrapPermission::read(&config)
+            };
+            read("a:1 b:1", 1).remember(ClusterId(7), list(members).into_iter().collect());
+            let later = read(peers, days);
+            let refusal = later.refusal(SystemTime::UNIX_EPOCH);
+            let found = (refusal.is_some(), later.members().is_some());
+            let case = format!("{members}, {peers}, {days}");
+            assert_eq!(found, (is_refused, knows_members), "{case}");
         }
     }
 }

@@ -193,9 +193,12 @@ impl MembershipCoordinator {
             Some(self.machine.command_version())
         } else {
             let (address, request) = (&member.peer_address, Request::CommandVersion);
-            let reply = self
-                .dialer
-                .call(address, Some(node), &request, ANSWER_TIMEOUT);
+            let reply = self.dialer.call(
+                address,
+                Some(node),
+                &request,
+                self.timing().allow(ANSWER_TIMEOUT),
+            );
             match reply.await {
                 Ok(Reply::CommandVersion(version)) => Some(version),
                 Ok(_) | Err(_) => None,

@@ -14,9 +14,9 @@ use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::gauges::set;
 use crate::metrics::{FREE_SPACE_BYTES, FREE_SPACE_FLOOR_BYTES};
 use crate::runtime::{Runtime, Tokio};
+use crate::types::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl MembershipCoordinator {
@@ -55,15 +55,12 @@ impl MembershipCoordinator {
     }
 
     async fn transfer_to_voter_with_space(&self) {
-        let me = self.identity.node;
-        let members = self.status().members;
-        let others = members.iter().filter(|member| member.node != me);
-        for voter in others.filter(|member| member.voter).map(|it| it.node) {
-            let progress = self.router.peers.progress_of(voter, ASK_TIMEOUT).await;
-            if progress.is_none_or(|progress| progress.low_on_space) {
-                continue;
-            }
-            let deadline = Instant::now() + TRANSFER_TIMEOUT;
+        let view = self.view();
+        let can_lead = |node: &NodeId| {
+            view.status.membership.is_voter(*node) && !view.reports[node].progress.low_on_space
+        };
+        for voter in view.working().into_iter().filter(can_lead) {
+            let deadline = Instant::now() + self.timing().allow(TRANSFER_TIMEOUT);
             match self.transfer(Some(voter), deadline).await {
                 Ok(leader) => {
                     tracing::warn!(%leader, "handed the leadership over, because this disk is nearly full");

@@ -1,8 +1,7 @@
-//! Sends the leader's heartbeats, so that their replies may take longer than their interval.
+//! Takes over from openraft's timer: a task sends the leader's heartbeats, and `elections` begins the elections.
 //!
-//! openraft 0.10.0-alpha.37 drops a reply that takes longer than its heartbeat interval. An idle leader with distant
-//! followers would then lose its quorum. So openraft gets the longest interval that it accepts, and a task triggers the
-//! heartbeats in between. A follower gets its next heartbeat after it has answered, or after openraft's interval.
+//! openraft 0.10.0-alpha.37 drops a reply that takes longer than its heartbeat interval, so it gets the longest interval
+//! that it accepts. A follower gets its next heartbeat after it has answered, or after its connection was given up.
 
 use std::time::Duration;
 
@@ -10,11 +9,18 @@ use openraft::Raft;
 use tokio::time::sleep;
 
 use crate::consensus::apply::Applier;
+use crate::timing::Timing;
 use crate::types::TypeConfig;
 
-/// Lets openraft wait as long for the reply to a heartbeat as for the reply to a request for a vote.
-pub(crate) fn allow_slow_replies(config: &mut openraft::Config) {
-    config.heartbeat_interval = config.election_timeout_min.saturating_sub(1);
+/// Lets openraft wait for the slowest cluster that `timing` allows.
+pub(crate) fn turn_off_timer(config: &mut openraft::Config, timing: Timing) {
+    let (shortest, longest) = timing.longest_election_timeout();
+    config.election_timeout_min = shortest.as_millis() as u64;
+    config.election_timeout_max = longest.as_millis() as u64;
+    config.heartbeat_interval = config.election_timeout_min - 1;
+    config.quorum_loss_probe_interval = Some(2 * config.election_timeout_max);
+    // While a sync hangs, ticks would also fill a channel to which openraft's main loop then sends, and waits for ever.
+    config.enable_tick = false;
 }
 
 /// Runs until openraft has stopped.

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -67,27 +66,19 @@ impl MembershipCoordinator {
         self.wait_for_leader_after(term, deadline).await
     }
 
-    /// Sends a request to each member in `group.heard`, and removes the members that do not answer or are sick from
-    /// that set. Without this request, the leader would notice a silent member only after a while.
+    /// Asks all members, and removes those that do not answer or are sick from `group.heard`.
+    /// Without this question, the leader would notice a silent member only after a while.
     pub(super) async fn remove_unresponsive(&self, group: &mut LeaderView, deadline: Instant) {
         let limit = deadline.saturating_duration_since(Instant::now());
-        let own = self.status().progress;
-        let answers = join_all(group.heard.iter().map(async |&node| {
-            let report = if node == self.identity.node {
-                own.clone()
-            } else {
-                let peers = &self.router.peers;
-                peers.progress_of(node, limit.min(ANSWER_TIMEOUT)).await?
-            };
+        let limit = limit.min(self.timing().allow_round_trip(ANSWER_TIMEOUT));
+        let view = self.fresh_view(limit).await;
+        group.heard.retain(|node| {
             // A member that catches up stays, so that the rules can say by how much it lags.
-            let lags = group
-                .lag_entries
-                .get(&node)
-                .is_none_or(|lag| *lag > CAUGHT_UP_ENTRIES);
-            let is_catching_up = lags && !group.membership.is_voter(node);
-            (is_catching_up || report.sickness(node, &own.health).is_none()).then_some(node)
-        }));
-        group.heard = answers.await.into_iter().flatten().collect();
+            let lag = group.lag_entries.get(node);
+            let lags = lag.is_none_or(|lag| *lag > CAUGHT_UP_ENTRIES);
+            let is_catching_up = lags && !group.membership.is_voter(*node);
+            view.reports.contains_key(node) && (is_catching_up || view.sickness(*node).is_none())
+        });
     }
 
     /// Appends an empty entry, and removes the members that do not store it from `group.heard`. In an idle cluster,
@@ -108,7 +99,8 @@ impl MembershipCoordinator {
         let all = metrics.wait_until(|now| group.heard.iter().all(|node| has_stored(now, node)));
         let time_left = deadline.saturating_duration_since(Instant::now());
         // However the wait ends, the metrics say who has stored the entry.
-        let _ = timeout(STORE_TIMEOUT.max(began.elapsed()).min(time_left / 2), all).await;
+        let limit = self.timing().allow(STORE_TIMEOUT).max(began.elapsed());
+        let _ = timeout(limit.min(time_left / 2), all).await;
         let now = metrics.borrow_watched();
         group.heard.retain(|node| has_stored(&now, node));
         Ok(())
@@ -120,7 +112,7 @@ impl MembershipCoordinator {
         else {
             return Ok(());
         };
-        let deadline = deadline.min(Instant::now() + LAST_COMMIT_TIMEOUT);
+        let deadline = deadline.min(Instant::now() + self.timing().allow(LAST_COMMIT_TIMEOUT));
         let deadline = Tokio::instant(deadline.into());
         let proposed = self.router.propose(
             Priority::Critical,

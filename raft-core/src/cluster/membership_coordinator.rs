@@ -14,6 +14,7 @@ use openraft::{Precondition, Raft};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::elections::LeaderContact;
 use super::health::HealthWatch;
 use super::membership_rules::LeaderView;
 use crate::consensus::apply::Applier;
@@ -25,7 +26,8 @@ use crate::membership::{
     MembershipRequest, MembershipVersion,
 };
 use crate::network::{CallError, Dialer, PeerLinks, Reply, Request};
-use crate::status::{Status, leader, stored_index};
+use crate::status::{ClusterView, Status, leader, stored_index};
+use crate::timing::Timing;
 use crate::types::{LogId, NodeId, NodeIdentity, TypeConfig};
 
 /// Pause before the next attempt to find the leader. It doubles with each attempt, up to the maximum.
@@ -45,12 +47,7 @@ pub(crate) struct MembershipCoordinator {
     pub changing: Arc<Mutex<()>>,
     /// Locked while a proposal of this node asks for a higher version of commands.
     pub refused_version: Mutex<Option<RefusedVersion>>,
-    /// Locked while this node finds out whether the leader is gone.
-    pub probing_leader: Mutex<()>,
-    /// When a leader last sent something.
-    pub leader_heard_at: parking_lot::Mutex<Instant>,
-    /// How long a leader may be silent before this node checks whether the leader is gone.
-    pub max_silence: Duration,
+    pub leader_contact: Arc<LeaderContact>,
 }
 
 /// The leader's last refusal to raise the version for a proposal of this node.
@@ -62,19 +59,42 @@ pub(crate) struct RefusedVersion {
 
 impl MembershipCoordinator {
     pub fn status(&self) -> Status {
-        let mut health = self.health.health();
-        let mut status = {
-            let metrics = self.router.metrics.borrow_watched();
-            // The last check is too old for a caller that waits until an entry is stored.
-            for member in &mut health.members {
-                member.stored_index = stored_index(&metrics, member.node);
-            }
-            Status::new(&metrics)
-        };
-        status.progress.health = health;
+        let mut status = self.health.status();
+        // The last check is too old for a caller that waits until an entry is stored.
+        for member in &mut status.progress.health.members {
+            member.stored_index = stored_index(&self.router.metrics.borrow_watched(), member.node);
+        }
         status.progress.low_on_space = !self.router.admission.has_space();
         status.progress.cannot_connect_to = self.dialer.spares.cannot_connect_to();
         status
+    }
+
+    pub fn view(&self) -> ClusterView {
+        self.health.view(self.status())
+    }
+
+    /// Like [`Self::view`], but asks all members first. Those that do not answer within `limit` are left out.
+    pub async fn fresh_view(&self, limit: Duration) -> ClusterView {
+        self.health.fresh_view(limit, || self.status()).await
+    }
+
+    pub fn timing(&self) -> Timing {
+        self.dialer.timing.get()
+    }
+
+    /// Whether a leader has just sent something to this node, or this node has just started.
+    pub fn hears_leader(&self) -> bool {
+        self.leader_contact.silent_for() < self.timing().silence()
+    }
+
+    /// Whether this node leads with a quorum, or hears its leader.
+    pub fn has_leader(&self) -> bool {
+        let metrics = self.router.metrics.borrow_watched();
+        if metrics.state.is_leader() {
+            leader(&metrics, self.timing()).is_some()
+        } else {
+            self.hears_leader()
+        }
     }
 
     pub fn committed_membership(&self) -> Membership {
@@ -217,7 +237,8 @@ impl MembershipCoordinator {
     pub(super) fn leading_term(&self) -> Result<u64, MembershipError> {
         let metrics = self.router.metrics.borrow_watched();
         let term = metrics.current_term;
-        let leads = metrics.state.is_leader() && leader(&metrics) == Some(self.identity.node);
+        let leads = metrics.state.is_leader()
+            && leader(&metrics, self.timing()) == Some(self.identity.node);
         let applied = metrics.last_applied.map(|last| last.leader_id.term);
         if leads && applied == Some(term) {
             Ok(term)
@@ -302,7 +323,7 @@ impl MembershipCoordinator {
             // The caller may have given up.
             let _ = done.send(outcome);
             if leaves {
-                let deadline = Instant::now() + LEAVING_TIMEOUT;
+                let deadline = Instant::now() + coordinator.timing().allow(LEAVING_TIMEOUT);
                 let handed_over = coordinator.transfer_locked(None, deadline).await;
                 tracing::info!(?handed_over, "the leader was removed");
             }

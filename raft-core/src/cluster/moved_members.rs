@@ -18,8 +18,6 @@ use crate::network::{Detour, LogThrottle};
 use crate::types::NodeId;
 
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// After this time without a leader, a node looks for members that have moved.
-const MAX_LEADER_SILENCE: Duration = Duration::from_secs(2);
 
 /// Keeps the dialer's detours up to date. Never returns.
 pub(crate) async fn follow_moved_members(
@@ -30,8 +28,7 @@ pub(crate) async fn follow_moved_members(
     let mut has_detours = false;
     loop {
         sleep(SEARCH_INTERVAL).await;
-        let is_silent = coordinator.leader_heard_at.lock().elapsed() > MAX_LEADER_SILENCE;
-        let has_leader = !is_silent || coordinator.leading_term().is_ok();
+        let has_leader = coordinator.hears_leader() || coordinator.leading_term().is_ok();
         if has_leader && !has_detours {
             continue;
         }

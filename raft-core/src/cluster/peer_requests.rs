@@ -9,7 +9,6 @@ use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::divergence::Divergence;
@@ -17,7 +16,7 @@ use super::divergence::log_check::{Refusal, log_ids};
 use super::divergence::state_check::HASH_TIMEOUT;
 use super::membership_coordinator::MembershipCoordinator;
 use crate::consensus::apply::install_snapshot;
-use crate::consensus::reads::read_index;
+use crate::consensus::reads::confirm_read_index;
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::ProposeError;
 use crate::network::{Caller, Received, Replies, Reply, Request};
@@ -86,7 +85,7 @@ impl PeerRequests {
         let has_appended = connection.appends.is_some();
         drop(connection);
         if has_appended {
-            self.coordinator.replace_if_gone(from).await;
+            self.coordinator.check_leader_is_there(Some(from)).await;
         }
         ended
     }
@@ -94,16 +93,21 @@ impl PeerRequests {
     async fn answer_request(&self, request: Request) -> Reply {
         let raft = &self.coordinator.raft;
         let reply = match request {
-            Request::Vote(request) => raft.vote(request).await.map(Reply::Vote),
-            Request::PreVote(request) => raft.pre_vote(request).await.map(Reply::Vote),
+            Request::Vote(request) => self.coordinator.answer_vote(request).await.map(Reply::Vote),
+            Request::PreVote(request) => {
+                let answer = self
+                    .coordinator
+                    .answer_pre_vote(request, self.log.last_log_id());
+                answer.await.map(Reply::Vote)
+            }
             Request::TransferLeader(request) => {
                 let handled = raft.handle_transfer_leader(request).await;
                 handled.map(Reply::TransferLeader).map_err(Into::into)
             }
-            Request::ReadIndex => match read_index(raft).await {
-                Ok(index) => Ok(Reply::ReadIndex(Some(index))),
-                Err(error) => Ok(Reply::Failed(error.to_string())),
-            },
+            Request::ReadIndex => {
+                let index = confirm_read_index(raft, self.coordinator.timing());
+                Ok(Reply::ReadIndex(index.await))
+            }
             Request::HasSpace => {
                 let progress = self.coordinator.status().progress;
                 Ok(Reply::HasSpace(!progress.low_on_space))
@@ -151,7 +155,7 @@ impl Connection {
                     let refusal = Reply::Failed(refusal.to_string());
                     return self.replies.send(number, &refusal).await;
                 }
-                *self.node.coordinator.leader_heard_at.lock() = Instant::now();
+                self.node.coordinator.record_leader(request.vote);
                 let append = (number, request, memory);
                 // The pipeline may have ended with a conflict. The sender expects that later appends are then dropped.
                 let _ = self.pipeline_of(session).send(append).await;

@@ -3,9 +3,11 @@
 //!
 //! The leader decides about each request. Repeating a request is harmless.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -24,8 +26,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The same interval while the node is joining.
 const JOINING_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this time without a message from a leader, a node asks the other members whether it was removed.
-const MAX_LEADER_SILENCE: Duration = Duration::from_secs(2);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the only member of a new cluster checks that its peers are not in a different cluster.
 const SECOND_CLUSTER_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,8 +57,6 @@ pub(crate) struct SelfMembership {
     /// Whether the membership has had this node's configured addresses at some time since the start. If they differ
     /// later, an operator has changed them, and this node does not change them back.
     addresses_known: bool,
-    /// Whether the node has recorded its cluster outside the data directory: see `bootstrap_permission`.
-    is_remembered: bool,
     /// When this node, as the only member, last checked for a second cluster.
     second_cluster_checked_at: Instant,
 }
@@ -83,13 +81,13 @@ impl SelfMembership {
             last_member_at,
             problems: LogThrottle::default(),
             addresses_known: false,
-            is_remembered: false,
             second_cluster_checked_at: Instant::now(),
         }
     }
 
     pub async fn run(mut self) {
         loop {
+            let known = self.other_addresses();
             let pause = match self.take_next_step().await {
                 Ok(pause) => pause,
                 Err(error) => {
@@ -103,7 +101,37 @@ impl SelfMembership {
             ) {
                 return;
             }
-            sleep(pause).await;
+            tokio::select! {
+                biased;
+                // New members are recorded at once, because this node may be stopped right after the change.
+                () = self.wait_for_other_addresses(&known) => {}
+                () = sleep(pause) => {}
+            }
+        }
+    }
+
+    /// The peer addresses of the other members, with those that are just being added or removed.
+    fn other_addresses(&self) -> BTreeSet<String> {
+        let metrics = self.coordinator.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        [
+            &metrics.membership_config,
+            &metrics.committed_membership_config,
+        ]
+        .into_iter()
+        .flat_map(|stored| stored.membership().nodes())
+        .filter(|(node, _)| **node != self.coordinator.identity.node)
+        .map(|(_, member)| member.peer_address.clone())
+        .collect()
+    }
+
+    async fn wait_for_other_addresses(&self, known: &BTreeSet<String>) {
+        let mut metrics = self.coordinator.raft.server_metrics();
+        while self.other_addresses() == *known {
+            if WatchReceiver::changed(&mut metrics).await.is_err() {
+                // Raft has stopped.
+                return std::future::pending().await;
+            }
         }
     }
 
@@ -115,11 +143,8 @@ impl SelfMembership {
         if committed.contains(me) {
             self.bootstrap.mark_added();
             self.last_member_at = self.last_member_at.max(committed.version);
-            if !self.is_remembered {
-                let cluster = self.coordinator.identity.cluster;
-                self.bootstrap.remember_cluster(cluster).await?;
-                self.is_remembered = true;
-            }
+            let (cluster, others) = (self.coordinator.identity.cluster, self.other_addresses());
+            self.bootstrap.follow_members(cluster, others).await?;
             let is_joining = *self.state.borrow() == State::Joining;
             if is_joining {
                 self.state.send_replace(State::Member);
@@ -248,12 +273,12 @@ impl SelfMembership {
         &self,
         change: MembershipChange,
     ) -> Result<Membership, MembershipError> {
-        let deadline = Instant::now() + ASK_TIMEOUT;
+        let deadline = Instant::now() + self.coordinator.timing().allow(ASK_TIMEOUT);
         let asked = self.coordinator.request_change(change, None, deadline);
         asked.await
     }
 
-    /// Sends a change to the members that were given at the start. This node knows no other members yet.
+    /// Sends a change to the nodes that this node knows of. It has no membership yet.
     async fn ask_initial_contacts(
         &self,
         change: MembershipChange,
@@ -263,8 +288,8 @@ impl SelfMembership {
             expected: None,
         };
         let mut outcome = MembershipError::NoLeader;
-        for address in self.initial_contacts() {
-            let deadline = Instant::now() + ASK_TIMEOUT;
+        for address in self.bootstrap.members_to_join() {
+            let deadline = Instant::now() + self.coordinator.timing().allow(ASK_TIMEOUT);
             let asked = self
                 .coordinator
                 .call(None, &address, what.clone(), deadline, true);
@@ -297,7 +322,7 @@ impl SelfMembership {
         if let Some(version) = removal_in(&self.coordinator.committed_membership()) {
             return Some(version);
         }
-        if self.coordinator.leader_heard_at.lock().elapsed() < MAX_LEADER_SILENCE {
+        if self.coordinator.hears_leader() {
             return None;
         }
         let given = self.initial_contacts().into_iter();
@@ -307,7 +332,8 @@ impl SelfMembership {
             .filter(|(node, _)| **node != me)
             .map(|(node, member)| (Some(*node), member.peer_address.clone()))
             .chain(given.map(|address| (None, address)));
-        let answers = ask_for_memberships(&self.coordinator.dialer, asked, REMOVAL_TIMEOUT);
+        let limit = self.coordinator.timing().allow(REMOVAL_TIMEOUT);
+        let answers = ask_for_memberships(&self.coordinator.dialer, asked, limit);
         answers
             .await
             .iter()

@@ -21,13 +21,12 @@ use parking_lot::Mutex;
 use crate::consensus::pending::{Applied, Pending};
 use crate::consensus::state_hashes::StateHashes;
 use crate::error::ProposeError;
-use crate::machine::{
-    ErasedMachine, MachineFailure, REBASE_AFTER, SnapshotWriter, for_each_command,
-};
+use crate::machine::{ErasedMachine, MachineFailure, SnapshotWriter, for_each_command};
 use crate::metrics::APPLY_SECONDS;
 use crate::runtime::{InstantOf, Runtime, Tokio};
 use crate::storage::log::{SyncLog, check_follows};
 use crate::storage::snapshots::{SnapshotData, SnapshotStore};
+use crate::timing::SharedTiming;
 use crate::types::{
     FIRST_COMMAND_VERSION, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
@@ -74,6 +73,7 @@ pub(crate) struct Applier<R: Runtime = Tokio> {
     /// Bytes of commands applied since the state was last frozen.
     pub applied_bytes: Arc<AtomicU64>,
     pub hashes: Arc<StateHashes>,
+    pub timing: SharedTiming,
 }
 
 impl<R: Runtime> Applier<R> {
@@ -109,6 +109,7 @@ impl<R: Runtime> Applier<R> {
             membership,
             command_version,
             failure: Arc::default(),
+            timing: SharedTiming::default(),
             snapshots,
             log: Arc::new(log),
             applied_bytes: Arc::default(),
@@ -155,7 +156,7 @@ impl<R: Runtime> Applier<R> {
     fn publish_progress(&mut self, last: Option<LogId>) {
         let at = TypeConfig::<R>::now();
         self.publisher.get_mut().send_if_modified(|applied| {
-            let stalled = at - applied.at > REBASE_AFTER;
+            let stalled = at - applied.at > self.timing.get().commit_gap();
             *applied = AppliedProgress {
                 last,
                 at,

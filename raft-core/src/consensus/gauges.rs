@@ -18,9 +18,6 @@ use crate::storage::log::Backlog;
 use crate::types::NodeId;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
-/// A follower asks its leader whether there is a quorum, once in this many updates.
-const UPDATES_PER_QUORUM_CHECK: u32 = 4;
 
 /// The name and the id of a peer, which are labels of its metrics.
 type Peer = (String, NodeId);
@@ -40,38 +37,23 @@ pub(crate) fn set(name: &'static str, value: u64) {
 }
 
 /// Runs for the life of the node.
-pub(crate) async fn update_gauges(router: Arc<Router>, backlog: Arc<Backlog>) {
+pub(crate) async fn update_gauges(
+    router: Arc<Router>,
+    backlog: Arc<Backlog>,
+    has_quorum: impl Fn() -> bool,
+) {
     let leader_changes = counter!(names::LEADER_CHANGES);
     let mut previous = PreviousUpdate::default();
     let mut announcements = Announcements::default();
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for update in 0_u32.. {
+    loop {
         ticks.tick().await;
         previous.update(&router, &backlog, &leader_changes);
         announcements.log_changes(&router.metrics.borrow_watched());
-        if update.is_multiple_of(UPDATES_PER_QUORUM_CHECK) {
-            let has_quorum = has_quorum(&router).await;
-            set(names::HAS_QUORUM, u64::from(has_quorum));
-            announcements.log_majority(has_quorum);
-        }
-    }
-}
-
-/// Whether the cluster has a quorum. A follower must ask its leader, because a follower does not notice by itself that
-/// the leader is gone or has no quorum. This question also tests the connection that carries proposals. On that
-/// connection, the leader otherwise answers only the proposals that it rejects.
-async fn has_quorum(router: &Router) -> bool {
-    let (me, leader) = {
-        let raft = router.metrics.borrow_watched();
-        (raft.id, leader(&raft))
-    };
-    match leader {
-        Some(leader) if leader != me => {
-            let progress = router.peers.progress_of(leader, LEADER_TIMEOUT).await;
-            progress.is_some_and(|progress| progress.leader == Some(leader))
-        }
-        leader => leader.is_some(),
+        let has_quorum = has_quorum();
+        set(names::HAS_QUORUM, u64::from(has_quorum));
+        announcements.log_majority(has_quorum);
     }
 }
 
@@ -90,7 +72,8 @@ impl PreviousUpdate {
         // The Raft state and the log indexes of this node.
         let raft = router.metrics.borrow_watched();
         set(names::TERM, raft.current_term);
-        set(names::IS_LEADER, u64::from(leader(&raft) == Some(raft.id)));
+        let leader = leader(&raft, router.peers.timing());
+        set(names::IS_LEADER, u64::from(leader == Some(raft.id)));
         set(names::LAST_LOG_INDEX, raft.last_log_index.unwrap_or(0));
         for (name, log_id) in [
             (names::COMMITTED_INDEX, raft.local_committed),

@@ -24,9 +24,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::admission::Permit;
 use crate::consensus::apply::{AppliedReceiver, Applier};
-use crate::machine::{ErasedMachine, MachineFailure, REBASE_AFTER, Stamper};
+use crate::machine::{ErasedMachine, MachineFailure, Stamper};
 use crate::runtime::{InstantOf, Runtime, Tokio, timeout_at};
+use crate::status::has_lost_quorum;
 use crate::storage::log::Backlog;
+use crate::timing::SharedTiming;
 use crate::trace::LeaderStep;
 use crate::types::{Callback, Proposal, ProposalId, TypeConfig};
 
@@ -66,6 +68,7 @@ pub(crate) struct Proposer<R: Runtime = Tokio> {
     pub raft: Raft<TypeConfig<R>, Applier<R>>,
     pub queue: mpsc::Receiver<QueuedProposal>,
     pub log: Arc<Backlog>,
+    pub timing: SharedTiming,
     pub applied: AppliedReceiver<R>,
     pub stamper: Box<dyn Stamper>,
     /// The term in which this node is the leader. Set when the node has applied the first entry of this term.
@@ -94,7 +97,7 @@ impl<R: Runtime> Proposer<R> {
             next = self.collect_batch(&mut batch, previous.take()).await;
             // Do not wait between these checks and the stamp. Otherwise, a pause of the process could count as cluster
             // time.
-            if self.is_leader(term) && self.wait_until_leading(term).await {
+            if self.is_leader(term) && self.has_quorum() && self.wait_until_leading(term).await {
                 let (done, in_flight) = oneshot::channel();
                 previous = Some((in_flight, batch.len()));
                 if !self.submit(term, batch, done).await {
@@ -239,6 +242,12 @@ impl<R: Runtime> Proposer<R> {
             .is_ok_and(|leader| leader.term() == term)
     }
 
+    /// A leader that has lost its quorum proposes nothing, so that its callers know their outcome and try another node.
+    fn has_quorum(&self) -> bool {
+        let metrics = self.raft.metrics();
+        !has_lost_quorum(&metrics.borrow_watched(), self.timing.get().loyalty())
+    }
+
     /// Waits until this node has applied everything that earlier leaders committed. Rebases the stamper if time has
     /// passed that must not count as cluster time. Returns whether this node can propose in `term`.
     async fn wait_until_leading(&mut self, term: u64) -> bool {
@@ -246,9 +255,12 @@ impl<R: Runtime> Proposer<R> {
         if self.leading_term == Some(term) {
             let (stalls, stalled) = {
                 let applied = self.applied.borrow_watched();
-                (applied.stalls, applied.at.elapsed() > REBASE_AFTER)
+                (
+                    applied.stalls,
+                    applied.at.elapsed() > self.timing.get().commit_gap(),
+                )
             };
-            // A stall is a pause of more than `REBASE_AFTER` between two applied entries. An entry that was stamped
+            // A stall is a pause of more than `commit_gap` between two applied entries. An entry that was stamped
             // before a stall may have ended that stall already, so also check whether the number of stalls has changed.
             if stalled || stalls != self.stalls {
                 self.stalls = stalls;
@@ -262,7 +274,8 @@ impl<R: Runtime> Proposer<R> {
         let (_, since) = *self.election.insert(known.unwrap_or((term, now)));
         while self.applied.borrow_and_update().term() < term {
             // Without a majority, the first entry is never applied. Callers learn that nothing was proposed, and retry.
-            if !self.is_leader(term) || since.elapsed() > FIRST_ENTRY_TIMEOUT {
+            let limit = self.timing.get().allow(FIRST_ENTRY_TIMEOUT);
+            if !self.is_leader(term) || since.elapsed() > limit {
                 return false;
             }
             let check = InstantOf::<R>::now() + LEADERSHIP_CHECK_INTERVAL;

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::apply::Applier;
 use crate::network::{PeerLinks, Reply, Request};
 use crate::runtime::Runtime;
+use crate::timing::Timing;
 use crate::types::TypeConfig;
 
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,9 +34,7 @@ pub(crate) async fn answer_reads(
         while let Ok(next) = queue.try_recv() {
             asking.push(next);
         }
-        let index = timeout(ROUND_TIMEOUT, ask_leader(&raft, &links))
-            .await
-            .unwrap_or(None);
+        let index = ask_leader(&raft, &links).await;
         for ask in asking {
             // The caller may have given up.
             let _ = ask.send(index);
@@ -47,15 +46,27 @@ pub(crate) async fn answer_reads(
 }
 
 async fn ask_leader(raft: &Raft<TypeConfig, Applier>, links: &PeerLinks) -> Option<u64> {
+    let timing = links.timing();
     let forward = match raft.as_leader() {
-        Ok(_) => return read_index(raft).await.ok(),
+        Ok(_) => return confirm_read_index(raft, timing).await,
         Err(forward) => forward,
     };
     let link = links.link_to(forward.leader_id?)?;
-    match link.call(&Request::ReadIndex, ROUND_TIMEOUT).await {
+    match link
+        .call(&Request::ReadIndex, timing.allow(ROUND_TIMEOUT))
+        .await
+    {
         Ok(Reply::ReadIndex(index)) => index,
         _ => None,
     }
+}
+
+/// Like [`read_index`], but gives up when the followers would no longer wait for this leader.
+pub(crate) async fn confirm_read_index(
+    raft: &Raft<TypeConfig, Applier>,
+    timing: Timing,
+) -> Option<u64> {
+    timeout(timing.loyalty(), read_index(raft)).await.ok()?.ok()
 }
 
 /// On the leader, confirms with a quorum that this node is still the leader, and returns the read index.

@@ -28,16 +28,15 @@ use super::messages::{Hello, MAGIC, Reply, Request, VERSION, Welcome};
 use super::spare_connections::SpareConnections;
 use super::tls;
 use crate::metrics::count_failed_connection;
+use crate::timing::SharedTiming;
 use crate::trace::TraceContext;
 use crate::types::{ClusterId, NodeId};
 
-/// A connection is replaced if a request is unanswered and the peer sends no reply for this long. This timeout detects
-/// connections that hang. It does not delay elections, because heartbeats have a shorter deadline.
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of frames that wait to be written to one connection.
 const WRITE_QUEUE: usize = 1024;
-/// The time limit for opening a connection, including the handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for each of the three round trips that open a connection: TCP, TLS and the handshake. It is fixed,
+/// because nothing is known of the network before the first connection.
+const STEP_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long this node tries to open its own connection before it also tries the peer's spare connection.
 const SPARE_DELAY: Duration = Duration::from_millis(200);
 /// The time limit for the handshake on a spare connection. After this time, the next spare connection is tried.
@@ -65,6 +64,7 @@ pub(crate) struct Dialer {
     pub names: Arc<HostNames>,
     pub spares: Arc<SpareConnections>,
     pub detours: Arc<Detours>,
+    pub timing: SharedTiming,
 }
 
 impl Dialer {
@@ -78,6 +78,7 @@ impl Dialer {
             names: Arc::default(),
             spares: Arc::default(),
             detours: Arc::default(),
+            timing: SharedTiming::default(),
         }
     }
 
@@ -151,22 +152,26 @@ impl Dialer {
         is_spare: bool,
     ) -> io::Result<(NodeId, Stream)> {
         let address = &self.detours.address_of(to, address);
+        let step = STEP_TIMEOUT.max(self.timing.get().slowest());
         let open = async {
-            let stream = self.channel.connect(address, &self.names).await?;
-            self.handshake(stream, address, to, is_spare).await
+            let connect = self.channel.connect(address, &self.names);
+            let stream = within(2 * step, connect).await?;
+            within(step, self.handshake(stream, address, to, is_spare)).await
         };
-        let opened = timeout(CONNECT_TIMEOUT, open)
-            .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let opened = open.await;
         if let (Err(_), Some(peer)) = (&opened, to) {
             count_failed_connection(peer);
         }
         opened.map_err(tls::with_explanation)
     }
 
+    fn spare_timeout(&self) -> Duration {
+        self.timing.get().allow_round_trip(SPARE_TIMEOUT)
+    }
+
     /// Like [`use_spare`](Self::use_spare), but fails after [`SPARE_TIMEOUT`].
     pub(super) async fn try_spare(&self, address: &str, to: NodeId) -> io::Result<Connection> {
-        timeout(SPARE_TIMEOUT, self.use_spare(address, to)).await?
+        timeout(self.spare_timeout(), self.use_spare(address, to)).await?
     }
 
     /// Waits for a spare connection from node `to`, and prepares it for the requests of this node. If that fails, the
@@ -175,7 +180,7 @@ impl Dialer {
         let stream = self.spares.take_connection(to).await;
         stream.check_host(address)?;
         let handshake = self.handshake(stream, address, Some(to), false);
-        let (node, stream) = timeout(SPARE_TIMEOUT, handshake).await??;
+        let (node, stream) = timeout(self.spare_timeout(), handshake).await??;
         tracing::debug!(peer = %node, "uses a connection that the peer has opened");
         Ok(Connection::start(node, stream))
     }
@@ -208,6 +213,12 @@ impl Dialer {
             Welcome::Refused { why } => Err(io::Error::new(io::ErrorKind::ConnectionRefused, why)),
         }
     }
+}
+
+/// Like [`timeout`], with an error that has no text, because a peer that is down is not logged here.
+async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let done = timeout(limit, work).await;
+    done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
 type Waiting = HashMap<u64, oneshot::Sender<Reply>>;

@@ -97,6 +97,11 @@ pub(crate) enum Request {
     Diverged,
     /// Asks for the highest version of commands that the node understands.
     CommandVersion,
+    /// Tells a node without data where it finds a cluster that was restored from a backup.
+    Invite {
+        cluster: ClusterId,
+        peer_address: String,
+    },
 }
 
 /// The answer to [`Request::Entry`].

@@ -11,10 +11,11 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::connection::{CallError, Connection, Dialer, REPLY_TIMEOUT};
+use super::connection::{CallError, Connection, Dialer};
 use super::messages::{ForwardedProposal, Reply, Request};
 use crate::error::ProposeError;
 use crate::status::{MetricsReceiver, NodeProgress};
+use crate::timing::Timing;
 use crate::trace::TraceContext;
 use crate::types::{Member, NodeId};
 
@@ -89,7 +90,7 @@ impl PeerLink {
     pub async fn connection(&self) -> Result<Arc<Connection>, CallError> {
         let mut state = self.state.lock().await;
         if let Some(open) = &state.open
-            && open.is_usable(REPLY_TIMEOUT)
+            && open.is_usable(self.dialer.timing.get().reply())
         {
             return Ok(open.clone());
         }
@@ -143,6 +144,10 @@ impl PeerLinks {
             addresses,
             links: Mutex::default(),
         }
+    }
+
+    pub fn timing(&self) -> Timing {
+        self.dialer.timing.get()
     }
 
     /// The link to a member; `None` if the node is not a member.

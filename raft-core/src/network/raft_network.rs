@@ -15,7 +15,7 @@ use openraft::raft::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::append_stream::pipeline_appends;
-use super::connection::{CallError, Connection, PendingReply, REPLY_TIMEOUT};
+use super::connection::{CallError, Connection, PendingReply};
 use super::log_throttle::LogThrottle;
 use super::lost_entries::LostEntries;
 use super::messages::{Reply, Request};
@@ -47,6 +47,8 @@ pub(crate) struct NetworkFactory {
     pub unanswered: Arc<LogThrottle>,
     pub lost_entries: Arc<LostEntries>,
     pub silence: Silence,
+    /// For how long no leader has sent anything to this node.
+    pub leader_silent_for: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
 impl RaftNetworkFactory<C> for NetworkFactory {
@@ -73,27 +75,6 @@ pub(crate) struct Network {
     factory: NetworkFactory,
     /// Numbers the streams of appends on this connection.
     session: u64,
-}
-
-/// Logs a warning if openraft cancels a request for a vote before the reply has arrived.
-struct UnansweredVote<'a> {
-    network: &'a Network,
-    begun: Instant,
-    ended: bool,
-}
-
-impl Drop for UnansweredVote<'_> {
-    fn drop(&mut self) {
-        let (peer, factory) = (self.network.target, &self.network.factory);
-        if !self.ended && factory.unanswered.should_log(&peer.to_string()) {
-            tracing::warn!(
-                %peer,
-                waited_ms = self.begun.elapsed().as_millis(),
-                "no answer to a request for a vote; if the peer is running, the network or its disk is \
-                 too slow for the election timeout"
-            );
-        }
-    }
 }
 
 fn unreachable_error(error: impl std::fmt::Display) -> Unreachable<C> {
@@ -127,14 +108,17 @@ impl Network {
         connected.map_err(unreachable_error)
     }
 
+    fn reply_timeout(&self) -> Duration {
+        self.factory.links.timing().reply()
+    }
+
     async fn ask_for_vote(&self, request: Request) -> RpcResult<VoteResponse<C>> {
-        let mut unanswered = UnansweredVote {
-            network: self,
-            begun: Instant::now(),
-            ended: false,
-        };
-        let reply = self.shared.call(&request, REPLY_TIMEOUT).await;
-        unanswered.ended = true;
+        let reply = self.shared.call(&request, self.reply_timeout()).await;
+        if let Err(CallError::TimedOut(limit)) = reply
+            && self.factory.unanswered.should_log(&self.target.to_string())
+        {
+            tracing::warn!(peer = %self.target, waited_ms = limit.as_millis(), "no answer to a request for a vote");
+        }
         match reply.map_err(rpc_error)? {
             Reply::Vote(response) => Ok(response),
             other => Err(unexpected_reply(other)),
@@ -175,11 +159,11 @@ impl RaftNetworkV2<C> for Network {
             self.session += 1;
             let session = self.session;
             let (follower, lost_entries) = (self.target, self.factory.lost_entries.clone());
-            let silence = self.factory.silence.clone();
+            let (silence, links) = (self.factory.silence.clone(), self.factory.links.clone());
             Ok(pipeline_appends(input, move |request| {
                 let (connection, lost_entries) = (connection.clone(), lost_entries.clone());
                 let term = request.vote.leader_id().term;
-                let is_silent = silence.is_silent(term);
+                let (is_silent, limit) = (silence.is_silent(term), links.timing().reply());
                 async move {
                     let sent = if is_silent {
                         let why = io::Error::other("this node gives up the leadership");
@@ -187,7 +171,7 @@ impl RaftNetworkV2<C> for Network {
                     } else {
                         connection.send(&Request::Append { session, request }).await
                     };
-                    append_reply(sent)
+                    append_reply(sent, limit)
                         .inspect_ok(move |reply| lost_entries.observe(follower, term, reply))
                 }
             }))
@@ -203,7 +187,11 @@ impl RaftNetworkV2<C> for Network {
         request: VoteRequest<C>,
         _: RPCOption,
     ) -> RpcResult<VoteResponse<C>> {
-        self.ask_for_vote(Request::PreVote(request)).await
+        let asked_at = Instant::now();
+        let mut response = self.ask_for_vote(Request::PreVote(request)).await?;
+        // If the network has just become slow, the leader's next heartbeat arrives before this answer. It stays the leader.
+        response.vote_granted &= asked_at.elapsed() <= (self.factory.leader_silent_for)();
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -238,7 +226,7 @@ impl RaftNetworkV2<C> for Network {
         _: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<C>> {
         let request = Request::TransferLeader(request);
-        let reply = self.shared.call(&request, REPLY_TIMEOUT).await;
+        let reply = self.shared.call(&request, self.reply_timeout()).await;
         match reply.map_err(rpc_error)? {
             Reply::TransferLeader(response) => Ok(response),
             other => Err(unexpected_reply(other)),
@@ -246,13 +234,16 @@ impl RaftNetworkV2<C> for Network {
     }
 }
 
-async fn append_reply(sent: Result<PendingReply, CallError>) -> RpcResult<StreamAppendResult<C>> {
+async fn append_reply(
+    sent: Result<PendingReply, CallError>,
+    limit: Duration,
+) -> RpcResult<StreamAppendResult<C>> {
     let mut answer = sent.map_err(rpc_error)?;
-    match timeout(REPLY_TIMEOUT, answer.wait()).await {
+    match timeout(limit, answer.wait()).await {
         Ok(Some(Reply::Append(result))) => Ok(result),
         Ok(Some(other)) => Err(unexpected_reply(other)),
         Ok(None) => Err(rpc_error(CallError::Lost)),
-        Err(_) => Err(rpc_error(CallError::TimedOut(REPLY_TIMEOUT))),
+        Err(_) => Err(rpc_error(CallError::TimedOut(limit))),
     }
 }
 
@@ -267,7 +258,7 @@ async fn send_snapshot(
     let total = file.bytes().map_err(network_error)?;
     let mut progress = SnapshotProgress::begin("send", Some(to), total);
     let begin = Request::SnapshotBegin { bytes: total };
-    expect_continue(connection.call(&begin, REPLY_TIMEOUT).await)?;
+    expect_continue(connection.call(&begin, CHUNK_TIMEOUT).await)?;
     let mut offset = 0;
     while offset < total {
         let source = file.clone();

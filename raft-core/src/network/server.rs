@@ -329,7 +329,7 @@ impl Handshaker {
                 return with_time_limit(self.answer_hello(Stream::simulated(socket))).await;
             }
         };
-        let from = stream.peer_addr()?.ip();
+        let from = stream.peer_addr()?.ip().to_canonical();
         let greeted = with_time_limit(async {
             let stream = self.channel.accept(stream).await?;
             self.answer_hello(stream).await

@@ -179,10 +179,16 @@ impl LoggedReach {
             Reach::Connects => {
                 tracing::info!("{me} can open connections to {to} ({address}) again");
             }
-            Reach::OneWay => tracing::warn!(
-                "{me} cannot open connections to {to} ({address}), though {to} reaches {me}. If this lasts, a firewall \
-                 may block this port"
-            ),
+            Reach::OneWay => {
+                // A port that is blocked gives no explanation. A peer that rejects a certificate does.
+                let why = error.and_then(io::Error::get_ref).map_or_else(
+                    || ". If this lasts, a firewall may block this port".to_owned(),
+                    |why| format!(": {why}"),
+                );
+                tracing::warn!(
+                    "{me} cannot open connections to {to} ({address}), though {to} reaches {me}{why}"
+                );
+            }
             Reach::None => {
                 let why = error.map(ToString::to_string).unwrap_or_default();
                 tracing::warn!("{me} cannot reach {to} ({address}): {why}");

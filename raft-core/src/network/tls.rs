@@ -6,9 +6,10 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use ::metrics::gauge;
+use humantime::format_rfc3339_seconds;
 use parking_lot::Mutex;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
@@ -236,16 +237,30 @@ pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     })
 }
 
+/// Leaves out the time of day, because a text that changes every second would be logged every second.
+fn date(time: UnixTime) -> String {
+    let time = UNIX_EPOCH + Duration::from_secs(time.as_secs());
+    let text = format_rfc3339_seconds(time).to_string();
+    text.split('T').next().unwrap_or_default().to_owned()
+}
+
 fn explain_tls_error(error: &rustls::Error) -> String {
     use CertificateError as C;
     match error {
         rustls::Error::InvalidCertificate(why) => match why {
-            C::Expired | C::ExpiredContext { .. } => {
-                format!("the certificate has expired; renew it ({why})")
-            }
-            C::NotValidYet | C::NotValidYetContext { .. } => {
-                format!("the certificate is not valid yet; check the clocks ({why})")
-            }
+            C::ExpiredContext { time, not_after } => format!(
+                "the certificate has expired on {}, and this machine's clock says {}. If the clock is wrong, set it; \
+                 otherwise renew the certificate",
+                date(*not_after),
+                date(*time)
+            ),
+            C::NotValidYetContext { time, not_before } => format!(
+                "the certificate is not valid yet: it begins on {}, and this machine's clock says {}. Check the clocks",
+                date(*not_before),
+                date(*time)
+            ),
+            C::Expired => "the certificate has expired; check the clock, or renew it".to_owned(),
+            C::NotValidYet => "the certificate is not valid yet; check the clocks".to_owned(),
             C::UnknownIssuer | C::BadSignature => {
                 "the certificate was not issued by the CA of this node's settings; all nodes need \
                  certificates from one CA"
@@ -269,11 +284,15 @@ fn explain_tls_error(error: &rustls::Error) -> String {
             "the peer sent no certificate; give it one from this CA".to_owned()
         }
         rustls::Error::AlertReceived(alert) => match alert {
+            AlertDescription::CertificateExpired => {
+                "the peer refuses this node's certificate, which is not valid at the date of the peer's clock. If that \
+                 clock is wrong, set it; otherwise renew the certificate"
+                    .to_owned()
+            }
             AlertDescription::UnknownCA
             | AlertDescription::DecryptError
             | AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
-            | AlertDescription::CertificateExpired
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::AccessDenied => {
                 format!("the peer refuses this node's certificate ({alert:?}); its log says why")
@@ -345,6 +364,17 @@ mod tests {
                 assert_eq!(found, Some(expected), "{years:?}");
             }
         }
+    }
+
+    #[test]
+    fn expired_certificate_is_explained_with_the_clock_and_in_the_same_words_all_day() {
+        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let [first, later] = [86_400, 86_460].map(|now| {
+            let (time, not_after) = (at(now), at(0));
+            explain_tls_error(&CertificateError::ExpiredContext { time, not_after }.into())
+        });
+        assert!(first.contains("clock says 1970-01-02"), "{first}");
+        assert_eq!(first, later);
     }
 
     #[test]

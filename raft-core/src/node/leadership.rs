@@ -11,6 +11,7 @@ use super::RaftNode;
 use crate::cluster::self_membership::State;
 use crate::consensus::apply::Applier;
 use crate::status::{Metrics, has_lost_quorum};
+use crate::timing::SharedTiming;
 use crate::types::TypeConfig;
 
 /// openraft announces changes of the role. It does not announce that a leader has become ready or has lost its quorum,
@@ -46,7 +47,7 @@ impl RaftNode {
     ///
     /// A node leads once it has applied everything that earlier leaders have committed. Its leadership ends when it
     /// learns of a newer term, hands over, fails or stops, or when no majority has answered it for a second, or for
-    /// twice the longest election timeout if that is more.
+    /// twice the longest election timeout if that is more. While syncs or round trips are slow, it waits longer.
     ///
     /// **This is no lock.** A leader that is cut off or paused learns of its successor late, so two nodes can believe
     /// that they lead. Let a leader's task act through [`propose`](crate::Node::propose), and check its conditions in
@@ -107,12 +108,11 @@ impl Drop for Publisher {
     }
 }
 
-/// Publishes the term in which this node leads, until openraft stops. `max_silence` is how long a majority may leave the
-/// leader without an answer.
+/// Publishes the term in which this node leads, until openraft stops.
 pub(super) async fn publish_leadership(
     raft: Raft<TypeConfig, Applier>,
     membership: watch::Receiver<State>,
-    max_silence: Duration,
+    timing: SharedTiming,
     sender: watch::Sender<Option<u64>>,
 ) {
     let publisher = Publisher(sender);
@@ -121,7 +121,7 @@ pub(super) async fn publish_leadership(
         let is_elected = roles.borrow_and_update().state.is_leader();
         // openraft keeps running on a node that has found a second cluster.
         let may_lead = is_elected && !matches!(*membership.borrow(), State::Removed(_));
-        let term = leading_term(&metrics.borrow_watched(), max_silence);
+        let term = leading_term(&metrics.borrow_watched(), timing.get().leadership());
         publisher.publish(term.filter(|_| may_lead));
         let changed = if is_elected {
             timeout(CHECK_INTERVAL, roles.changed())

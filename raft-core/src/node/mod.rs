@@ -7,6 +7,7 @@ pub(crate) mod leadership;
 mod start;
 #[cfg(test)]
 pub(crate) mod tests;
+mod watchdog;
 
 use std::io::{self, Write};
 use std::ops::Deref;
@@ -20,7 +21,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::backup::{self, BackupInfo};
@@ -48,8 +49,9 @@ use crate::metrics::count_outcome;
 use crate::network::{Listener, PeerLinks};
 use crate::runtime::{Runtime, Tokio};
 use crate::simulated_host::SimulatedHost;
-use crate::status::{NodeProgress, SILENCE, Status};
+use crate::status::{ClusterView, NodeProgress, Status};
 use crate::storage::log::LogStore;
+use crate::timing::SharedTiming;
 use crate::trace::{Trace, TraceContext, Tracer};
 use crate::types::{ClusterId, NodeId, TypeConfig};
 
@@ -90,6 +92,9 @@ pub struct RaftNode {
     self_membership: watch::Receiver<State>,
     leadership: watch::Receiver<Option<u64>>,
     machine_failure: Arc<OnceLock<MachineFailure>>,
+    /// Why the node cannot go on, if a task has panicked or hangs.
+    task_failure: Arc<OnceLock<String>>,
+    pub(crate) timing: SharedTiming,
     divergence: Arc<Divergence>,
     hashes: Arc<StateHashes>,
     bootstrap: Arc<BootstrapState>,
@@ -218,6 +223,29 @@ impl RaftNode {
         status
     }
 
+    /// What this node knows of all members, without waiting. It asks them four times a second.
+    pub fn view(&self) -> ClusterView {
+        self.coordinator.health.view(self.status())
+    }
+
+    /// Like [`view`](Self::view), but asks all members first. Those that do not answer in time are left out. They get
+    /// `limit`, and longer on a slow network, but not beyond the deadline. Cancellation safe.
+    pub fn fresh_view(
+        &self,
+        limit: Duration,
+        deadline: std::time::Instant,
+    ) -> BoxFuture<'_, ClusterView> {
+        let time_left = deadline.saturating_duration_since(std::time::Instant::now());
+        let limit = self.timing.get().allow_round_trip(limit).min(time_left);
+        Box::pin(self.coordinator.health.fresh_view(limit, || self.status()))
+    }
+
+    /// A time limit for a proposal or a read: `on_fast_machines`, plus four of the slowest syncs and round trips that
+    /// this node has just measured.
+    pub fn time_limit(&self, on_fast_machines: Duration) -> Duration {
+        self.timing.get().allow(on_fast_machines)
+    }
+
     /// Why this node has failed, if it has: see [`wait_for_failure`](Self::wait_for_failure).
     pub fn failure(&self) -> Option<NodeFailure> {
         self.find_failure(self.coordinator.status().failure)
@@ -235,9 +263,20 @@ impl RaftNode {
             return Some(failure.clone());
         }
         let of_machine = self.machine_failure.get().cloned();
-        of_machine
-            .map(NodeFailure::Machine)
-            .or(of_raft.map(NodeFailure::Other))
+        of_machine.map(NodeFailure::Machine).or(of_raft
+            .or_else(|| self.find_task_failure())
+            .map(NodeFailure::Other))
+    }
+
+    fn find_task_failure(&self) -> Option<String> {
+        if let Ok(mut tasks) = self.tasks.try_lock() {
+            while let Some(ended) = tasks.try_join_next() {
+                if let Some(error) = ended.err().filter(JoinError::is_panic) {
+                    self.task_failure.get_or_init(|| error.to_string());
+                }
+            }
+        }
+        self.task_failure.get().cloned()
     }
 
     /// The highest [version](StateMachine::version_of) of commands that all members are known to understand, as far as
@@ -283,20 +322,16 @@ impl RaftNode {
         self.raft.is_leader()
     }
 
-    /// Whether this node leads with a quorum, or has heard from the leader within the last second. A node that
+    /// Whether this node leads with a quorum, or has heard from the leader within the last second, or longer on slow
+    /// machines. A node that
     /// [cannot serve](crate::Health::can_serve) has no use of its leader, and returns `false`.
     pub fn has_leader(&self) -> bool {
-        if !self.coordinator.health.can_serve() {
-            false
-        } else if self.is_leader() {
-            self.status().progress.leader.is_some()
-        } else {
-            self.coordinator.leader_heard_at.lock().elapsed() < SILENCE
-        }
+        self.coordinator.health.can_serve() && self.coordinator.has_leader()
     }
 
-    /// Waits until this node has failed permanently, and returns the reason: a storage error, a failed `apply`, data
-    /// that contradicts the cluster's, or the node's removal from the cluster. Also returns if the node was stopped.
+    /// Waits until this node has failed permanently, and returns the reason: a storage error, a failed `apply`, a
+    /// task that has panicked or hangs, data that contradicts the cluster's,
+    /// or the node's removal from the cluster. Also returns if the node was stopped.
     /// Cancellation safe.
     pub async fn wait_for_failure(&self) -> NodeFailure {
         loop {
@@ -447,7 +482,10 @@ impl RaftNode {
     /// about to stop and still has requests to answer. [`RaftNode::stop`] also calls it. Takes a few seconds at most. A
     /// dropped call may still transfer leadership.
     pub fn resign(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.coordinator.transfer_before_stop(LEAVE_TIMEOUT))
+        Box::pin(
+            self.coordinator
+                .transfer_before_stop(self.time_limit(LEAVE_TIMEOUT)),
+        )
     }
 
     /// Writes a backup of the whole group to `out`: a consistent state that includes everything acknowledged before

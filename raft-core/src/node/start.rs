@@ -1,7 +1,7 @@
 //! Starts the parts of a node, in the order in which they need each other.
 
 use std::fs::File;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -11,16 +11,17 @@ use openraft::errors::Fatal;
 use openraft::storage::RaftStateMachine;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use super::RaftNode;
 use super::leadership::publish_leadership;
+use super::watchdog::watch_main_loop;
 use crate::cluster::bootstrap::BootstrapState;
 use crate::cluster::bootstrap_permission::BootstrapPermission;
 use crate::cluster::divergence::Divergence;
 use crate::cluster::duplicate_node::refuse_duplicate;
+use crate::cluster::elections::LeaderContact;
 use crate::cluster::health::HealthWatch;
-use crate::cluster::heartbeats::{allow_slow_replies, send_heartbeats};
+use crate::cluster::heartbeats::{send_heartbeats, turn_off_timer};
 use crate::cluster::membership_coordinator::MembershipCoordinator;
 use crate::cluster::moved_members::follow_moved_members;
 use crate::cluster::peer_requests::PeerRequests;
@@ -43,15 +44,13 @@ use crate::network::{
     Silence, SnapshotTransfers, SpareKeeper, serve_peers,
 };
 use crate::runtime::Tokio;
-use crate::status::SILENCE;
 use crate::storage::data_directory::{DataDirectory, LOG, SNAPSHOTS};
 use crate::storage::log::{LogStore, with_remedy};
 use crate::storage::snapshots::{SnapshotData, SnapshotStore};
+use crate::timing::{SharedTiming, Timing};
 use crate::types::{Member, NodeId, NodeIdentity, StoredMembership, TypeConfig};
 
 const READ_QUEUE: usize = 4096;
-/// After this many missed heartbeats, a follower checks whether the leader is gone.
-const MISSED_HEARTBEATS: u32 = 3;
 /// How often a restored node checks whether the membership has its addresses.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -149,7 +148,12 @@ async fn start_parts(
     // Open what the node has stored, and make sure that no second cluster or process uses the same identity.
     let pending = Arc::new(Pending::new(node, rand::random()));
     let storage = open_storage(&config, directory_lock, machine.clone(), pending.clone()).await?;
-    let (log, snapshots, applier) = storage;
+    let (log, snapshots, mut applier) = storage;
+    let timing = SharedTiming::new(Timing::new(
+        config.heartbeat_interval,
+        config.election_timeout,
+    ));
+    applier.timing = timing.clone();
     bootstrap
         .change_identity(|identity| identity.log_made = true)
         .await?;
@@ -163,7 +167,8 @@ async fn start_parts(
     if !has_other_members(&memberships, node) {
         bootstrap.refuse_second_cluster(&acceptor).await?;
     }
-    let dialer = Dialer::new(node, Some(cluster), channel);
+    let mut dialer = Dialer::new(node, Some(cluster), channel);
+    dialer.timing = timing.clone();
     refuse_duplicate(&dialer, node, &config.member, memberships).await?;
 
     // Start openraft, which replicates and applies from now on.
@@ -174,12 +179,15 @@ async fn start_parts(
     let addresses = AddressResolver::default();
     let links = Arc::new(PeerLinks::new(dialer.clone(), addresses.clone()));
     let silence = Silence::default();
+    let leader_contact = Arc::new(LeaderContact::default());
+    let contact = leader_contact.clone();
     let network = NetworkFactory {
         links: links.clone(),
         transfers: transfers.clone(),
         unanswered: Arc::default(),
         lost_entries: lost_entries.clone(),
         silence: silence.clone(),
+        leader_silent_for: Arc::new(move || contact.silent_for()),
     };
     let raft = start_raft(&config, identity, network, &log, applier).await?;
     addresses.follow(raft.metrics());
@@ -195,7 +203,7 @@ async fn start_parts(
         peers: links.clone(),
     });
     let health = Arc::new(HealthWatch::new(
-        &config,
+        timing.clone(),
         raft.metrics(),
         links.clone(),
         log.backlog(),
@@ -210,9 +218,7 @@ async fn start_parts(
         health: health.clone(),
         changing: Arc::default(),
         refused_version: Mutex::default(),
-        probing_leader: Mutex::default(),
-        leader_heard_at: parking_lot::Mutex::new(Instant::now()),
-        max_silence: MISSED_HEARTBEATS * config.heartbeat_interval,
+        leader_contact,
     });
     let divergence = Arc::new(Divergence::new(coordinator.clone()));
 
@@ -221,6 +227,7 @@ async fn start_parts(
         raft: raft.clone(),
         queue: queued,
         log: log.backlog(),
+        timing: timing.clone(),
         applied,
         stamper,
         leading_term: None,
@@ -260,7 +267,7 @@ async fn start_parts(
         users,
         serve,
     ));
-    tasks.spawn(coordinator.clone().watch_for_silence());
+    tasks.spawn(coordinator.clone().run_elections());
     tasks.spawn(coordinator.clone().watch_for_rollbacks(lost_entries));
     tasks.spawn(hashes.clone().hash_states());
     tasks.spawn(divergence.clone().append_checkpoints());
@@ -268,21 +275,32 @@ async fn start_parts(
     tasks.spawn(divergence.clone().stop_when_found(bootstrap.clone()));
     tasks.spawn(divergence.clone().update_gauge());
     tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat_interval));
-    let (follower, max_gap) = (coordinator.clone(), SILENCE.max(config.election_timeout.0));
-    let hears_leader = move || follower.leader_heard_at.lock().elapsed() < max_gap;
-    tasks.spawn(health.run(silence, hears_leader));
+    let follower = coordinator.clone();
+    tasks.spawn(health.clone().run(silence, move || follower.hears_leader()));
+    let (asked, task_failure) = (raft.clone(), Arc::<OnceLock<String>>::default());
+    let ask = move || {
+        let raft = asked.clone();
+        async move { raft.with_raft_state(|_| ()).await }
+    };
+    tasks.spawn(watch_main_loop(
+        ask,
+        move || health.is_writing(),
+        task_failure.clone(),
+    ));
     let member = SelfMembership::new(coordinator.clone(), bootstrap.clone(), config.member);
     let self_membership = member.state.subscribe();
     tasks.spawn(member.run());
     tasks.spawn(follow_moved_members(coordinator.clone(), bootstrap.clone()));
     let free_space = coordinator.clone();
     tasks.spawn(free_space.watch_free_space(config.data_directory, config.free_space_floor_bytes));
-    tasks.spawn(update_gauges(router.clone(), log.backlog()));
+    let viewer = coordinator.clone();
+    let has_quorum = move || viewer.view().has_quorum();
+    tasks.spawn(update_gauges(router.clone(), log.backlog(), has_quorum));
     let (leading_term, leadership) = watch::channel(None);
     tasks.spawn(publish_leadership(
         raft.clone(),
         self_membership.clone(),
-        SILENCE.max(2 * config.election_timeout.1),
+        timing.clone(),
         leading_term,
     ));
     if is_empty && bootstrap.identity().joined.is_none() {
@@ -299,6 +317,8 @@ async fn start_parts(
         self_membership,
         leadership,
         machine_failure,
+        task_failure,
+        timing,
         divergence,
         hashes,
         bootstrap,
@@ -357,7 +377,7 @@ async fn start_raft(
     applier: Applier,
 ) -> Result<Raft<TypeConfig, Applier>, StartError> {
     let mut config = config.to_openraft(&identity.cluster.to_string())?;
-    allow_slow_replies(&mut config);
+    turn_off_timer(&mut config, applier.timing.get());
     let machine_failure = applier.failure.clone();
     let explain = |fatal: Fatal<TypeConfig>| match machine_failure.get() {
         Some(failure) => StartError::Failed(NodeFailure::Machine(failure.clone())),

@@ -28,6 +28,7 @@ use crate::consensus::pending::{Applied, Pending};
 use crate::consensus::proposal_router::ProposalRouter;
 use crate::error::ProposeError;
 use crate::storage::snapshots::SnapshotStore;
+use crate::timing::SharedTiming;
 use crate::trace::Trace;
 use crate::types::Member;
 
@@ -84,6 +85,7 @@ impl Process {
             raft: raft.clone(),
             queue,
             log: Arc::default(),
+            timing: SharedTiming::default(),
             applied: applied.clone(),
             stamper: Box::new(Clock::new(machine.clone())),
             leading_term: None,

@@ -11,7 +11,8 @@ use crate::types::NodeId;
 
 /// What a node knows about its own health. Its encoding is part of the peer protocol, and must not change.
 ///
-/// A *stall* lasts for 3 s, or for twice the longest election timeout if that is more.
+/// A *stall* lasts for 3 s, or for twice the longest election timeout if that is more. While syncs or round trips
+/// are slow, replication gets longer than that.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Health {
@@ -23,9 +24,10 @@ pub struct Health {
     pub is_stuck: bool,
     /// Whether the node leads and a quorum answers it, but its commits have stalled.
     pub commits_nothing: bool,
-    /// How long a sync of the log usually takes, in milliseconds.
+    /// The slowest of the last three syncs of the log and of the one that runs, in milliseconds.
     pub sync_ms: u64,
-    /// Set if a voter answers this node too slowly for the election timeout: a timeout that would do, in milliseconds.
+    /// Set if this node's syncs or round trips are slower than its time limits follow: an election timeout that would
+    /// do, in milliseconds.
     pub needed_election_timeout_ms: Option<u64>,
     /// What the leader sees of each member, itself included. Empty on other nodes, and on leaders of older builds.
     pub members: Vec<MemberHealth>,

@@ -29,6 +29,9 @@ const ALLOWED_IN_NEW_DIRECTORY: [&str; 4] = [LOCK, IDENTITY_PARTIAL, RESTORE_PAR
 /// The snapshot that a restore is writing.
 const RESTORE_PARTIAL: &str = "restore.partial";
 const IDENTITY_PARTIAL: &str = "identity.json.partial";
+/// The peer addresses of a backup's members, one in each line. The file exists from a restore until the new cluster has
+/// its members. It is not part of the identity, because older builds refuse an identity with unknown fields.
+const BACKUP_MEMBERS: &str = "members-of-backup";
 
 /// Writes an id as hexadecimal text in files, which people read, and as a number in messages between peers.
 type Hexadecimal = IfIsHumanReadable<DisplayFromStr>;
@@ -198,6 +201,8 @@ impl Identity {
 pub(crate) struct DataDirectory {
     path: PathBuf,
     identity: Identity,
+    /// The content of [`BACKUP_MEMBERS`] when the directory was opened, if it had this file.
+    pub backup_members: Option<Vec<String>>,
     /// Locked until the directory is released.
     lock: Option<File>,
 }
@@ -263,6 +268,17 @@ fn check_has_not_diverged(path: &Path, identity: &Identity) -> Result<(), StartE
     }
 }
 
+fn read_backup_members(path: &Path) -> io::Result<Option<Vec<String>>> {
+    match fs::read_to_string(path.join(BACKUP_MEMBERS)) {
+        Ok(text) => Ok(Some(text.lines().map(str::to_owned).collect())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(with_context(
+            format!("its {BACKUP_MEMBERS} cannot be read"),
+            error,
+        )),
+    }
+}
+
 fn open_locked(path: &Path) -> Result<File, StartError> {
     durable_fs::create_durable(path).map_err(in_directory(path))?;
     let mut builder = OpenOptions::new();
@@ -284,6 +300,7 @@ impl DataDirectory {
         Ok(Self {
             path: path.to_owned(),
             identity,
+            backup_members: read_backup_members(path).map_err(in_directory(path))?,
             lock: Some(lock),
         })
     }
@@ -315,15 +332,17 @@ impl DataDirectory {
         Ok(Self {
             path: path.to_owned(),
             identity,
+            backup_members: None,
             lock: Some(lock),
         })
     }
 
     /// Creates the data directory for the only member of a restored cluster. `write_snapshot` writes the restored state
-    /// into the folder that it is given. Blocking.
+    /// into the folder that it is given. `backup_members` are the peer addresses of the old cluster. Blocking.
     pub fn create_restored(
         path: &Path,
         cluster: ClusterId,
+        backup_members: &[&str],
         write_snapshot: impl FnOnce(&Path, NodeId) -> io::Result<()>,
     ) -> Result<(), StartError> {
         if path.join(IDENTITY).exists() {
@@ -339,6 +358,9 @@ impl DataDirectory {
             }
             write_snapshot(&partial, identity.node)?;
             fs::rename(&partial, path.join(SNAPSHOTS))?;
+            let mut members = File::create(path.join(BACKUP_MEMBERS))?;
+            members.write_all(backup_members.join("\n").as_bytes())?;
+            members.sync_all()?;
             durable_fs::sync(path)?;
             identity.bootstrap = Some(Bootstrap {
                 cluster,
@@ -347,6 +369,14 @@ impl DataDirectory {
             Ok(())
         })
         .map(drop)
+    }
+
+    /// Removes the list of the backup's members. Blocking.
+    pub fn forget_backup_members(&mut self) -> io::Result<()> {
+        self.backup_members = None;
+        let file = self.path.join(BACKUP_MEMBERS);
+        fs::remove_file(&file)
+            .map_err(|error| with_context(format!("cannot remove {}", file.display()), error))
     }
 
     /// Fails if the path now leads to another directory, for example because a disk was mounted there. Blocking.

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The round trips between the nodes take 120 ms, which works. Then they take 250 ms, which needs a setting.
+# The round trips between the nodes take 500 ms, which works. Then they take 1.3 s, which needs a setting.
 round_trip_ms() { echo "$1" >round-trip.new && mv round-trip.new round-trip; }
 set_up
 round_trip_ms 0
@@ -10,13 +10,13 @@ for node in a b c; do
 done
 ready a b c
 start_prometheus
-round_trip_ms 120
+round_trip_ms 500
 # An idle leader depends on its heartbeats alone.
 sleep 3
 within 10 "locks are granted after an idle time" grants
 within 10 "one node may fail" status_says "may fail 1 more node"
 timeout 20 palisade members transfer >/dev/null || fail "the leadership cannot be transferred"
-round_trip_ms 250
+round_trip_ms 1300
 within 15 "the log names the setting" logs a "Raise election_timeout_ms"
 within 15 "status names the setting" status_says "raise election_timeout_ms"
 eventually "an alert names the setting" fires PalisadeElectionTimeoutTooShort

@@ -17,6 +17,7 @@ imagePullSecrets: []
 # More settings of `palisaded serve`, as environment variables: for example {PALISADE_ELECTION_TIMEOUT_MS: 500}.
 settings: {}
 
+# The lock table may take a quarter of the memory limit. Then the nodes refuse new locks.
 resources:
   requests: {cpu: 500m, memory: 512Mi}
   limits: {memory: 1Gi}

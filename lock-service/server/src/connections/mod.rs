@@ -2,6 +2,7 @@
 
 pub mod certificate;
 pub mod client_connections;
+pub mod listen;
 pub mod plain_request;
 pub mod presence;
 pub mod refused_callers;

@@ -155,7 +155,7 @@ pub fn restore(args: &RestoreArgs) -> Result<Duration, StartError> {
         backup_of = %restored.backup.cluster,
         index = restored.backup.index,
         "restored a new cluster into {}; start its first node with `palisaded serve`, and the others with empty data \
-         directories and its peer address in `initial_peers` or `join`",
+         directories. Nodes that were no members of the old cluster need its peer address in `join`",
         data_dir.display()
     );
     if let Some(tokens) = &tokens {

@@ -97,6 +97,11 @@ impl Session {
             .map_err(|_| Reply::Error(loading.to_owned()))
     }
 
+    /// The deadline for a command that begins now. On slow machines, it would otherwise always fail.
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.shared.service.node().time_limit(CHANGE_TIMEOUT)
+    }
+
     pub fn command_limits(&self) -> CommandLimits {
         if self.has_authenticated || self.shared.auth.requires_token() == Some(false) {
             CommandLimits::DEFAULT

@@ -74,7 +74,7 @@ impl Ticker {
                     continue;
                 }
             };
-            let deadline = Instant::now() + PROPOSE_TIMEOUT;
+            let deadline = Instant::now() + self.node.time_limit(PROPOSE_TIMEOUT);
             let proposed = self.node.propose(&command, deadline).await;
             more_due = proposed.as_ref().is_ok_and(|it| it.response.more_due);
             match proposed {

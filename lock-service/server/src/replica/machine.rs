@@ -101,9 +101,12 @@ impl StateMachine for LockMachine {
         }
         if !outcome.events.is_empty() {
             self.context.new_events.notify_one();
-        }
-        for event in &outcome.events {
-            self.counters.count(&event.kind);
+            // A node that starts applies old entries. In the counters, they would look like a burst of new events.
+            if self.context.caught_up.is_cancelled() {
+                for event in &outcome.events {
+                    self.counters.count(&event.kind);
+                }
+            }
         }
         Ok(outcome)
     }

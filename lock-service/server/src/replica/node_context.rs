@@ -5,6 +5,7 @@ use std::sync::Arc;
 use lock_model::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use crate::auth::Auth;
 use crate::cluster_clock::AppliedClock;
@@ -21,6 +22,8 @@ pub struct NodeContext {
     pub auth: Arc<Auth>,
     /// Notified when the table has new events.
     pub new_events: Arc<Notify>,
+    /// Cancelled when the node has applied all that was committed before it started.
+    pub caught_up: CancellationToken,
     /// Whether to check the model's invariants after every entry, and to stop if one is broken. Slow, only for tests.
     pub check_invariants: bool,
     /// Where to record each entry and its outcome, before anybody sees the outcome.

@@ -74,11 +74,15 @@ pub async fn backup(
     tokio::spawn(async move {
         let written = node.backup(out, unix_ms(), deadline).await;
         drop(permit);
+        let (by, what) = (caller.name(), "backup");
         match written {
             Ok(backup) => {
+                tracing::warn!(target: "audit", by, what, "done");
                 gauge!(BACKUP_TIME).set(Duration::from_millis(backup.taken_unix_ms));
             }
             Err(error) => {
+                // The client may have got a part of the backup.
+                tracing::warn!(target: "audit", by, what, %error, "failed");
                 // Sending fails only if the client has disconnected.
                 let _ = sender.send(Err(error)).await;
             }

@@ -1,14 +1,12 @@
 //! The routes that show the cluster, its members, and whether this node is ready.
 
-use std::time::Instant;
-
 use axum::extract::State;
 use lock_api::{
     ClusterId, ClusterResponse, Consistency, END_EARLIER, ErrorCode, LeaderView, MemberRole,
     MemberSickness, MemberView, NodeId, NodeResponse, ReadyResponse, VersionResponse,
 };
+use raft_core::Sickness;
 use raft_core::simulated_host::spawn_blocking;
-use raft_core::{NodeProgress, Sickness};
 
 use super::extract::RequestOptions;
 use super::{App, Reply, membership, service_for_read};
@@ -19,20 +17,12 @@ use crate::http::json::Json;
 use crate::http::problem::{Failure, unavailable};
 use crate::service::Service;
 use crate::status::commit_check::Checked;
-use crate::status::member_reports::{Report, leaders_health};
 
 pub async fn cluster(State(app): State<App>, caller: Caller) -> Reply<ClusterResponse> {
     caller.check_somewhere(Role::Read)?;
     let service = app.service()?;
-    // This node knows its own progress. For the other members, it uses their latest reports.
-    let mut reports = app.member_reports.all();
-    let (status, at) = (service.node().status(), Instant::now());
-    let progress = status.progress;
-    reports.insert(status.node, Report { progress, at });
-    let unchecked = Checked {
-        index: None,
-        reports,
-    };
+    let view = service.node().view();
+    let unchecked = Checked { index: None, view };
     Ok(Json::new(&describe_cluster(service, &unchecked)))
 }
 
@@ -53,24 +43,15 @@ pub async fn health(
 
 fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
     let node = service.node();
-    let status = node.status();
+    let status = &checked.view.status;
     let is_leader = status.progress.role == raft_core::Role::Leader;
     let leaders_last_index = status.progress.last_log_index.filter(|_| is_leader);
-    let leader = leaders_health(&status, &checked.reports);
-    let sickness_of = |node, progress: &NodeProgress| {
-        let known = progress.sickness(node, &leader);
-        known.or_else(|| checked.lateness(node, progress, &leader))
-    };
-    let working = checked
-        .reports
-        .iter()
-        .filter(|(node, report)| sickness_of(**node, &report.progress).is_none())
-        .map(|(node, _)| *node)
-        .collect();
+    let mut working = checked.view.working();
+    working.retain(|node| checked.sickness(*node).is_none());
     let diverged = node.diverged_members();
     let spare_voters = status.membership.spare_voters(&working);
     let members = status.members.iter().map(|member| {
-        let report = checked.reports.get(&member.node);
+        let report = checked.view.reports.get(&member.node);
         let progress = report.map(|report| &report.progress);
         MemberView {
             node_id: NodeId(member.node.0),
@@ -98,9 +79,7 @@ fn describe_cluster(service: &Service, checked: &Checked) -> ClusterResponse {
                     .map(|node| NodeId(node.0))
                     .collect()
             }),
-            sickness: progress
-                .and_then(|progress| sickness_of(member.node, progress))
-                .map(sickness),
+            sickness: checked.sickness(member.node).map(sickness),
             needed_election_timeout_ms: progress
                 .and_then(|progress| progress.health.needed_election_timeout_ms),
             diverged: diverged.contains(&member.node),

@@ -1,9 +1,11 @@
 //! The route that compares the lock tables of all members.
 
+use futures::TryFutureExt;
 use lock_api::{CompareRequest, CompareResponse, ErrorCode, MemberHash, NodeId};
 use lock_model::ModelVersion;
 
 use super::Reply;
+use super::audit::log_outcome;
 use super::extract::Call;
 use crate::http::json::Json;
 use crate::http::problem::unavailable;
@@ -11,10 +13,15 @@ use crate::http::problem::unavailable;
 pub async fn compare(call: Call<CompareRequest>) -> Reply<CompareResponse> {
     call.require_version(ModelVersion::V8).await?;
     let raft = call.service()?.node();
-    let comparison = raft
+    let compared = raft
         .compare_states(call.options.deadline())
-        .await
-        .map_err(|error| unavailable(ErrorCode::NoLeader, &format!("{error}. Retry")))?;
+        .map_err(|error| unavailable(ErrorCode::NoLeader, &format!("{error}. Retry")));
+    let comparison = log_outcome(
+        call.caller.name(),
+        "comparison of the lock tables",
+        compared,
+    )
+    .await?;
     let (members, diverged) = (raft.membership().members, raft.diverged_members());
     let members = members.into_iter().map(|(node, member)| {
         let hash = comparison.hashes.get(&node).copied().flatten();

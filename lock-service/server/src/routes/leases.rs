@@ -10,6 +10,7 @@ use lock_api::{
 };
 use lock_model::{Command, Grant, Origin, Response, Timestamp};
 
+use super::audit::log_if_abandoned;
 use super::extract::Call;
 use super::schema::Renewed;
 use super::{Reply, service_for_read};
@@ -211,7 +212,8 @@ pub(super) async fn end_by_id<T>(
     if let Some(lease) = service.table().lease(lease) {
         check_lease(caller, Role::Admin, &lease)?;
     }
-    match call.propose(command).await {
+    let with_lease = format!("{what}, lease {lease}");
+    match log_if_abandoned(by, &with_lease, call.propose(command)).await {
         Ok((
             Response::Ended {
                 was_live,

@@ -9,6 +9,7 @@ use lock_model::{
     Command, DelayReason, LockHeldReason, LockTable, ObstacleView, Refusal, Response,
 };
 
+use super::audit::log_unless_done;
 use super::extract::Call;
 use super::leases::{PAGE_BYTES, end_by_id, fill_page, page_size};
 use super::schema::Locks;
@@ -118,7 +119,9 @@ pub async fn end_delay(call: Call<EndDelayRequest>) -> Reply<EndDelayResponse> {
     let (by, lock) = (call.caller.name(), &call.request.lock);
     call.caller.check(Role::Admin, lock.as_str())?;
     let command = Command::EndDelay { lock: lock.clone() };
-    let (Response::DelayEnded { remaining_ms }, position) = call.propose(&command).await? else {
+    let what = format!("end of the delay of {lock}");
+    let ended = log_unless_done(by, &what, call.propose(&command)).await?;
+    let (Response::DelayEnded { remaining_ms }, position) = ended else {
         return Err(unexpected(&command));
     };
     tracing::warn!(target: "audit", by, %lock, remaining_ms, "ended a delay");

@@ -1,5 +1,6 @@
 //! The routes that change the membership, transfer the leadership and trigger snapshots.
 
+use futures::TryFutureExt;
 use lock_api::{
     AddressRequest, ErrorCode, FinishChangeRequest, InvalidRequest, LeaderView, MemberEntry,
     MemberRequest, MembershipResponse, MembershipVersion, NodeId, ReplaceRequest, SnapshotRequest,
@@ -8,6 +9,7 @@ use lock_api::{
 use raft_core::{MemberField, Membership, MembershipChange, MembershipError};
 
 use super::Reply;
+use super::audit::log_outcome;
 use super::extract::Call;
 use crate::http::json::Json;
 use crate::http::problem::{Failure, invalid, invalid_field, unavailable};
@@ -24,22 +26,34 @@ pub(super) fn version(version: raft_core::MembershipVersion) -> MembershipVersio
 
 pub async fn promote(call: Call<MemberRequest>) -> Reply<MembershipResponse> {
     let node = node(call.request.node_id);
-    let change = MembershipChange::Promote { node };
-    change_membership(&call, change, call.request.if_membership).await
+    let (change, what) = (
+        MembershipChange::Promote { node },
+        format!("promotion of {}", describe(&call, node)),
+    );
+    change_membership(&call, change, &what, call.request.if_membership).await
 }
 
 pub async fn remove(call: Call<MemberRequest>) -> Reply<MembershipResponse> {
     let node = node(call.request.node_id);
-    let change = MembershipChange::Remove { node };
-    change_membership(&call, change, call.request.if_membership).await
+    let (change, what) = (
+        MembershipChange::Remove { node },
+        format!("removal of {}", describe(&call, node)),
+    );
+    change_membership(&call, change, &what, call.request.if_membership).await
 }
 
 pub async fn replace(call: Call<ReplaceRequest>) -> Reply<MembershipResponse> {
-    let change = MembershipChange::Replace {
-        old: node(call.request.old_node_id),
-        new: node(call.request.new_node_id),
-    };
-    change_membership(&call, change, call.request.if_membership).await
+    let (old, new) = (
+        node(call.request.old_node_id),
+        node(call.request.new_node_id),
+    );
+    let what = format!(
+        "replacement of {} by {}",
+        describe(&call, old),
+        describe(&call, new)
+    );
+    let change = MembershipChange::Replace { old, new };
+    change_membership(&call, change, &what, call.request.if_membership).await
 }
 
 pub async fn address(call: Call<AddressRequest>) -> Reply<MembershipResponse> {
@@ -65,18 +79,32 @@ pub async fn address(call: Call<AddressRequest>) -> Reply<MembershipResponse> {
     member.service_address = http_address.unwrap_or(member.service_address);
     // Omitted fields were copied from `known`. Require its version, so that they cannot overwrite newer values.
     let based_on = request.if_membership.or(known.version.map(version));
-    change_membership(&call, MembershipChange::Update { node, member }, based_on).await
+    let what = format!(
+        "change of {} to the name {}, peer address {} and HTTP address {}",
+        describe(&call, node),
+        member.name,
+        member.peer_address,
+        member.service_address
+    );
+    let change = MembershipChange::Update { node, member };
+    change_membership(&call, change, &what, based_on).await
 }
 
 pub async fn finish_change(call: Call<FinishChangeRequest>) -> Reply<MembershipResponse> {
-    change_membership(&call, MembershipChange::Finish, call.request.if_membership).await
+    let (change, what) = (
+        MembershipChange::Finish,
+        "end of an interrupted change of members",
+    );
+    change_membership(&call, change, what, call.request.if_membership).await
 }
 
 pub async fn transfer(call: Call<TransferRequest>) -> Reply<TransferResponse> {
     let raft = call.service()?.node();
     let to = call.request.to_node_id.map(node);
-    let transferred = raft.transfer_leadership(to, call.options.deadline()).await;
-    let leader = transferred.map_err(to_failure)?;
+    let target = to.map_or_else(|| "any voter".to_owned(), |to| describe(&call, to));
+    let what = format!("transfer of the leadership to {target}");
+    let transferred = raft.transfer_leadership(to, call.options.deadline());
+    let leader = log_outcome(call.caller.name(), &what, transferred.map_err(to_failure)).await?;
     let status = raft.status();
     let name = status.member(leader).map(|it| it.member.name.clone());
     let leader = LeaderView {
@@ -89,9 +117,9 @@ pub async fn transfer(call: Call<TransferRequest>) -> Reply<TransferResponse> {
 pub async fn snapshot(call: Call<SnapshotRequest>) -> Reply<SnapshotResponse> {
     let raft = call.service()?.node();
     let snapshot_index = raft.status().progress.snapshot_index;
-    if let Err(why) = raft.trigger_snapshot().await {
-        return Err(Failure::new(ErrorCode::Internal, why));
-    }
+    let triggered = raft.trigger_snapshot();
+    let triggered = triggered.map_err(|why| Failure::new(ErrorCode::Internal, why));
+    log_outcome(call.caller.name(), "start of a snapshot", triggered).await?;
     let body = SnapshotResponse {
         node_id: NodeId(raft.id().0),
         snapshot_index,
@@ -99,16 +127,26 @@ pub async fn snapshot(call: Call<SnapshotRequest>) -> Reply<SnapshotResponse> {
     Ok(Json::new(&body))
 }
 
+/// A node as the audit log names it: by its id and, if it is a member, by its name.
+fn describe<T>(call: &Call<T>, node: raft_core::NodeId) -> String {
+    let members = call.service().map(|it| it.node().membership().members);
+    match members.unwrap_or_default().get(&node) {
+        Some(member) => format!("node {node} ({})", member.name),
+        None => format!("node {node}"),
+    }
+}
+
 async fn change_membership<T>(
     call: &Call<T>,
     change: MembershipChange,
+    what: &str,
     expected: Option<MembershipVersion>,
 ) -> Reply<MembershipResponse> {
     let raft = call.service()?.node();
     let expected = expected
         .map(|MembershipVersion { term, index }| raft_core::MembershipVersion { term, index });
     let changed = raft.change_membership(change, expected, call.options.deadline());
-    let membership = changed.await.map_err(to_failure)?;
+    let membership = log_outcome(call.caller.name(), what, changed.map_err(to_failure)).await?;
     Ok(Json::new(&membership_response(&membership)))
 }
 

@@ -8,6 +8,7 @@
 mod access;
 mod acquire;
 mod api;
+mod audit;
 mod backup;
 mod cluster;
 mod comparison;
@@ -51,7 +52,6 @@ use crate::http::problem::{Failure, unavailable};
 use crate::service::Service;
 use crate::status::commit_check::CommitCheck;
 use crate::status::last_hour::LastHour;
-use crate::status::member_reports::MemberReports;
 use crate::status::node_details::NodeDetails;
 use crate::status::oldest_lock::OldestLock;
 use crate::telemetry::metrics::{Exposition, measure_response};
@@ -62,8 +62,6 @@ pub type App = Arc<Shared>;
 /// The state that all routes share. `service` is set as soon as this node is a member of a cluster.
 pub struct Shared {
     service: OnceLock<Arc<Service>>,
-    /// What the members report about themselves.
-    pub member_reports: MemberReports,
     /// Measurements of this node from the last hour, for the console.
     pub last_hour: LastHour,
     /// Locked while [`build_listing`] builds a response.
@@ -79,7 +77,6 @@ impl Shared {
     pub fn new(exposition: Exposition, auth: Arc<Auth>, details: NodeDetails) -> Self {
         Self {
             service: OnceLock::new(),
-            member_reports: MemberReports::default(),
             listing: Arc::default(),
             commit_check: CommitCheck::default(),
             exposition,

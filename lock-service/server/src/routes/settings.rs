@@ -7,6 +7,7 @@ use lock_api::{
 };
 use lock_model::{Command, LockTable, ModelVersion, Response};
 
+use super::audit::log_unless_done;
 use super::extract::{Call, RequestOptions};
 use super::{App, Reply, service_for_read};
 use crate::http::bodies;
@@ -32,11 +33,12 @@ pub async fn change_settings(call: Call<ChangeSettingsRequest>) -> Reply<Setting
         checked.map_err(|error| invalid_field(&error.setting, &error))?;
         Ok(Command::ChangeSettings { settings })
     };
-    let (response, position) = call.propose_from(merge).await?;
+    let (by, what) = (call.caller.name(), format!("{:?}", call.request));
+    let (response, position) = log_unless_done(by, &what, call.propose_from(merge)).await?;
     if response != Response::SettingsChanged {
         return Err(unexpected(&response));
     }
-    tracing::warn!(target: "audit", by = call.caller.name(), request = ?call.request, "changed settings");
+    tracing::warn!(target: "audit", by, request = ?call.request, "changed settings");
     body.position = position;
     Ok(Json::at(position, &body))
 }
@@ -85,11 +87,12 @@ pub async fn change_quota(call: Call<ChangeQuotaRequest>) -> Reply<QuotaResponse
             Some(_) => Command::ChangeCompleteQuota { quota },
         })
     };
-    let (response, _) = call.propose_from(merge).await?;
+    let (by, what) = (call.caller.name(), format!("{change:?}"));
+    let (response, _) = log_unless_done(by, &what, call.propose_from(merge)).await?;
     if response != Response::QuotaChanged {
         return Err(unexpected(&response));
     }
-    tracing::warn!(target: "audit", by = call.caller.name(), request = ?call.request, "changed the quota");
+    tracing::warn!(target: "audit", by, request = ?call.request, "changed the quota");
     // This node has applied the change, so a local read returns the new quota.
     let changed = service.read(quota_usage);
     Ok(Json::at(changed.position, &changed))
@@ -121,7 +124,8 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
         invalid_field("model_version", format_args!("{error}, on every member"))
     })?;
     let command = Command::RaiseModelVersion { model_version };
-    let (response, position) = call.propose(&command).await?;
+    let (by, what) = (call.caller.name(), format!("{:?}", call.request));
+    let (response, position) = log_unless_done(by, &what, call.propose(&command)).await?;
     let Response::ModelVersionRaised {
         model_version,
         repeated,
@@ -130,7 +134,7 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
         return Err(unexpected(&response));
     };
     if !repeated {
-        tracing::warn!(target: "audit", by = call.caller.name(), request = ?call.request, "raised the model version");
+        tracing::warn!(target: "audit", by, request = ?call.request, "raised the model version");
     }
     let body = ModelVersionResponse {
         model_version: model_version.into(),
@@ -143,11 +147,14 @@ pub async fn raise_model_version(call: Call<ModelVersionRequest>) -> Reply<Model
 pub async fn end_restore_hold(call: Call<EndRestoreHoldRequest>) -> Reply<EndDelayResponse> {
     call.require_version(ModelVersion::V6).await?;
     let command = Command::EndRestoreHold;
-    let (Response::RestoreHoldEnded { remaining_ms }, position) = call.propose(&command).await?
-    else {
+    let (by, what) = (
+        call.caller.name(),
+        "end of the time without grants after a restore",
+    );
+    let ended = log_unless_done(by, what, call.propose(&command)).await?;
+    let (Response::RestoreHoldEnded { remaining_ms }, position) = ended else {
         return Err(unexpected(&command));
     };
-    let by = call.caller.name();
     tracing::warn!(target: "audit", by, remaining_ms, "ended the time without grants after a restore");
     let body = EndDelayResponse {
         remaining_ms,

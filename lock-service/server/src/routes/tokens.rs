@@ -11,6 +11,7 @@ use lock_model::{Command, ModelVersion, Response, Role, TokenChange};
 use raft_core::Node;
 use tokio::time::{sleep, timeout};
 
+use super::audit::log_if_abandoned;
 use super::extract::{Call, RequestOptions};
 use super::{App, Reply, build_listing, service_for_read};
 use crate::http::bodies;
@@ -76,7 +77,8 @@ async fn change_tokens<T>(call: &Call<T>, change: TokenChange) -> Reply<TokensCh
         // access token here, so that it comes before the requested change.
         change_and_confirm(call, &first).await?;
     }
-    let (by, changed) = (call.caller.name(), change_and_confirm(call, &change).await);
+    let (by, what) = (call.caller.name(), format!("{change:?}"));
+    let changed = log_if_abandoned(by, &what, change_and_confirm(call, &change)).await;
     match &changed {
         Ok(TokensChangedResponse { repeated: true, .. }) => {
             tracing::info!(target: "audit", by, ?change, "the access tokens already were as requested: nothing changed");
@@ -120,13 +122,13 @@ async fn change_and_confirm<T>(
 
 /// Waits until the other members have applied the entry `index`. Returns the names of the members that time out.
 async fn find_late_members(node: &Node<LockMachine>, index: u64) -> Vec<String> {
-    let status = node.status();
+    let (status, limit) = (node.status(), node.time_limit(CONFIRM_TIMEOUT));
     let asked = status
         .members
         .iter()
         .filter(|it| it.node != status.node)
         .map(async |member| {
-            let progress = || node.progress_of(member.node, CONFIRM_TIMEOUT);
+            let progress = || node.progress_of(member.node, limit);
             let applied = async {
                 while progress()
                     .await
@@ -135,7 +137,7 @@ async fn find_late_members(node: &Node<LockMachine>, index: u64) -> Vec<String> 
                     sleep(CONFIRM_INTERVAL).await;
                 }
             };
-            let late = timeout(CONFIRM_TIMEOUT, applied).await.is_err();
+            let late = timeout(limit, applied).await.is_err();
             late.then(|| member.member.name.clone())
         });
     join_all(asked).await.into_iter().flatten().collect()

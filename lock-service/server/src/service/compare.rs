@@ -159,6 +159,7 @@ impl Service {
                 locks: compared.collect(),
             };
             let command = proposal(since, command.into());
+            let _reserved = self.reserve_memory(&command, deadline).await?;
             let outcome = self.node.propose(&command, deadline).await?.response;
             match outcome.response {
                 Response::LocksChanged => return Ok(answer),

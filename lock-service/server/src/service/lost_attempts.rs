@@ -19,7 +19,8 @@ use tokio::time::sleep;
 use super::Service;
 use super::attempts::{ATTEMPTS_PER_COMMAND, TIME_TO_RETURN};
 
-/// A member is silent when the leader has not heard from it for a second. After this further time, the member is lost.
+/// A member is silent when the leader has not heard from it for a second, or longer on slow machines. After this further
+/// time, the member is lost.
 const LOST_AFTER: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often all attempts are visited. An attempt that two searches find without its HTTP request is lost, so this must
@@ -102,15 +103,9 @@ impl Service {
 /// The members that this node does not hear, if it leads. A leader that hears no majority may be cut off itself. Its
 /// report would reach the next leader later, and the waiters at healthy nodes would lose their turns.
 fn silent_members(status: &Status) -> impl Iterator<Item = NodeId> {
-    let is_heard = |node: &&NodeId| {
-        status
-            .members
-            .iter()
-            .any(|member| member.node == **node && member.heard == Some(true))
-    };
-    let is_majority_heard =
-        |voters: &BTreeSet<NodeId>| 2 * voters.iter().filter(is_heard).count() > voters.len();
-    let leads_majority = status.membership.voters.iter().all(is_majority_heard);
+    let heard = status.members.iter().filter(|it| it.heard == Some(true));
+    let heard = heard.map(|member| member.node).collect();
+    let leads_majority = status.membership.spare_voters(&heard).is_some();
     status
         .members
         .iter()

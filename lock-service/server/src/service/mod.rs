@@ -11,6 +11,7 @@ mod compare;
 mod late_copies;
 mod leader_loss;
 mod lost_attempts;
+mod memory_limit;
 mod open_attempt;
 mod renew;
 
@@ -30,6 +31,7 @@ use self::attempts::EndedAttempts;
 #[cfg(test)]
 pub use self::compare::Holder;
 pub use self::compare::{Decision, SeenLock, Taker};
+pub use self::memory_limit::MemoryLimit;
 use crate::cluster_clock::whole_ms;
 use crate::events::{EventBroadcaster, Filter, Watch};
 use crate::http::problem::{Failure, refused};
@@ -67,6 +69,7 @@ pub struct Service {
     /// The time at which the last tick for [`Service::change_locks`] was proposed. Locked while a tick is in flight.
     ticked_at: tokio::sync::Mutex<Option<Instant>>,
     pub backups: Arc<Semaphore>,
+    pub memory_limit: MemoryLimit,
     stopping: CancellationToken,
     leader_losses: watch::Sender<()>,
 }
@@ -79,6 +82,7 @@ impl Service {
         node: Arc<Node<LockMachine>>,
         waiters: Waiters,
         events: EventBroadcaster,
+        memory_limit: MemoryLimit,
         stopping: CancellationToken,
     ) -> Self {
         Self {
@@ -89,6 +93,7 @@ impl Service {
             confirmed_at: Mutex::new(None),
             ticked_at: tokio::sync::Mutex::new(None),
             backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
+            memory_limit,
             stopping,
             leader_losses: watch::Sender::new(()),
         }
@@ -132,6 +137,7 @@ impl Service {
 
     /// Like [`Self::propose`], but a refusal is an outcome like any other.
     async fn commit(&self, command: &Command, deadline: Instant) -> Result<EntryOutcome, Failure> {
+        let _reserved = self.reserve_memory(command, deadline).await?;
         let proposed = self
             .node
             .propose_traced(command, deadline, current_context());
@@ -164,7 +170,7 @@ impl Service {
     /// Waits until this node has applied all changes to access tokens that were acknowledged before this call.
     pub async fn catch_up_on_access_tokens(&self) -> Result<(), Failure> {
         if self.read(|table| table.cluster_id().is_none() || table.rules().has_access_tokens()) {
-            let deadline = Instant::now() + ACCESS_TOKENS_TIMEOUT;
+            let deadline = Instant::now() + self.node.time_limit(ACCESS_TOKENS_TIMEOUT);
             self.node.read_barrier(deadline).await?;
         }
         Ok(())
@@ -246,7 +252,8 @@ pub mod tests {
             .unwrap();
         let events = EventBroadcaster::new(context.new_events, "");
         let (node, stopping) = (Arc::new(node), CancellationToken::new());
-        Arc::new(Service::new(node, context.waiters, events, stopping))
+        let (waiters, no_limit) = (context.waiters, MemoryLimit::new(0));
+        Arc::new(Service::new(node, waiters, events, no_limit, stopping))
     }
 
     /// Creates a lease that can exist without locks.

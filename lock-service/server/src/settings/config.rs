@@ -18,6 +18,8 @@ use crate::settings::setting_values::{self as values, host_port, host_ports};
 use crate::telemetry::traces::{TraceConfig, TraceFlags, parse_collector};
 
 const DEFAULT_DATA_DIR: &str = "./palisade-data";
+/// An idle node needs about this much.
+const MIN_MEMORY_BYTES: u64 = 64 << 20;
 
 /// Flags of `palisaded serve`. The same names, with underscores, are keys of the TOML file.
 #[derive(Args, Clone, Debug, Default)]
@@ -168,9 +170,9 @@ pub struct ServeArgs {
     #[arg(long, env = "PALISADE_SNAPSHOT_AFTER_BYTES", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub snapshot_after_bytes: Option<u64>,
 
-    /// If a node gets no heartbeat from the leader, it starts an election after a random time between this value and
-    /// twice this value. Allowed values are 50 to 60000. Use the same value on every node. Increase the value if
-    /// elections fail because disks or networks are slow [default: 200]
+    /// On fast machines, a leader that hangs is replaced after three to four times this value. The nodes wait longer by
+    /// themselves while disks or networks are slow. Increase the value only if `palisade status` says so. Allowed values
+    /// are 50 to 60000. Use the same value on every node [default: 200]
     #[arg(long, env = "PALISADE_ELECTION_TIMEOUT_MS", value_name = "MS", value_parser = values::whole_number::<u64>)]
     pub election_timeout_ms: Option<u64>,
 
@@ -191,6 +193,11 @@ pub struct ServeArgs {
     /// no such voter, the leader rejects requests for new locks. 0 disables the check [default: 268435456]
     #[arg(long, env = "PALISADE_FREE_SPACE_FLOOR", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
     pub free_space_floor: Option<u64>,
+
+    /// Memory that this node may use, in bytes. The node rejects requests for new locks if the lock table would take
+    /// more than a quarter of it. 0 disables the check [default: the limit of its cgroup, or the machine's memory]
+    #[arg(long, env = "PALISADE_MEMORY_LIMIT", value_name = "BYTES", value_parser = values::whole_number::<u64>)]
+    pub memory_limit: Option<u64>,
 
     /// Send traces of requests to this OpenTelemetry collector, as OTLP over HTTP or HTTPS, for example to
     /// http://127.0.0.1:4318. It overrides OTEL_EXPORTER_OTLP_ENDPOINT [default: off]
@@ -240,6 +247,8 @@ pub struct ServeConfig {
     pub listen_redis: Option<SocketAddr>,
     pub redis_must_expire: bool,
     pub redis_limit_ttl: bool,
+    /// In bytes, or 0 for no limit. With `None`, the node asks its machine.
+    pub memory_limit: Option<u64>,
     /// Certificate and key for clients; `None` for plain HTTP.
     pub http_certificate: Option<(PathBuf, PathBuf)>,
     pub auth_file: Option<PathBuf>,
@@ -381,6 +390,11 @@ impl ServeArgs {
             node.heartbeat_interval = Duration::from_millis(ms / 4);
             node.election_timeout = (Duration::from_millis(ms), Duration::from_millis(2 * ms));
         }
+        if let Some(bytes @ 1..MIN_MEMORY_BYTES) = settings.memory_limit {
+            bail!(
+                "--memory-limit {bytes} is too small: it is in bytes, and must be 0 or at least {MIN_MEMORY_BYTES}"
+            );
+        }
         Ok(ServeConfig {
             node,
             listen_http,
@@ -388,6 +402,7 @@ impl ServeArgs {
             listen_redis: settings.listen_redis,
             redis_must_expire: settings.redis_must_expire.unwrap_or(false),
             redis_limit_ttl: settings.redis_limit_ttl.unwrap_or(false),
+            memory_limit: settings.memory_limit,
             http_certificate,
             auth_file: settings.auth_file,
             initial_admin: settings.initial_admin,
@@ -413,7 +428,8 @@ impl ServeArgs {
             initial_peers bootstrap_until join learner peer_cert peer_key peer_ca http_cert http_key auth_file initial_admin
             insecure
             snapshot_after_entries snapshot_after_bytes election_timeout_ms keep_entries max_in_flight_proposals
-            max_in_flight_bytes free_space_floor otlp_endpoint otlp_service_name trace_ratio check_invariants
+            max_in_flight_bytes free_space_floor memory_limit otlp_endpoint otlp_service_name trace_ratio
+            check_invariants
         }
         self
     }

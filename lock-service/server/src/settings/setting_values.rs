@@ -108,7 +108,7 @@ pub(crate) fn listen_address(text: &str) -> anyhow::Result<SocketAddr> {
         let example = match address.parse::<IpAddr>() {
             Ok(IpAddr::V6(ip)) => format!("the port is missing, for example [{ip}]:7101"),
             Ok(ip) => format!("the port is missing, for example {ip}:7101"),
-            Err(_) => "for example 127.0.0.1:7101, or 0.0.0.0:7101 for all interfaces".to_owned(),
+            Err(_) => "for example 127.0.0.1:7101, or [::]:7101 for all interfaces".to_owned(),
         };
         anyhow!("expected the IP address of an interface and a port; {example}")
     })

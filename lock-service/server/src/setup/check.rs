@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -23,6 +23,7 @@ use super::grant_read::grant_read;
 use crate::auth::Auth;
 use crate::cluster_clock::unix_ms;
 use crate::connections::certificate::{Certificate, check_host};
+use crate::connections::listen::bind;
 use crate::files::file_owner::existing_part;
 use crate::replica::advice::{AGAINST_NEW_CLUSTER, explain_error};
 use crate::settings::config::{ServeArgs, ServeConfig};
@@ -194,7 +195,7 @@ fn check_certificate_for_peers(tls: &MutualTls, address: &str) -> Finding {
 fn check_ports(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> {
     let addresses = [config.listen_http, config.listen_peer];
     for address in addresses.into_iter().chain(config.listen_redis) {
-        let free = TcpListener::bind(address)
+        let free = bind(address)
             .map(|_| None)
             .map_err(|error| match error.kind() {
                 ErrorKind::AddrInUse => {
@@ -210,26 +211,49 @@ fn check_ports(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> 
 
 fn check_addresses(config: &ServeConfig, report: &mut Report<'_>) -> io::Result<()> {
     let member = &config.node.member;
-    for address in [&member.service_address, &member.peer_address] {
+    for (address, listen) in [
+        (&member.service_address, config.listen_http),
+        (&member.peer_address, config.listen_peer),
+    ] {
         let own = resolve(address).and_then(|found| {
             ensure!(
                 found.iter().any(|address| is_local(address.ip())),
                 "this machine does not have this address. Is the folder that of another node? Ignore this if a \
                  router forwards the address here"
             );
-            Ok(None)
+            check_ip_version(listen, &found)
         });
         report.add(&format!("advertise {address}"), own)?;
     }
-    let peers = match &config.node.start {
-        Start::InitialPeers(peers) | Start::Join(peers) => peers.as_slice(),
-        Start::Existing | Start::Alone => &[],
+    // A member needs the other members, and not the nodes that there were when its settings were written.
+    let (peers, needs_all) = match (config.node.remembered_peers(), &config.node.start) {
+        (Some(members), _) => (members, false),
+        (None, Start::InitialPeers(peers) | Start::Join(peers)) => (peers.clone(), true),
+        (None, Start::Existing | Start::Alone) => return Ok(()),
     };
     for peer in peers.iter().filter(|peer| **peer != member.peer_address) {
-        let reached = resolve(peer).map(|found| connect(&found));
+        let reached = match resolve(peer) {
+            Ok(found) => Ok(connect(&found)),
+            Err(error) if needs_all => Err(error),
+            Err(error) => Ok(Some(error.to_string())),
+        };
         report.add(&format!("reach {peer}"), reached)?;
     }
     Ok(())
+}
+
+/// Fails if the node listens only on IPv4 and advertises only IPv6, or the reverse.
+fn check_ip_version(listen: SocketAddr, advertised: &[SocketAddr]) -> Finding {
+    let is_ipv4 = |address: &SocketAddr| address.ip().to_canonical().is_ipv4();
+    let serves_both = listen.is_ipv6() && listen.ip().is_unspecified();
+    let (served, other) = if is_ipv4(&listen) { (4, 6) } else { (6, 4) };
+    ensure!(
+        serves_both || advertised.iter().any(|it| is_ipv4(it) == is_ipv4(&listen)),
+        "this is an address of IPv{other}, but the node listens on {listen}, which is only IPv{served}. Listen on \
+         [::]:{}, which serves both. Ignore this if a proxy forwards the address",
+        listen.port()
+    );
+    Ok(None)
 }
 
 fn resolve(address: &str) -> anyhow::Result<Vec<SocketAddr>> {
@@ -279,6 +303,8 @@ fn check_clock_rate(etc: &Path) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     fn run_check<T>(check: impl FnOnce(&mut Report<'_>) -> io::Result<T>) -> String {
@@ -313,6 +339,24 @@ mod tests {
         assert!(names.contains(expected), "{names}");
         let expected = format!("ok       advertise {taken}");
         assert!(names.contains(&expected), "{names}");
+    }
+
+    #[test]
+    fn check_fails_if_the_node_advertises_another_ip_version_than_it_listens_on() {
+        for (listen, advertised, is_served) in [
+            ("0.0.0.0:1", "[::1]:1", false),
+            ("0.0.0.0:1", "[::1]:1 127.0.0.1:1", true),
+            ("[::1]:1", "127.0.0.1:1", false),
+            ("[::]:1", "127.0.0.1:1", true),
+            ("[::]:1", "[::1]:1", true),
+        ] {
+            let found: Vec<_> = advertised
+                .split(' ')
+                .map(|it| it.parse().unwrap())
+                .collect();
+            let finding = check_ip_version(listen.parse().unwrap(), &found);
+            assert_eq!(finding.is_ok(), is_served, "{listen} {advertised}");
+        }
     }
 
     #[test]

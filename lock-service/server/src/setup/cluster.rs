@@ -1,4 +1,5 @@
 //! Reads and writes `cluster.toml`, the list of the cluster's nodes. This file is in the operator's folder.
+//! [`members`](super::members) keeps it up to date.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,15 +9,19 @@ use anyhow::{Context, anyhow, bail, ensure};
 use itertools::Itertools;
 use lock_api::{DEFAULT_HTTP_PORT, DEFAULT_PEER_PORT, TokenHash};
 use raft_core::server_name;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::OPERATOR;
 use super::certificates::{Purpose, address};
 use crate::files::new_files::{read_file, replace_file, write_file};
 
-const FILE: &str = "cluster.toml";
-const HEADER: &str =
-    "# The nodes of this cluster, for `palisaded setup --add`, which changes this file.\n";
+pub const FILE: &str = "cluster.toml";
+const HEADER: &str = "# The nodes of this cluster. `palisaded setup`, `renew` and `rotate-ca` ask them for the members, and change this file.\n";
+/// A file of its own, because older versions refuse a `cluster.toml` with unknown keys.
+const OTHER_NODES: &str = "other-nodes.toml";
+const OTHER_NODES_HEADER: &str =
+    "# The hosts of nodes that were removed from the cluster, or have not joined it yet.\n";
 
 /// A node that `palisaded setup` writes a folder for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +88,7 @@ pub fn parse_host(text: &str) -> anyhow::Result<String> {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
     /// The directory on each machine into which the operator copies the node's folder.
@@ -93,7 +98,16 @@ pub struct Cluster {
     /// hash is then in `tokens.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_admin: Option<TokenHash>,
+    /// The hosts of each member, and of the nodes that were added since the cluster was last asked.
     pub nodes: BTreeMap<String, Vec<String>>,
+    /// The hosts of the nodes that were no members when the cluster was last asked.
+    #[serde(skip)]
+    pub other_nodes: BTreeMap<String, Vec<String>>,
+}
+
+fn read_toml<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {
+    toml::from_str(&read_file(path)?)
+        .map_err(|error| anyhow!("{}: {}", path.display(), error.message()))
 }
 
 impl Cluster {
@@ -106,9 +120,11 @@ impl Cluster {
                 operator.display()
             );
         }
-        let path = operator.join(FILE);
-        let text = read_file(&path)?;
-        toml::from_str(&text).map_err(|error| anyhow!("{}: {}", path.display(), error.message()))
+        let mut cluster: Self = read_toml(&operator.join(FILE))?;
+        if operator.join(OTHER_NODES).exists() {
+            cluster.other_nodes = read_toml(&operator.join(OTHER_NODES))?;
+        }
+        Ok(cluster)
     }
 
     fn to_toml(&self) -> anyhow::Result<String> {
@@ -123,6 +139,11 @@ impl Cluster {
 
     /// Replaces `cluster.toml` in the operator's folder.
     pub fn replace(&self, operator: &Path) -> anyhow::Result<()> {
+        let others = operator.join(OTHER_NODES);
+        if !self.other_nodes.is_empty() || others.exists() {
+            let text = toml::to_string(&self.other_nodes)?;
+            replace_file(&others, 0o600, &format!("{OTHER_NODES_HEADER}{text}"))?;
+        }
         replace_file(&operator.join(FILE), 0o600, &self.to_toml()?)
     }
 
@@ -131,7 +152,8 @@ impl Cluster {
             if self.nodes.contains_key(name) {
                 bail!(
                     "there are two nodes with the name `{name}`. To give a node another address, use --move. To replace \
-                     a lost node under its old name, first remove its folder, and its line in {OPERATOR}/{FILE}"
+                     a lost node under its old name, first run `palisade members remove {name}`, and remove its folder. \
+                     If the cluster cannot be asked, also delete its line in {OPERATOR}/{FILE}"
                 );
             }
             for (other, other_hosts) in &self.nodes {
@@ -139,10 +161,12 @@ impl Cluster {
                 if hosts.first() == other_hosts.first() {
                     let host = &hosts[0];
                     bail!(
-                        "`{other}` and `{name}` have the same address {host}; give each node its own machine"
+                        "`{other}` and `{name}` have the same address {host}; give each node its own machine. To reuse \
+                         the machine of a member, first run `palisade members remove {other}`"
                     );
                 }
             }
+            self.other_nodes.remove(name);
             self.nodes.insert(name.clone(), hosts.clone());
         }
         let (loopback_hosts, network_hosts): (Vec<_>, Vec<_>) = self
@@ -159,9 +183,9 @@ impl Cluster {
         }
     }
 
-    /// The hosts of a node. Never empty.
+    /// The hosts of a node, which need not be a member. Never empty.
     pub fn hosts_of(&self, node: &str) -> anyhow::Result<&[String]> {
-        match self.nodes.get(node) {
+        match self.nodes.get(node).or_else(|| self.other_nodes.get(node)) {
             Some(hosts) if hosts.is_empty() => {
                 bail!("`{node}` has no host in {OPERATOR}/{FILE}")
             }

@@ -1,16 +1,18 @@
 //! Makes the files of a secured cluster, and checks and renews them.
 //!
 //! `palisaded setup` ([`run`]) writes a folder for each node, with the node's [`settings`] and [`certificates`]. It
-//! also writes the operator's folder, with the keys of the CAs and a list of the nodes ([`cluster`]). `palisaded renew`
-//! issues new certificates with these keys, [`move_nodes`] issues them for new hosts, and `palisaded rotate-ca` replaces
-//! a CA. [`trust`] checks the CAs against what a [`running_node`] uses. On a node, `palisaded check` finds problems that
-//! would prevent the start, and [`grant_read`] lets the service read the files that root has copied.
+//! also writes the operator's folder, with the keys of the CAs and a list of the nodes ([`cluster`]), which follows the
+//! cluster's [`members`]. `palisaded renew` issues new certificates with these keys, [`move_nodes`] issues them for new
+//! hosts, and `palisaded rotate-ca` replaces a CA. [`trust`] checks the CAs against what a [`running_node`] uses. On a
+//! node, `palisaded check` finds problems that would prevent the start, and [`grant_read`] lets the service read the
+//! files that root has copied.
 
 mod certificates;
 mod check;
 mod cluster;
 mod grant_read;
 mod kubernetes;
+mod members;
 mod move_nodes;
 mod renew;
 mod rotate_ca;
@@ -22,7 +24,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use clap::Args;
 use lock_api::TokenHash;
 
@@ -57,15 +59,15 @@ pub struct SetupArgs {
     nodes: Vec<NodeHosts>,
 
     /// Add these nodes to the cluster in --out
-    #[arg(long, conflicts_with_all = ["single", "config_dir", "data_dir"])]
+    #[arg(long, group = "change", conflicts_with_all = ["single", "config_dir", "data_dir"])]
     add: bool,
 
-    /// With --add: do not ask the running nodes whether they accept the new certificates
-    #[arg(long, requires = "add")]
+    /// With --add or --move: do not ask the running nodes for the members, or whether they accept the new certificates
+    #[arg(long, requires = "change")]
     offline: bool,
 
     /// Give these nodes of the cluster in --out new host names or IP addresses
-    #[arg(long = "move", conflicts_with_all = ["add", "single", "config_dir", "data_dir"])]
+    #[arg(long = "move", group = "change", conflicts_with_all = ["add", "single", "config_dir", "data_dir"])]
     moves: bool,
 
     /// Set up a cluster of one node, which does not survive the loss of its machine
@@ -88,7 +90,7 @@ pub struct SetupArgs {
 /// Writes the folders, and returns instructions for the operator. If it fails, it leaves no files. Blocking.
 pub fn run(args: &SetupArgs) -> anyhow::Result<String> {
     if args.moves {
-        return move_nodes::move_nodes(&args.out, &args.nodes);
+        return move_nodes::move_nodes(&args.out, &args.nodes, args.offline);
     }
     if args.add {
         return add_nodes(args);
@@ -110,6 +112,7 @@ fn create_cluster(args: &SetupArgs) -> anyhow::Result<Cluster> {
         data_dir: args.data_dir.clone(),
         initial_admin: None,
         nodes: BTreeMap::new(),
+        other_nodes: BTreeMap::new(),
     };
     cluster.add(&args.nodes)?;
     let is_taken = args
@@ -162,10 +165,11 @@ fn create_cluster(args: &SetupArgs) -> anyhow::Result<Cluster> {
 
 fn add_nodes(args: &SetupArgs) -> anyhow::Result<String> {
     let operator = args.out.join(OPERATOR);
-    let before = Cluster::open(&operator)?;
+    let (before, unasked) = members::open_current(&args.out, args.offline)?;
     let mut cluster = before.clone();
-    let start = settings_to_join(cluster.addresses(Purpose::Peer));
-    cluster.add(&args.nodes)?;
+    cluster
+        .add(&args.nodes)
+        .map_err(|error| anyhow!("{unasked}{error:#}"))?;
     let ca = Authorities {
         peers: Ca::open(&operator, Purpose::Peer)?,
         clients: Ca::open(&operator, Purpose::Http)?,
@@ -175,6 +179,10 @@ fn add_nodes(args: &SetupArgs) -> anyhow::Result<String> {
     for node in &args.nodes {
         let path = args.out.join(&node.name);
         let folder = NewFolder::create_new(&path)?;
+        // Nodes that are added together name each other too, because they may outlast all earlier members.
+        let mut others = cluster.clone();
+        others.nodes.remove(&node.name);
+        let start = settings_to_join(others.addresses(Purpose::Peer));
         ca.write_node(&cluster, node, &start, folder.path())?;
         folders.push((folder, path));
     }
@@ -185,7 +193,7 @@ fn add_nodes(args: &SetupArgs) -> anyhow::Result<String> {
         _ => String::new(),
     };
     finish_folders(folders, &cluster, &operator)?;
-    Ok(unchecked + &next_steps(args, &cluster))
+    Ok(unasked + &unchecked + &next_steps(args, &cluster))
 }
 
 /// Gives the folders their names, and stores the changed list of nodes. If it fails, it leaves none of the folders.
@@ -285,6 +293,11 @@ fn out_option(out: &Path) -> String {
     } else {
         format!(" --out {}", out.display())
     }
+}
+
+/// The folder with the certificates of a node that moves.
+fn moved_folder(out: &Path, node: &str) -> PathBuf {
+    out.join(format!("{node}.moved"))
 }
 
 fn scp_target(host: &str) -> String {

@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 
 use super::certificates::{Ca, Purpose};
-use super::cluster::{Cluster, NodeHosts};
+use super::cluster::NodeHosts;
+use super::members::open_current;
 use super::settings::settings_after_move;
-use super::{OPERATOR, SETTINGS, finish_folders, login_command, scp_target};
+use super::{OPERATOR, SETTINGS, finish_folders, login_command, moved_folder, scp_target};
 use crate::files::new_files::NewFolder;
 
 /// Writes a folder with certificates for each node, and returns what to do. If it fails, it leaves no files. Blocking.
-pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> anyhow::Result<String> {
+pub fn move_nodes(out: &Path, nodes: &[NodeHosts], offline: bool) -> anyhow::Result<String> {
     let operator = out.join(OPERATOR);
-    let before = Cluster::open(&operator)?;
+    let (before, unasked) = open_current(out, offline)?;
     let mut cluster = before.clone();
     for NodeHosts { name, hosts } in nodes {
         before.hosts_of(name)?;
@@ -25,7 +26,7 @@ pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> anyhow::Result<String> {
             .find(|(other, host)| other != name && *host == hosts[0])
         {
             bail!(
-                "`{name}` cannot move to {host} while the cluster knows `{other}` at this address. Move `{other}` first, \
+                "{unasked}`{name}` cannot move to {host} while the cluster knows `{other}` at this address. Move `{other}` first, \
                  or give the nodes host names"
             );
         }
@@ -46,7 +47,7 @@ pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> anyhow::Result<String> {
     );
     let mut folders: Vec<(NewFolder, PathBuf)> = Vec::new();
     for node in nodes {
-        let path = out.join(format!("{}.moved", node.name));
+        let path = moved_folder(out, &node.name);
         let folder = NewFolder::create_new(&path)?;
         for ca in &authorities {
             ca.issue(&node.name, &node.hosts, folder.path())?;
@@ -64,6 +65,9 @@ pub fn move_nodes(out: &Path, nodes: &[NodeHosts]) -> anyhow::Result<String> {
         folders.push((folder, path));
     }
     finish_folders(folders, &cluster, &operator)?;
+    if !unasked.is_empty() {
+        text += &format!("\n{}\n", unasked.trim_end());
+    }
     Ok(format!(
         "{text}\nThen check and start each of them:\n    \
          palisaded check --config {config_dir}/{SETTINGS}\n    \

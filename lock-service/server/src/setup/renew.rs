@@ -11,6 +11,7 @@ use raft_core::certificate_validity;
 
 use super::certificates::{Ca, Purpose, read_certificates};
 use super::cluster::Cluster;
+use super::members::open_current;
 use super::running_node::{
     PeerCertificate, ProbeError, details, http_certificate, peer_certificate,
 };
@@ -27,7 +28,7 @@ pub struct RenewArgs {
     #[arg(long)]
     confirm: bool,
 
-    /// Do not ask the running nodes whether they accept the new certificates
+    /// Do not ask the running nodes for the members, or whether they accept the new certificates
     #[arg(long, conflicts_with = "confirm")]
     offline: bool,
 
@@ -37,10 +38,16 @@ pub struct RenewArgs {
 }
 
 /// Issues certificates with new keys, or checks that the node uses them. Returns what to do next. Blocking.
-/// If it fails, it has written nothing.
+/// If it fails, it has written no certificates.
 pub fn renew(args: &RenewArgs) -> anyhow::Result<String> {
     let operator = args.out.join(OPERATOR);
-    let cluster = Cluster::open(&operator)?;
+    let (cluster, mut warnings) = open_current(&args.out, args.offline || args.confirm)?;
+    if cluster.other_nodes.contains_key(&args.node) && !cluster.nodes.contains_key(&args.node) {
+        warnings += &format!(
+            "`{}` is not a member: it was removed, or has not joined yet.\n\n",
+            args.node
+        );
+    }
     let renewal = Renewal {
         node: &args.node,
         hosts: cluster.hosts_of(&args.node)?,
@@ -53,7 +60,7 @@ pub fn renew(args: &RenewArgs) -> anyhow::Result<String> {
     if args.confirm {
         renewal.confirm()
     } else {
-        renewal.issue(args)
+        Ok(warnings + &renewal.issue(args)?)
     }
 }
 

@@ -11,6 +11,7 @@ use user_input::to_pem;
 
 use super::certificates::{Ca, Purpose, read_certificates, roots};
 use super::cluster::Cluster;
+use super::members::open_current;
 use super::running_node::{
     PeerCertificate, ProbeError, http_certificate, peer_certificate, read_with_key,
 };
@@ -27,6 +28,10 @@ pub struct RotateCaArgs {
     #[arg(long)]
     finish: bool,
 
+    /// Do not ask the running nodes for the members
+    #[arg(long, conflicts_with = "finish")]
+    offline: bool,
+
     /// Folder that `palisaded setup` wrote
     #[arg(long, value_name = "DIR", default_value = "palisade-cluster")]
     out: PathBuf,
@@ -35,13 +40,14 @@ pub struct RotateCaArgs {
 /// Begins or finishes a rotation. Returns what to do next. Blocking.
 pub fn rotate_ca(args: &RotateCaArgs) -> anyhow::Result<String> {
     let operator = args.out.join(OPERATOR);
-    let cluster = Cluster::open(&operator)?;
+    let (cluster, unasked) = open_current(&args.out, args.offline)?;
     let file = operator.join(format!("{}-ca.crt", args.purpose));
-    if args.finish {
-        finish(args, &cluster, &file)
+    let next_steps = if args.finish {
+        finish(args, &cluster, &file)?
     } else {
-        begin(args, &cluster, &file)
-    }
+        begin(args, &cluster, &file)?
+    };
+    Ok(unasked + &next_steps)
 }
 
 fn begin(args: &RotateCaArgs, cluster: &Cluster, file: &Path) -> anyhow::Result<String> {

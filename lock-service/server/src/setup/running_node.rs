@@ -1,4 +1,4 @@
-//! Asks a running node which certificates it uses and accepts. All functions are blocking.
+//! Asks a running node for its members, and which certificates it uses and accepts. All functions are blocking.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -6,12 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_api::{NodeResponse, path};
+use lock_api::{ClusterResponse, NodeResponse, path};
 use raft_core::{certificates_with_key, server_name};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, ClientConnection, RootCertStore, StreamOwned,
 };
+use serde::de::DeserializeOwned;
 
 use super::certificates::{Purpose, address};
 use super::cluster::port;
@@ -99,10 +100,27 @@ pub fn peer_certificate(
 
 /// Asks the node at `host` for its details, with an access token.
 pub fn details(host: &str, roots: &RootCertStore, access_token: &str) -> io::Result<NodeResponse> {
+    get(host, path::NODE, roots, access_token)
+}
+
+/// Asks the node at `host` for the members and the leader of its cluster, with an access token.
+pub fn cluster_view(
+    host: &str,
+    roots: &RootCertStore,
+    access_token: &str,
+) -> io::Result<ClusterResponse> {
+    get(host, path::CLUSTER, roots, access_token)
+}
+
+fn get<T: DeserializeOwned>(
+    host: &str,
+    path: &str,
+    roots: &RootCertStore,
+    access_token: &str,
+) -> io::Result<T> {
     let mut stream = connect(host, Purpose::Http, roots, None)?;
     let request = format!(
-        "GET {} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {access_token}\r\nconnection: close\r\n\r\n",
-        path::NODE,
+        "GET {path} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {access_token}\r\nconnection: close\r\n\r\n",
         address(host, port(Purpose::Http))
     );
     stream.write_all(request.as_bytes())?;

@@ -25,7 +25,7 @@ pub fn settings_of_first_start(peers: Vec<String>, until: SystemTime) -> String 
 /// Returns the setting with which a new node joins the cluster.
 pub fn settings_to_join(peers: Vec<String>) -> String {
     format!(
-        "# Only for the first start, when one of them must be up.\njoin = {}\n",
+        "# For the first start, when one of them must be up. Later, the node remembers the members.\njoin = {}\n",
         Value::from(peers)
     )
 }
@@ -104,12 +104,13 @@ fn toml_path(path: &Path) -> Value {
 
 /// Chooses the IP address to listen on. Usually this means all interfaces, because the advertised address may belong to
 /// a router. A loopback address is kept, so that several test nodes can use the same ports on one machine.
+/// A host name may lead to IPv4 or IPv6, and `[::]` serves both.
 fn listen_ip(hosts: &[String]) -> IpAddr {
     match hosts[0].parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => ip,
-        _ if hosts.iter().any(|host| host.parse::<Ipv6Addr>().is_ok()) => {
-            Ipv6Addr::UNSPECIFIED.into()
+        _ if hosts.iter().all(|host| host.parse::<Ipv4Addr>().is_ok()) => {
+            Ipv4Addr::UNSPECIFIED.into()
         }
-        _ => Ipv4Addr::UNSPECIFIED.into(),
+        _ => Ipv6Addr::UNSPECIFIED.into(),
     }
 }

@@ -25,7 +25,8 @@ fn message(result: anyhow::Result<String>) -> String {
 
 fn setup(out: &Path, words: &str) -> anyhow::Result<String> {
     // No nodes run at the addresses in these tests.
-    run(&parse(out, &words.replace("--add", "--add --offline"))?)
+    let words = words.replace("--add", "--add --offline");
+    run(&parse(out, &words.replace("--move", "--move --offline"))?)
 }
 
 /// Sets up a cluster in a temporary folder. Returns the temporary folder and the path of the cluster's folder.
@@ -65,6 +66,7 @@ fn setup_writes_settings_that_a_node_accepts() {
         .unwrap();
     assert_eq!(settings.node.member.name, "b");
     assert_eq!(settings.node.member.peer_address, "db2.example:7201");
+    assert_eq!(settings.listen_peer.to_string(), "[::]:7201");
     let (chain, key) = settings.http_certificate.unwrap();
     crate::connections::certificate::Certificate::open(&chain, &key, "db2.example:7101").unwrap();
     auth::Auth::open(settings.auth_file.as_deref(), settings.initial_admin).unwrap();
@@ -91,6 +93,9 @@ fn add_node_uses_the_same_cas() {
     }
     let (_, settings) = &after[&out.join("d/palisaded.toml")];
     let join = r#"join = ["10.0.0.1:7201", "10.0.0.2:7201", "10.0.0.3:7201"]"#;
+    assert!(settings.contains(join), "{settings}");
+    let (_, settings) = &after[&out.join("b/palisaded.toml")];
+    let join = r#"join = ["10.0.0.1:7201", "10.0.0.3:7201"]"#;
     assert!(settings.contains(join), "{settings}");
 }
 
@@ -251,7 +256,7 @@ fn rotate_ca_lets_new_nodes_trust_both_cas() {
     let (_folder, out) = new_cluster("a=10.0.0.1 --single");
     let read = |file| certificates::read_certificates(&out.join(file)).unwrap();
     let old = read("a/peer-ca.crt");
-    let rotate = || rotate_ca(&parse(&out, "peer").unwrap());
+    let rotate = || rotate_ca(&parse(&out, "peer --offline").unwrap());
     rotate().unwrap();
     setup(&out, "--add b=10.0.0.2").unwrap();
     let trusted = read("b/peer-ca.crt");

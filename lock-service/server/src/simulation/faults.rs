@@ -48,6 +48,8 @@ pub enum Fault {
     Stop,
     StopBehindSlowLinks,
     HangingDisk,
+    /// The syncs of each node take up to a second.
+    SlowDisks,
     RemoveAccessToken,
     ReplaceAccessToken,
     ForceRelease,
@@ -124,6 +126,7 @@ impl Nemesis {
             // The leader may lose any node that is at the other end of a disturbed link.
             Fault::HoldPeerLinks
             | Fault::SlowLinks
+            | Fault::SlowDisks
             | Fault::SmallMessagesOnly
             | Fault::StopBehindSlowLinks
             | Fault::PauseMajority
@@ -217,6 +220,16 @@ impl Nemesis {
                 self.world.node(node).disk = Disk::Hangs;
                 sleep(duration).await;
                 self.world.node(node).disk = Disk::Fast;
+            }
+            Fault::SlowDisks => {
+                for node in NODES {
+                    let sync = random::millis_of_any_scale(10..1_000);
+                    self.world.node(node).disk = Disk::Slow(sync);
+                }
+                sleep(duration).await;
+                for node in NODES {
+                    self.world.node(node).disk = Disk::Fast;
+                }
             }
             Fault::RemoveAccessToken => self.remove_access_token(duration / 10).await,
             Fault::ReplaceAccessToken => self.replace_access_token().await,

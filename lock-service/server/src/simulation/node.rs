@@ -110,9 +110,9 @@ impl Supervisor {
         let (ports, shutdown) = (machine.clone(), sigterm.clone().cancelled_owned());
         let main = async move {
             let (protection, spans) = (Protection::open(&config)?, SpanRecorder::default());
-            server::serve(
+            Box::pin(server::serve(
                 config, http, ports, protection, exposition, &spans, shutdown,
-            )
+            ))
             .await
         };
         Running {
@@ -162,6 +162,9 @@ impl Ports for Arc<Machine> {
         let network = &self.world.network;
         Ok(Some(network.listen(Host::Node(self.node), Port::Redis)))
     }
+
+    /// A script ends the process of a node that does not stop.
+    fn limit_stop(&self) {}
 
     async fn open_node(
         &self,

@@ -40,6 +40,8 @@ pub fn settings(node: usize) -> ServeArgs {
         initial_admin: Some(TokenHash::of(ADMIN_TOKEN)),
         // The check would depend on the real disk.
         free_space_floor: Some(0),
+        // The default depends on the real machine.
+        memory_limit: Some(1 << 30),
         ..ServeArgs::default()
     }
 }

@@ -10,7 +10,7 @@ use lock_api::END_EARLIER;
 use raft_core::{Config, Node, Start, StartError};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::Signal;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -19,6 +19,7 @@ use crate::auth::Auth;
 use crate::cluster_clock::ClusterClock;
 use crate::connections::certificate::Certificate;
 use crate::connections::client_connections::{ClientListener, Listener, max_connections};
+use crate::connections::listen;
 use crate::events::EventBroadcaster;
 use crate::http::http_server;
 use crate::redis::{self, TtlPolicy};
@@ -28,16 +29,19 @@ use crate::replica::expiry_ticker::Ticker;
 use crate::replica::machine::LockMachine;
 use crate::replica::node_context::NodeContext;
 use crate::routes::{Shared, router};
-use crate::service::Service;
+use crate::service::{MemoryLimit, Service};
 use crate::settings::config::ServeConfig;
+use crate::settings::machine_memory;
+use crate::start::signals::end_process_in_time;
 use crate::status::node_details::NodeDetails;
 use crate::telemetry::metrics::Exposition;
 use crate::telemetry::traces::{Exporter, SpanRecorder};
 
-/// How many connections to the Redis port can wait to be accepted.
+/// How many connections to a port can wait to be accepted.
 const BACKLOG: u32 = 1_024;
 /// How long a node tries to catch up with the cluster before it serves requests.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 /// When the server stops, open requests have this long to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP connections are closed after this long without a request. A load balancer that keeps idle connections for
@@ -65,25 +69,14 @@ pub enum ServeError {
     Io(#[from] io::Error),
 }
 
-async fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
-    TcpListener::bind(address)
-        .await
-        .map_err(|error| ServeError::Listen { address, error })
+fn listen(address: SocketAddr) -> Result<TcpListener, ServeError> {
+    let listening = bind(address)?.listen(BACKLOG);
+    listening.map_err(|error| ServeError::Listen { address, error })
 }
 
 /// Binds an address without listening on it. Connections are refused until the caller listens.
 fn bind(address: SocketAddr) -> Result<TcpSocket, ServeError> {
-    let socket = if address.is_ipv4() {
-        TcpSocket::new_v4()
-    } else {
-        TcpSocket::new_v6()
-    };
-    let bound = socket.and_then(|socket| {
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        Ok(socket)
-    });
-    bound.map_err(|error| ServeError::Listen { address, error })
+    listen::bind(address).map_err(|error| ServeError::Listen { address, error })
 }
 
 /// Where a node accepts connections: on ports of its machine, or in the simulation.
@@ -92,6 +85,9 @@ pub(crate) trait Ports {
 
     /// Begins to accept clients of the Redis port. `None` if the node has no such port.
     fn listen_redis(&mut self) -> io::Result<Option<Self::Clients>>;
+
+    /// Makes sure that the process ends soon, because the node has begun to stop.
+    fn limit_stop(&self);
 
     /// Starts a Raft node that accepts its peers. Can be called again after a failure.
     async fn open_node(
@@ -136,6 +132,10 @@ impl Ports for TcpPorts {
         Ok(Some(self.accept_clients(socket.listen(BACKLOG)?, None)))
     }
 
+    fn limit_stop(&self) {
+        end_process_in_time();
+    }
+
     async fn open_node(
         &self,
         config: Config,
@@ -157,8 +157,8 @@ pub async fn run(
     hangups: Signal,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
-    let http = listen(config.listen_http).await?;
-    let peers = listen(config.listen_peer).await?.into_std()?;
+    let http = listen(config.listen_http)?;
+    let peers = listen(config.listen_peer)?.into_std()?;
     let redis = config.listen_redis.map(bind).transpose()?;
     let protection = Protection::open(&config)?;
     let _reloads =
@@ -188,6 +188,9 @@ pub(crate) async fn serve<P: Ports>(
     recorder: &SpanRecorder,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
+    let memory_bytes = config
+        .memory_limit
+        .map_or_else(machine_memory::available_bytes, Ok)?;
     // Start the tasks that need no cluster. They end when this function returns.
     let mut background = JoinSet::new();
     background.spawn(exposition.clone().upkeep());
@@ -217,6 +220,7 @@ pub(crate) async fn serve<P: Ports>(
         let serving = Serving::start(
             node.clone(),
             context,
+            MemoryLimit::new(memory_bytes),
             &app,
             exposition,
             &mut background,
@@ -244,6 +248,7 @@ pub(crate) async fn serve<P: Ports>(
             node = %node.id(),
             cluster = %node.cluster_id(),
             http = config.node.member.service_address,
+            memory_bytes,
             "serving"
         );
         if let Some(held_back_ms) = service.restore_hold_ms() {
@@ -256,9 +261,12 @@ pub(crate) async fn serve<P: Ports>(
         tokio::select! {
             () = &mut shutdown => tracing::info!("stopping"),
             why = node.wait_for_failure() => failure = Some(explain_failure(&why)),
+            why = wait_for_panic(&mut background) => failure = Some(why),
         }
+        ports.limit_stop();
         serving.stop(clients, failure.is_some()).await?;
     } else {
+        ports.limit_stop();
         stopping.cancel();
         drain_clients(clients).await?;
     }
@@ -266,6 +274,16 @@ pub(crate) async fn serve<P: Ports>(
         exporter.finish().await;
     }
     failure.map_or(Ok(()), |why| Err(ServeError::Failed(why)))
+}
+
+/// Returns the message of the first task that panics. Without that task, the node would serve wrongly or not at all.
+async fn wait_for_panic(tasks: &mut JoinSet<()>) -> String {
+    while let Some(ended) = tasks.join_next().await {
+        if let Some(error) = ended.err().filter(JoinError::is_panic) {
+            return error.to_string();
+        }
+    }
+    std::future::pending().await
 }
 
 /// The lock service on a node that has started.
@@ -280,6 +298,7 @@ impl Serving {
     async fn start(
         node: Arc<Node<LockMachine>>,
         context: NodeContext,
+        memory_limit: MemoryLimit,
         app: &Shared,
         exposition: Exposition,
         background: &mut JoinSet<()>,
@@ -287,9 +306,14 @@ impl Serving {
     ) -> Self {
         let events = EventBroadcaster::new(context.new_events, &node.cluster_id().to_string());
         let (waiters, stop) = (context.waiters, stopping.clone());
-        let service = Arc::new(Service::new(node.clone(), waiters, events.clone(), stop));
+        let service = Arc::new(Service::new(
+            node.clone(),
+            waiters,
+            events.clone(),
+            memory_limit,
+            stop,
+        ));
         background.spawn(events.run(node.clone()));
-        background.spawn(app.member_reports.clone().run(node.clone()));
         background.spawn(app.last_hour.clone().record(node.clone(), exposition));
         background.spawn(service.clone().renew_waiting_leases());
         background.spawn(service.clone().report_ended_attempts());
@@ -305,7 +329,9 @@ impl Serving {
         let ticker = background.spawn(ticker.run());
         // Catch up first, because access tokens may have ended while this node was down. Serve even if catching up
         // fails: without a majority, nobody can change anything, and people want to see why.
-        let _ = node.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
+        let caught_up = context.caught_up;
+        background.spawn(catch_up(node, caught_up.clone()));
+        let _ = timeout(CATCH_UP_TIMEOUT, caught_up.cancelled()).await;
         app.serve(service.clone());
         Self {
             service,
@@ -333,6 +359,19 @@ impl Serving {
             stopped => stopped,
         }
     }
+}
+
+/// Cancels `caught_up` when the node has applied all that was committed before it started.
+async fn catch_up(node: Arc<Node<LockMachine>>, caught_up: CancellationToken) {
+    while node
+        .read_barrier(Instant::now() + node.time_limit(CATCH_UP_TIMEOUT))
+        .await
+        .is_err()
+    {
+        // A node that cannot read fails at once.
+        tokio::time::sleep(CATCH_UP_PAUSE).await;
+    }
+    caught_up.cancel();
 }
 
 /// Access tokens and certificate of the API. SIGHUP reloads both.

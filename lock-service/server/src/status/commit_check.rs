@@ -3,18 +3,17 @@
 //! A read proves only that a majority answers heartbeats. So the check commits a tick, which changes nothing but the
 //! cluster time, and then asks all members whether they have stored and applied it.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use lock_model::Command;
-use raft_core::{NodeId, NodeProgress, RaftNode, Sickness};
+use raft_core::{ClusterView, NodeId, Sickness};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
 use crate::service::Service;
-use crate::status::member_reports::{ANSWER_TIMEOUT, Report, leaders_health};
 
+/// A member that does not answer within this time is unreachable. Slow machines get longer than these three limits.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 /// The longest wait for the commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// After the commit, the other members have this long to store and apply the entry.
@@ -33,25 +32,31 @@ pub struct CommitCheck {
 pub struct Checked {
     /// The index of an entry that was proposed after the check began. `None` if it was not committed in time.
     pub index: Option<u64>,
-    /// The reports of the members that answer, this node included.
-    pub reports: BTreeMap<NodeId, Report>,
+    pub view: ClusterView,
 }
 
 impl CommitCheck {
     pub async fn run(&self, service: &Service, deadline: Instant) -> Checked {
-        let time_left = || deadline.saturating_duration_since(Instant::now());
-        let commit_by = Instant::now() + COMMIT_TIMEOUT.min(time_left() / 2);
+        let node = service.node();
+        // Each step leaves some time for the next.
+        let end_of_step = |began: Instant, limit: Duration| {
+            let time_left = deadline.saturating_duration_since(began);
+            began + node.time_limit(limit).min(time_left * 3 / 4)
+        };
+        let commit_by = end_of_step(Instant::now(), COMMIT_TIMEOUT);
         let ticked = timeout_at(commit_by.into(), self.tick(service, commit_by)).await;
-        let index = ticked.ok().flatten();
-        let store_by = Instant::now() + STORE_TIMEOUT.min(time_left() / 2);
+        let (index, ticked_at) = (ticked.ok().flatten(), Instant::now());
         loop {
-            let reports = ask_members(service.node(), ANSWER_TIMEOUT.min(time_left())).await;
-            let checked = Checked { index, reports };
-            let leader = leaders_health(&service.node().status(), &checked.reports);
-            let is_late = |(node, report): (&NodeId, &Report)| {
-                checked.lateness(*node, &report.progress, &leader).is_some()
-            };
-            if !checked.reports.iter().any(is_late) || Instant::now() >= store_by {
+            let mut view = node.fresh_view(ANSWER_TIMEOUT, deadline).await;
+            if Instant::now() >= deadline {
+                // Distant members had no time to answer.
+                view = node.view();
+            }
+            // The limit grows if the node learns meanwhile that a disk is slow.
+            let store_by = end_of_step(ticked_at, STORE_TIMEOUT);
+            let checked = Checked { index, view };
+            let is_late = |node: &NodeId| checked.lateness(*node).is_some();
+            if !checked.view.reports.keys().any(is_late) || Instant::now() >= store_by {
                 return checked;
             }
             sleep(ASK_PAUSE).await;
@@ -74,29 +79,24 @@ impl CommitCheck {
 }
 
 impl Checked {
-    /// What `node`, which has reported `progress`, has failed to do with the entry.
-    pub fn lateness(
-        &self,
-        node: NodeId,
-        progress: &NodeProgress,
-        leader: &raft_core::Health,
-    ) -> Option<Sickness> {
+    /// Why the cluster cannot rely on `node`, although it answers.
+    pub fn sickness(&self, node: NodeId) -> Option<Sickness> {
+        self.view.sickness(node).or_else(|| self.lateness(node))
+    }
+
+    /// What `node` has failed to do with the entry.
+    fn lateness(&self, node: NodeId) -> Option<Sickness> {
+        let progress = &self.view.reports.get(&node)?.progress;
         // A member's log also has entries that are not synced yet. Older leaders report nothing better.
-        let stored_index = leader.member(node).map(|seen| seen.stored_index);
+        let seen = self
+            .view
+            .leaders_health()
+            .and_then(|leader| leader.member(node));
+        let stored_index = seen.map(|seen| seen.stored_index);
         if stored_index.unwrap_or(progress.last_log_index) < self.index {
             Some(Sickness::Behind)
         } else {
             (progress.applied_index < self.index).then_some(Sickness::Stuck)
         }
     }
-}
-
-async fn ask_members(node: &RaftNode, limit: Duration) -> BTreeMap<NodeId, Report> {
-    let members = node.membership().members;
-    let answers = join_all(members.keys().map(async |&member| {
-        let progress = node.progress_of(member, limit).await?;
-        let at = Instant::now();
-        Some((member, Report { progress, at }))
-    }));
-    answers.await.into_iter().flatten().collect()
 }

@@ -2,6 +2,5 @@
 
 pub mod commit_check;
 pub mod last_hour;
-pub mod member_reports;
 pub mod node_details;
 pub mod oldest_lock;

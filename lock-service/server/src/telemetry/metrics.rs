@@ -65,6 +65,10 @@ declare! {
         "Ended leases, and older requests of busy leases, that the cluster remembers.";
     describe_gauge QUOTA_USED = "palisade_quota_used_ratio", Count:
         "The largest part of a quota that an access token uses, from 0 to 1, by quota.";
+    describe_gauge TABLE_MEMORY = "palisade_table_memory_bytes", Bytes:
+        "About how much memory the locks, leases, waiters and remembered requests take.";
+    describe_gauge TABLE_MEMORY_LIMIT = "palisade_table_memory_limit_bytes", Bytes:
+        "How much memory they may take before this node refuses new ones; absent with --memory-limit 0.";
     describe_gauge PARKED_REQUESTS = "palisade_parked_requests", Count:
         "HTTP requests that wait for a lock on this node.";
     describe_gauge WATCHES = "palisade_watches", Count:
@@ -86,10 +90,10 @@ declare! {
     describe_gauge AUTH_FILE_HASH = "palisade_auth_file_hash", Count:
         "A hash of the access tokens in --auth-file; equal on all nodes whose files have the same ones, 0 without a file.";
     describe_counter GRANTS = "palisade_grants_total", Count:
-        "Grants applied by this node, including those that it applies again after a restart.";
+        "Grants in the cluster since this node started and caught up.";
     describe_counter LOST_LOCKS = "palisade_lost_locks_total", Count:
-        "Locks lost because the holder's lease expired, or was ended by an administrator (forced), as applied \
-         by this node. Port is redis for expired locks of the Redis port.";
+        "Locks lost because the holder's lease expired, or was ended by an administrator (forced), since this \
+         node started and caught up. Port is redis for expired locks of the Redis port.";
     describe_counter TICKS = "palisade_ticks_total", Count:
         "Log entries that this node proposed only to advance cluster time.";
     describe_counter DROPPED_LOG_LINES = "palisade_dropped_log_lines_total", Count:
@@ -188,6 +192,17 @@ pub(crate) fn set_table_gauges(table: &LockTable, quota: &QuotaResponse, oldest_
     set("locks_max", quota.locks_max, |it| {
         it.queue_places + it.locks
     });
+}
+
+/// Sets the gauges of the lock table's memory. The limits are those of the whole table and of one access token.
+#[expect(clippy::cast_precision_loss, reason = "exact below 2^53")]
+pub(crate) fn set_memory_gauges(table: &LockTable, limit: Option<u64>, access_token_limit: u64) {
+    gauge!(TABLE_MEMORY).set(table.memory_bytes() as f64);
+    if let Some(limit) = limit {
+        gauge!(TABLE_MEMORY_LIMIT).set(limit as f64);
+        let most = table.largest_memory_user().map_or(0, |(_, bytes)| bytes);
+        gauge!(QUOTA_USED, "quota" => "memory").set(most as f64 / access_token_limit as f64);
+    }
 }
 
 /// Sets the gauges that show what waits on this node.

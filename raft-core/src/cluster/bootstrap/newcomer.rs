@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 use futures::future::join_all;
 
 use super::{BootstrapState, joined_bootstrap};
-use crate::config::Start;
 use crate::failure::StartError;
 use crate::network::{Acceptor, serve_bootstrap};
 use crate::types::ClusterId;
@@ -43,7 +42,7 @@ impl BootstrapState {
         let Some(cluster) = found else {
             return Ok(None);
         };
-        let via = self.contacts();
+        let via = self.members_to_join();
         self.change_identity(move |identity| {
             if let Some(joined) = &mut identity.joined {
                 joined.cluster = cluster;
@@ -63,17 +62,27 @@ impl BootstrapState {
             return None;
         }
         let asked = self.identity().cluster()?;
-        let contacts = self.contacts();
-        let answers = join_all(contacts.iter().map(|peer| self.identity_of(peer))).await;
-        let clusters: Vec<ClusterId> = answers
-            .into_iter()
-            .flatten()
-            .filter_map(|(_, agreed)| Some(agreed?.cluster))
-            .collect();
+        let mut clusters = self.clusters_of(&self.contacts()).await;
+        if clusters.is_empty() {
+            // A restored node that has invited this one may be known only here.
+            let mut others = self.joined_via();
+            let contacts = self.contacts();
+            others.retain(|peer| !contacts.contains(peer));
+            clusters = self.clusters_of(&others).await;
+        }
         clusters
             .first()
             .copied()
             .filter(|_| !clusters.contains(&asked))
+    }
+
+    async fn clusters_of(&self, peers: &[String]) -> Vec<ClusterId> {
+        let answers = join_all(peers.iter().map(|peer| self.identity_of(peer))).await;
+        let agreed = answers
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, agreed)| agreed);
+        agreed.map(|agreed| agreed.cluster).collect()
     }
 
     pub(super) fn is_newcomer(&self) -> bool {
@@ -83,20 +92,6 @@ impl BootstrapState {
     /// Notes that the cluster has added this node.
     pub fn mark_added(&self) {
         self.is_newcomer.store(false, Ordering::SeqCst);
-    }
-
-    /// The other peers in the settings. If the settings name none, those through which this node has asked to join.
-    pub fn contacts(&self) -> Vec<String> {
-        match &self.config.start {
-            Start::InitialPeers(peers) | Start::Join(peers) => peers
-                .iter()
-                .filter(|peer| **peer != self.me.peer_address)
-                .cloned()
-                .collect(),
-            Start::Existing | Start::Alone => self
-                .identity()
-                .joined
-                .map_or(Vec::new(), |joined| joined.via),
-        }
+        *self.inviter.lock() = None;
     }
 }

@@ -13,7 +13,6 @@ use sha2::{Digest, Sha256};
 
 use super::Divergence;
 use crate::network::{CallError, LeadersEntry, Reply, Request};
-use crate::status::{SILENCE, leader};
 use crate::storage::log::LogStore;
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -73,7 +72,7 @@ impl Divergence {
         }
         if own_vote.committed && own.term == sender.term && own.voted_for != sender.voted_for {
             // Of the two groups, only the one without a majority stops.
-            if self.has_working_leader() {
+            if self.coordinator.has_leader() {
                 return Err(Refusal::SecondLeader);
             }
             self.report(format!(
@@ -91,7 +90,7 @@ impl Divergence {
                 .status()
                 .membership
                 .contains(sender.voted_for);
-            if !is_member && self.has_working_leader() {
+            if !is_member && self.coordinator.has_leader() {
                 return Err(Refusal::SecondLeader);
             }
             self.report(format!(
@@ -103,15 +102,6 @@ impl Divergence {
             return Err(Refusal::Diverged);
         }
         Ok(committed)
-    }
-
-    fn has_working_leader(&self) -> bool {
-        let metrics = self.coordinator.router.metrics.borrow_watched();
-        if metrics.state.is_leader() {
-            leader(&metrics).is_some()
-        } else {
-            self.coordinator.leader_heard_at.lock().elapsed() < SILENCE
-        }
     }
 
     /// Compares the last committed entry of this node, and its last entry, with the log of the leader with `vote`. The

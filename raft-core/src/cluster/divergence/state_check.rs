@@ -113,7 +113,8 @@ impl Divergence {
             return Err(CompareError::Unsupported);
         }
         let written = self.coordinator.raft.client_write(Proposal::checkpoint());
-        match tokio::time::timeout(CHECKPOINT_TIMEOUT, written).await {
+        let limit = self.coordinator.timing().allow(CHECKPOINT_TIMEOUT);
+        match tokio::time::timeout(limit, written).await {
             Ok(Ok(written)) => Ok(written.log_id.index),
             Ok(Err(_)) | Err(_) => Err(CompareError::NoLeader),
         }
@@ -142,11 +143,13 @@ impl Divergence {
 
     async fn request_checkpoint(&self) -> Result<u64, CompareError> {
         let router = &self.coordinator.router;
-        let leader = leader(&router.metrics.borrow_watched()).ok_or(CompareError::NoLeader)?;
+        let timing = self.coordinator.timing();
+        let leader =
+            leader(&router.metrics.borrow_watched(), timing).ok_or(CompareError::NoLeader)?;
         if leader == self.coordinator.identity.node {
             return self.append_checkpoint().await;
         }
-        let limit = 2 * CHECKPOINT_TIMEOUT;
+        let limit = 2 * timing.allow(CHECKPOINT_TIMEOUT);
         match router
             .peers
             .call_apart(leader, &Request::Checkpoint, limit)

@@ -4,27 +4,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ::metrics::gauge;
+use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::sleep;
 
+use super::HealthWatch;
 use super::stall::Stall;
 use super::step_down::StepDown;
-use super::{Findings, HealthWatch};
 use crate::cluster::membership_rules::CAUGHT_UP_ENTRIES;
 use crate::consensus::gauges::set;
 use crate::metrics as names;
-use crate::status::{Health, MemberHealth, Metrics, Role, Status, stored_index};
+use crate::status::{ClusterView, Health, MemberHealth, Metrics, Role, Status, stored_index};
+use crate::timing::{Delay, Timing};
 use crate::types::{LogId, NodeId};
 
 /// Each check counts as this long. So the time in which the whole process was paused is not taken for a stall.
-const INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 /// Snapshots are synced in much larger pieces than the log, so they get this many times as long.
 const SNAPSHOT_PATIENCE: u32 = 3;
 
 pub(super) struct Checks<'a> {
     watch: &'a HealthWatch,
-    /// The duration of a stall that counts as a sickness.
-    limit: Duration,
+    /// The limits for the current check.
+    timing: Timing,
     step_down: StepDown,
     log: Stall<u64>,
     snapshot: Stall<u64>,
@@ -36,10 +37,10 @@ pub(super) struct Checks<'a> {
 }
 
 impl<'a> Checks<'a> {
-    pub fn new(watch: &'a HealthWatch, limit: Duration, step_down: StepDown) -> Self {
+    pub fn new(watch: &'a HealthWatch, step_down: StepDown) -> Self {
         Self {
             watch,
-            limit,
+            timing: watch.timing.get(),
             step_down,
             log: Stall::default(),
             snapshot: Stall::default(),
@@ -50,35 +51,57 @@ impl<'a> Checks<'a> {
         }
     }
 
-    pub async fn run(mut self, hears_leader: impl Fn() -> bool) {
-        loop {
-            self.check(hears_leader());
-            sleep(INTERVAL).await;
-        }
-    }
-
-    fn check(&mut self, hears_leader: bool) {
+    pub fn check(&mut self, hears_leader: bool) {
+        self.timing = self.watch.timing.get();
         let metrics = self.watch.metrics.borrow_watched().clone();
-        let status = Status::new(&metrics);
+        let before = self.watch.view(self.watch.status());
+        let status = &before.status;
         let leads = status.progress.leader == Some(status.node);
-        let findings = self.watch.findings.lock().clone();
         let (log_hangs, snapshot_hangs) = self.check_disk();
         let health = Health {
             log_hangs,
             snapshot_hangs,
             is_stuck: self.check_apply(&metrics, hears_leader),
-            commits_nothing: self.check_commits(&status, leads),
-            sync_ms: self.watch.log.usual_sync().as_millis() as u64,
-            needed_election_timeout_ms: findings.health.needed_election_timeout_ms,
-            members: self.check_members(&metrics, &status, &findings),
+            commits_nothing: self.check_commits(status, leads),
+            sync_ms: status.progress.health.sync_ms,
+            needed_election_timeout_ms: self.check_delay(&status.progress.health),
+            members: self.check_members(&metrics, &before),
         };
-        log_changes(&findings.health, &health, &status);
-        set_voter_gauges(&status, &health, &findings);
-        if leads && let Some(sickness) = health.sickness() {
-            self.step_down
-                .consider(sickness, &status, &findings.reports);
-        }
+        log_changes(&status.progress.health, &health, status);
+        let sickness = health.sickness();
         self.watch.findings.lock().health = health;
+        let view = self.watch.view(self.watch.status());
+        set_voter_gauges(&view);
+        if leads && let Some(sickness) = sickness {
+            self.step_down
+                .consider(sickness, &view, self.timing.step_down());
+        }
+        let unanswered_for = metrics.last_quorum_acked.map(|at| at.elapsed());
+        if metrics.state.is_leader() && unanswered_for > Some(self.timing.leadership()) {
+            self.step_down
+                .release_minority(&view.status, self.timing.step_down());
+        }
+    }
+
+    /// Returns a longer election timeout, if this node's syncs or round trips are slower than the time limits follow.
+    fn check_delay(&self, before: &Health) -> Option<u64> {
+        let usual = Delay {
+            sync: self.watch.log.usual_sync(),
+            round_trip: self.watch.findings.lock().peers.usual_round_trip(),
+        };
+        let needed_ms = self.timing.needed_election_timeout_ms(usual);
+        gauge!(names::NEEDED_ELECTION_TIMEOUT_SECONDS)
+            .set(Duration::from_millis(needed_ms.unwrap_or(0)));
+        if let (None, Some(needed_ms)) = (before.needed_election_timeout_ms, needed_ms) {
+            tracing::warn!(
+                "a sync takes {} ms here, and a round trip {} ms. Above {} ms, elections and requests can fail. All \
+                 nodes need an election timeout of {needed_ms} ms",
+                usual.sync.as_millis(),
+                usual.round_trip.as_millis(),
+                self.timing.slowest().as_millis()
+            );
+        }
+        needed_ms
     }
 
     /// Returns whether the log hangs, and whether a snapshot hangs.
@@ -90,8 +113,8 @@ impl<'a> Checks<'a> {
         // Several snapshots can be written at once, so the end of one write says nothing about the others.
         let snapshot_stall = self.snapshot.check(snapshot_age > INTERVAL, 0, INTERVAL);
         (
-            log_stall >= self.limit,
-            snapshot_stall.min(snapshot_age) >= SNAPSHOT_PATIENCE * self.limit,
+            log_stall >= self.timing.disk_stall(),
+            snapshot_stall.min(snapshot_age) >= SNAPSHOT_PATIENCE * self.timing.disk_stall(),
         )
     }
 
@@ -104,7 +127,7 @@ impl<'a> Checks<'a> {
         let progress = (metrics.last_applied, self.watch.snapshot_writes.finished());
         let stall = self.apply.check(has_work, progress, INTERVAL);
         gauge!(names::APPLY_STALL_SECONDS).set(stall);
-        stall >= self.limit
+        stall >= self.timing.stall()
     }
 
     /// Returns whether this node leads with a quorum, and has stalled in committing its entries.
@@ -114,16 +137,12 @@ impl<'a> Checks<'a> {
         let progress = (own.term, own.committed_index);
         let stall = self.commit.check(has_work, progress, INTERVAL);
         gauge!(names::COMMIT_STALL_SECONDS).set(stall);
-        stall >= self.limit
+        stall >= self.timing.stall()
     }
 
     /// On the leader, returns what it sees of each member.
-    fn check_members(
-        &mut self,
-        metrics: &Metrics,
-        status: &Status,
-        findings: &Findings,
-    ) -> Vec<MemberHealth> {
+    fn check_members(&mut self, metrics: &Metrics, view: &ClusterView) -> Vec<MemberHealth> {
+        let (status, small_links) = (&view.status, self.watch.findings.lock().small_links.clone());
         let own = &status.progress;
         let mut stalls = std::mem::take(&mut self.members);
         let reported_members = std::mem::take(&mut self.reported_members);
@@ -135,9 +154,9 @@ impl<'a> Checks<'a> {
             let has_work = stored_index < own.last_log_index;
             let lasted = stall.check(has_work, (own.term, stored_index), INTERVAL);
             self.members.insert(node, stall);
-            let has_stalled = lasted >= self.limit;
-            let report = findings.reports.get(&node);
-            let sickness = report.and_then(|report| report.health.sickness());
+            let has_stalled = lasted >= self.timing.stall();
+            let report = view.reports.get(&node).filter(|_| node != status.node);
+            let sickness = report.and_then(|report| report.progress.health.sickness());
             if let Some(sickness) = sickness {
                 self.reported_members.insert(node);
                 if !reported_members.contains(&node) {
@@ -150,7 +169,7 @@ impl<'a> Checks<'a> {
                 node,
                 stored_index,
                 is_behind: has_stalled || lags,
-                drops_large_packets: findings.small_links.contains(&node),
+                drops_large_packets: small_links.contains(&node),
             });
         }
         members
@@ -193,18 +212,10 @@ fn log_changes(before: &Health, now: &Health, status: &Status) {
     }
 }
 
-fn set_voter_gauges(status: &Status, health: &Health, findings: &Findings) {
-    let mut own = status.progress.clone();
-    own.health = health.clone();
-    let working = findings
-        .reports
-        .iter()
-        .chain([(&status.node, &own)])
-        .filter(|(node, report)| report.sickness(**node, health).is_none())
-        .map(|(node, _)| *node)
-        .collect();
-    let spare = status.membership.spare_voters(&working).unwrap_or(0);
-    if own.leader == Some(status.node) {
+fn set_voter_gauges(view: &ClusterView) {
+    let status = &view.status;
+    let spare = status.membership.spare_voters(&view.working()).unwrap_or(0);
+    if status.progress.leader == Some(status.node) {
         set(names::SPARE_VOTERS, spare as u64);
     } else {
         gauge!(names::SPARE_VOTERS).set(f64::NAN);

@@ -1,57 +1,60 @@
-//! Finds out whether this node and the other members are alive but useless, and says so in the log, in the metrics and
-//! in the node's [`Health`].
+//! Keeps this node's one view of the members, and finds out whether any of them is alive but useless. The view decides
+//! the node's time limits, its [`Health`], its metrics, and what it logs.
 //!
-//! - `peers` asks the other members for their health. It also measures the links to them.
+//! - One loop asks the other members for their reports, and `peers` remembers the answers.
 //! - `checks` watches this node's disk and its progress. On the leader, it also watches the progress of the members.
+//! - `large_packets` finds links that pass only small messages.
 //! - `step_down` makes a sick leader give up its term, if the other voters can do without it.
 //!
 //! None of this waits for the disk or for openraft's main loop, because these may be what hangs.
 
 mod checks;
+mod large_packets;
 mod peers;
 mod stall;
 mod step_down;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use self::checks::Checks;
+use self::checks::{Checks, INTERVAL};
+use self::peers::Peers;
 use self::step_down::StepDown;
-use crate::config::Config;
-use crate::network::{PeerLinks, Silence};
-use crate::status::{Health, MetricsReceiver, NodeProgress};
+use crate::network::{PeerLinks, Reply, Request, Silence};
+use crate::status::{ClusterView, Health, MetricsReceiver, Status};
 use crate::storage::log::Backlog;
 use crate::storage::unfinished_writes::UnfinishedWrites;
+use crate::timing::SharedTiming;
 use crate::types::NodeId;
-
-/// Without progress for this long, work has stalled. This is longer than the time after which a connection that hangs
-/// is replaced, and short enough that a new leader is elected before most clients give up.
-const MIN_STALL: Duration = Duration::from_secs(3);
 
 pub(crate) struct HealthWatch {
     metrics: MetricsReceiver,
     links: Arc<PeerLinks>,
     log: Arc<Backlog>,
     snapshot_writes: UnfinishedWrites,
-    election_timeout: (Duration, Duration),
+    timing: SharedTiming,
     findings: Mutex<Findings>,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Findings {
     health: Health,
-    /// The reports of the other members that have answered the last question.
-    reports: BTreeMap<NodeId, NodeProgress>,
+    peers: Peers,
     /// On the leader: the members whose link drops large packets.
     small_links: BTreeSet<NodeId>,
 }
 
 impl HealthWatch {
     pub fn new(
-        config: &Config,
+        timing: SharedTiming,
         metrics: MetricsReceiver,
         links: Arc<PeerLinks>,
         log: Arc<Backlog>,
@@ -62,14 +65,16 @@ impl HealthWatch {
             links,
             log,
             snapshot_writes,
-            election_timeout: config.election_timeout,
+            timing,
             findings: Mutex::default(),
         }
     }
 
-    /// The result of the last check.
+    /// The result of the last check, with the newest time for a sync.
     pub fn health(&self) -> Health {
-        self.findings.lock().health.clone()
+        let mut health = self.findings.lock().health.clone();
+        health.sync_ms = self.log.slowest_sync().as_millis() as u64;
+        health
     }
 
     /// See [`Health::can_serve`].
@@ -77,16 +82,96 @@ impl HealthWatch {
         self.findings.lock().health.can_serve()
     }
 
+    /// Whether this node waits for its disk.
+    pub fn is_writing(&self) -> bool {
+        let writes = [&self.log.writes, &self.snapshot_writes];
+        writes.iter().any(|it| !it.oldest_age().is_zero())
+    }
+
+    /// What openraft knows, with this node's health.
+    pub fn status(&self) -> Status {
+        let mut status = Status::new(&self.metrics.borrow_watched(), self.timing.get());
+        status.progress.health = self.health();
+        status
+    }
+
+    /// Adds the last reports of the members that answer to this node's `status`.
+    pub fn view(&self, status: Status) -> ClusterView {
+        let (now, max_age) = (Instant::now(), self.timing.get().report_lifetime());
+        let reports = self.findings.lock().peers.reports(now, max_age);
+        ClusterView::new(status, reports, now)
+    }
+
+    /// Like [`Self::view`], but asks all members first. Those that do not answer within `limit` are left out.
+    pub async fn fresh_view(&self, limit: Duration, status: impl Fn() -> Status) -> ClusterView {
+        let began = Instant::now();
+        let questions = self.others().into_iter();
+        join_all(questions.map(|node| timeout(limit, self.ask(node)))).await;
+        let mut view = self.view(status());
+        view.reports.retain(|_, report| report.at >= began);
+        view
+    }
+
+    fn others(&self) -> BTreeSet<NodeId> {
+        let metrics = self.metrics.borrow_watched();
+        let members = metrics.membership_config.membership().nodes();
+        let members = members.map(|(node, _)| *node);
+        members.filter(|node| *node != metrics.id).collect()
+    }
+
+    /// Asks a member for its report, and records the outcome. Returns `node`.
+    async fn ask(&self, node: NodeId) -> NodeId {
+        let began = Instant::now();
+        let answer = async {
+            // The time to connect is no round trip.
+            let connection = self.links.link_to(node)?.connection().await.ok()?;
+            let (asked_at, limit) = (Instant::now(), self.timing.get().report_timeout());
+            match connection.call(&Request::Status, limit).await {
+                Ok(Reply::Status(progress)) => Some((progress, asked_at)),
+                _ => None,
+            }
+        };
+        let answer = answer.await;
+        let peers = &mut self.findings.lock().peers;
+        match answer {
+            Some((progress, asked_at)) => {
+                peers.record_answer(node, progress, asked_at, Instant::now());
+            }
+            None => peers.record_failure(node, began),
+        }
+        node
+    }
+
     /// Runs for the life of the node. `hears_leader` says whether a leader has just sent something to this node.
     pub async fn run(self: Arc<Self>, silence: Silence, hears_leader: impl Fn() -> bool) {
-        let (_, longest_election_timeout) = self.election_timeout;
-        let stall = MIN_STALL.max(2 * longest_election_timeout);
-        let step_down = StepDown::new(silence, longest_election_timeout);
-        let checks = Checks::new(&self, stall, step_down);
+        let checks = Checks::new(&self, StepDown::new(silence));
         tokio::join!(
-            checks.run(hears_leader),
-            self.ask_peers(),
+            self.keep_view(checks, hears_leader),
             self.send_large_requests()
         );
+    }
+
+    /// Each member has one question at a time, so one that is silent does not delay the reports of the others.
+    async fn keep_view(&self, mut checks: Checks<'_>, hears_leader: impl Fn() -> bool) {
+        let (mut questions, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut ticks = interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                Some(node) = questions.next() => {
+                    asked.remove(&node);
+                }
+                _ = ticks.tick() => {
+                    let others = self.others();
+                    self.findings.lock().peers.keep_members(|node| others.contains(&node));
+                    let idle = others.into_iter().filter(|node| asked.insert(*node));
+                    questions.extend(idle.map(|node| self.ask(node)));
+                    checks.check(hears_leader());
+                }
+            }
+            let own = self.health();
+            let delay = self.findings.lock().peers.delay(&own);
+            self.timing.set_delay(delay);
+        }
     }
 }

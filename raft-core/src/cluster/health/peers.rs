@@ -1,202 +1,153 @@
-//! Asks the other members for their health, and finds links that are too slow or that drop large packets.
+//! Remembers the answers of the other members: who is reachable, and how slow. This module does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 
-use ::metrics::gauge;
-use futures::future::join_all;
-use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::{Instant, sleep};
-
-use super::HealthWatch;
-use crate::consensus::gauges::set;
-use crate::metrics::{NEEDED_ELECTION_TIMEOUT_SECONDS, SMALL_PACKET_LINKS};
-use crate::network::PeerLink;
-use crate::status::{MemberStatus, Role, Status};
+use crate::status::{Health, NodeProgress, Report};
+use crate::timing::Delay;
 use crate::types::NodeId;
 
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
-/// A member that does not answer within this time, or within the election timeout if that is longer, has no report.
-const MIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay of a member is the shortest of this many, so that a busy moment does not count.
-const DELAY_SAMPLES: usize = 3;
+/// How many round trips are kept for each member.
+const SAMPLES: usize = 4;
 
-/// How often the leader sends a large request to a member that has answered the last one.
-const LARGE_INTERVAL: Duration = Duration::from_secs(5);
-/// A link drops large packets if this many large requests in a row get no answer, while small ones do.
-const LARGE_FAILURES: u32 = 3;
+/// The members that have answered their last question.
+#[derive(Debug, Default)]
+pub(super) struct Peers(BTreeMap<NodeId, Peer>);
 
-/// Large requests to one member. They have their own connection, because a lost packet blocks all that follows it.
-struct LargeRequests {
-    link: PeerLink,
-    failures: u32,
-    due_at: Instant,
+#[derive(Debug)]
+struct Peer {
+    report: Report,
+    /// Newest first.
+    round_trips: VecDeque<Duration>,
 }
 
-impl HealthWatch {
-    fn status(&self) -> Status {
-        Status::new(&self.metrics.borrow_watched())
-    }
-
-    fn answer_timeout(&self) -> Duration {
-        MIN_ANSWER_TIMEOUT.max(self.election_timeout.0)
-    }
-
-    /// Keeps the reports of the other members up to date. Never returns.
-    pub(super) async fn ask_peers(&self) {
-        let mut delays: BTreeMap<NodeId, VecDeque<Duration>> = BTreeMap::new();
-        loop {
-            let status = self.status();
-            let answers = join_all(others(&status).map(async |member| {
-                let asked_at = Instant::now();
-                let report = self.links.progress_of(member.node, self.answer_timeout());
-                Some((member.node, report.await?, asked_at.elapsed()))
-            }));
-            let mut reports = BTreeMap::new();
-            for (node, report, round_trip) in answers.await.into_iter().flatten() {
-                // A member syncs its log before it answers a request for a vote, or an append.
-                let samples = delays.entry(node).or_default();
-                samples.push_front(round_trip + Duration::from_millis(report.health.sync_ms));
-                samples.truncate(DELAY_SAMPLES);
-                reports.insert(node, report);
-            }
-            delays.retain(|node, _| reports.contains_key(node));
-            self.findings.lock().reports = reports;
-            self.check_delays(&status, &delays);
-            sleep(ASK_INTERVAL).await;
-        }
-    }
-
-    fn check_delays(&self, status: &Status, delays: &BTreeMap<NodeId, VecDeque<Duration>>) {
-        let slowest = others(status)
-            .filter(|member| member.voter)
-            .filter_map(|member| {
-                let samples = delays.get(&member.node)?;
-                let delay = *samples.iter().min()?;
-                (samples.len() == DELAY_SAMPLES).then_some((delay, &member.member.name))
-            })
-            .max();
-        let (timeout, _) = self.election_timeout;
-        let needed_ms = slowest.and_then(|(delay, _)| needed_election_timeout_ms(delay, timeout));
-        let needed = Duration::from_millis(needed_ms.unwrap_or(0));
-        gauge!(NEEDED_ELECTION_TIMEOUT_SECONDS).set(needed);
-        let before = std::mem::replace(
-            &mut self.findings.lock().health.needed_election_timeout_ms,
-            needed_ms,
+impl Peers {
+    pub fn record_answer(
+        &mut self,
+        node: NodeId,
+        progress: NodeProgress,
+        asked_at: Instant,
+        at: Instant,
+    ) {
+        let before = self.0.remove(&node);
+        let mut round_trips = before.map(|peer| peer.round_trips).unwrap_or_default();
+        round_trips.push_front(at - asked_at);
+        round_trips.truncate(SAMPLES);
+        let report = Report { progress, at };
+        self.0.insert(
+            node,
+            Peer {
+                report,
+                round_trips,
+            },
         );
-        if let (None, Some(needed_ms), Some((delay, name))) = (before, needed_ms, slowest) {
-            tracing::warn!(
-                "a round trip to {name} and a sync of its disk take {} ms, which is too slow for the election timeout \
-                 of {} ms: elections and requests can fail. All nodes need an election timeout of {needed_ms} ms",
-                delay.as_millis(),
-                timeout.as_millis()
-            );
+    }
+
+    /// Records that a question has failed. A later question may have been answered meanwhile.
+    pub fn record_failure(&mut self, node: NodeId, asked_at: Instant) {
+        self.0
+            .retain(|id, peer| *id != node || peer.report.at > asked_at);
+    }
+
+    pub fn keep_members(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.0.retain(|node, _| is_member(*node));
+    }
+
+    /// The reports that are at most `max_age` old.
+    pub fn reports(&self, now: Instant, max_age: Duration) -> BTreeMap<NodeId, Report> {
+        self.0
+            .iter()
+            .filter(|(_, peer)| now - peer.report.at <= max_age)
+            .map(|(node, peer)| (*node, peer.report.clone()))
+            .collect()
+    }
+
+    /// The slowest recent sync and round trip of all members, with `own` as this node's health. Waiting longer does not
+    /// help a disk that hangs, so such a disk does not count.
+    pub fn delay(&self, own: &Health) -> Delay {
+        let reports = self.0.values().map(|peer| &peer.report.progress.health);
+        let disks = reports.chain([own]).filter(|it| !it.log_hangs);
+        let sync_ms = disks.map(|it| it.sync_ms).max();
+        let round_trips = self.0.values().flat_map(|peer| &peer.round_trips);
+        Delay {
+            sync: Duration::from_millis(sync_ms.unwrap_or(0)),
+            round_trip: round_trips.max().copied().unwrap_or_default(),
         }
     }
 
-    /// On the leader, finds the links that drop large packets, before an entry gets stuck in them. Never returns.
-    pub(super) async fn send_large_requests(&self) {
-        let mut probes: BTreeMap<NodeId, LargeRequests> = BTreeMap::new();
-        loop {
-            sleep(ASK_INTERVAL).await;
-            let status = self.status();
-            let leads = status.progress.role == Role::Leader;
-            let answering: BTreeSet<NodeId> =
-                self.findings.lock().reports.keys().copied().collect();
-            probes.retain(|node, _| leads && answering.contains(node));
-            for member in others(&status).filter(|it| leads && answering.contains(&it.node)) {
-                probes.entry(member.node).or_insert_with(|| LargeRequests {
-                    link: self
-                        .links
-                        .new_link(member.node, &member.member.peer_address),
-                    failures: 0,
-                    due_at: Instant::now(),
-                });
-            }
-            let limit = self.answer_timeout();
-            join_all(probes.values_mut().map(|probe| probe.send_if_due(limit))).await;
-            let failing = probes
-                .iter()
-                .filter(|(_, probe)| probe.failures >= LARGE_FAILURES)
-                .map(|(node, _)| *node)
-                .collect();
-            self.record_small_links(&status, blame(status.node, failing, probes.len()));
-        }
+    /// How long the round trips to the most distant member take at least, so that a busy moment does not count.
+    pub fn usual_round_trip(&self) -> Duration {
+        let known = self.0.values().filter(|it| it.round_trips.len() == SAMPLES);
+        let usual = known.filter_map(|peer| peer.round_trips.iter().min());
+        usual.max().copied().unwrap_or_default()
     }
-
-    fn record_small_links(&self, status: &Status, nodes: BTreeSet<NodeId>) {
-        set(SMALL_PACKET_LINKS, nodes.len() as u64);
-        let before = std::mem::replace(&mut self.findings.lock().small_links, nodes.clone());
-        for member in nodes
-            .difference(&before)
-            .filter_map(|node| status.member(*node))
-        {
-            tracing::warn!(
-                node = %member.node,
-                "the network link of {} drops large packets, so entries can get stuck; check its MTU",
-                member.member.name
-            );
-        }
-    }
-}
-
-impl LargeRequests {
-    async fn send_if_due(&mut self, limit: Duration) {
-        if Instant::now() < self.due_at {
-            return;
-        }
-        if self.link.answers_large_request(limit).await {
-            self.failures = 0;
-            self.due_at = Instant::now() + LARGE_INTERVAL;
-        } else {
-            self.failures = self.failures.saturating_add(1);
-        }
-    }
-}
-
-fn others(status: &Status) -> impl Iterator<Item = &MemberStatus> {
-    status
-        .members
-        .iter()
-        .filter(|member| member.node != status.node)
-}
-
-/// Returns whose links drop large packets. If several members were asked and all are failing, it is the leader's link.
-fn blame(leader: NodeId, failing: BTreeSet<NodeId>, asked: usize) -> BTreeSet<NodeId> {
-    if asked > 1 && failing.len() == asked {
-        [leader].into()
-    } else {
-        failing
-    }
-}
-
-/// `None` if answers that take `delay` arrive well within `timeout`. Otherwise three times the delay, rounded up.
-fn needed_election_timeout_ms(delay: Duration, timeout: Duration) -> Option<u64> {
-    let needed_ms = (3 * delay.as_millis() as u64).next_multiple_of(100);
-    (delay > timeout * 4 / 5).then_some(needed_ms)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::view::tests::progress;
 
-    #[test]
-    fn blame_falls_on_the_leader_if_all_links_fail() {
-        let blamed = |failing: &[u64], asked| {
-            let failing = failing.iter().copied().map(NodeId).collect();
-            Vec::from_iter(blame(NodeId(1), failing, asked).iter().map(|node| node.0))
-        };
-        assert_eq!(blamed(&[2], 2), [2]);
-        assert_eq!(blamed(&[2], 1), [2]);
-        assert_eq!(blamed(&[2, 3], 2), [1]);
-        assert!(blamed(&[], 0).is_empty());
+    #[derive(Clone, Copy, Debug)]
+    enum Event {
+        /// A node answers after this many milliseconds, and its syncs take this many.
+        Answers(u64, u64, u64),
+        DiskHangs(u64),
+        /// A question to a node fails that was asked this many milliseconds ago.
+        Fails(u64, u64),
+        Passes(u64),
     }
 
     #[test]
-    fn needed_election_timeout_ms_warns_before_the_limit() {
+    fn peers_know_who_is_reachable_and_how_slow() {
+        use Event::*;
         let ms = Duration::from_millis;
-        assert_eq!(needed_election_timeout_ms(ms(160), ms(200)), None);
-        assert_eq!(needed_election_timeout_ms(ms(170), ms(200)), Some(600));
-        assert_eq!(needed_election_timeout_ms(ms(170), ms(600)), None);
+        let (start, mut peers) = (Instant::now(), Peers::default());
+        let mut now = start;
+        // The event, and after it: who is reachable, the sync, the round trip, and the usual round trip.
+        let story: [(Event, &[u64], u64, u64, u64); 12] = [
+            (Answers(2, 1, 2), &[2], 2, 1, 0),
+            (Answers(3, 900, 300), &[2, 3], 300, 900, 0),
+            (Answers(3, 200, 300), &[3], 300, 900, 0),
+            (Answers(3, 200, 5), &[3], 5, 900, 0),
+            (Answers(3, 300, 5), &[3], 5, 900, 200),
+            (Answers(3, 200, 5), &[3], 5, 300, 200),
+            (Answers(2, 1, 700), &[2, 3], 700, 300, 200),
+            (DiskHangs(2), &[2, 3], 5, 300, 200),
+            (Fails(3, 50), &[2, 3], 5, 300, 200),
+            (Passes(10), &[2, 3], 5, 300, 200),
+            (Fails(3, 5), &[2], 0, 1, 0),
+            (Passes(1_000), &[], 0, 1, 0),
+        ];
+        for (event, reachable, sync, round_trip, usual) in story {
+            let mut report = progress();
+            match event {
+                Answers(node, after, sync_ms) => {
+                    report.health.sync_ms = sync_ms;
+                    now += ms(after);
+                    peers.record_answer(NodeId(node), report, now - ms(after), now);
+                }
+                DiskHangs(node) => {
+                    (report.health.log_hangs, report.health.sync_ms) = (true, 3_000);
+                    peers.record_answer(NodeId(node), report, now, now);
+                }
+                Fails(node, ago) => peers.record_failure(NodeId(node), now - ms(ago)),
+                Passes(time) => now += ms(time),
+            }
+            let reports = peers.reports(now, ms(1_000));
+            let found: Vec<u64> = reports.keys().map(|node| node.0).collect();
+            let delay = peers.delay(&Health::default());
+            assert_eq!(
+                (
+                    &found[..],
+                    delay.sync,
+                    delay.round_trip,
+                    peers.usual_round_trip()
+                ),
+                (reachable, ms(sync), ms(round_trip), ms(usual)),
+                "{event:?} at {:?}",
+                now - start
+            );
+        }
     }
 }

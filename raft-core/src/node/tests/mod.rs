@@ -207,7 +207,7 @@ async fn propose_fails_if_the_leader_is_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replace_if_gone_elects_a_leader_without_delay() {
+async fn leader_that_is_gone_is_replaced_without_delay() {
     // If the followers only noticed the missing heartbeats, this test would give up before the election.
     let mut group = Group::start_with(3, |config| {
         config.election_timeout = (2 * LONG, 3 * LONG);

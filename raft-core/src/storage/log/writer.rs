@@ -98,6 +98,15 @@ impl Backlog {
         Duration::from_micros(shortest.unwrap_or(0))
     }
 
+    /// The longest of the last syncs, and of the write that is running.
+    pub fn slowest_sync(&self) -> Duration {
+        let last_us = self
+            .last_syncs_us
+            .iter()
+            .map(|us| us.load(Ordering::Relaxed));
+        Duration::from_micros(last_us.max().unwrap_or(0)).max(self.writes.oldest_age())
+    }
+
     fn record_sync(&self, took: Duration) {
         let mut newer = took.as_micros() as u64;
         for us in &self.last_syncs_us {

@@ -111,9 +111,9 @@ spec:
             - name: PALISADE_DATA_DIR
               value: /var/lib/palisade/data
             - name: PALISADE_LISTEN_HTTP
-              value: 0.0.0.0:7101
+              value: "[::]:7101"
             - name: PALISADE_LISTEN_PEER
-              value: 0.0.0.0:7201
+              value: "[::]:7201"
             - name: PALISADE_ADVERTISE_HTTP
               value: $(POD_NAME).{{ $domain }}:7101
             - name: PALISADE_ADVERTISE_PEER
@@ -139,7 +139,7 @@ spec:
               value: /etc/palisade/auth/tokens.toml
             {{- if and (.Values.redis).enabled (not (.Values.settings).PALISADE_LISTEN_REDIS) }}
             - name: PALISADE_LISTEN_REDIS
-              value: 0.0.0.0:7301
+              value: "[::]:7301"
             {{- end }}
             {{- range $setting, $value := .Values.settings }}
             - name: {{ $setting }}

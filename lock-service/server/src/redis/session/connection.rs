@@ -6,7 +6,7 @@ use lock_api::Consistency;
 use lock_model::Owner;
 
 use super::admission::{all_commands, is_about_channels};
-use super::{Answer, CHANGE_TIMEOUT, Session, not_authenticated};
+use super::{Answer, Session, not_authenticated};
 use crate::auth::Caller;
 use crate::redis::arguments::{TimeUnit, integer};
 use crate::redis::command_error::CommandError;
@@ -102,7 +102,7 @@ impl Session {
         // The connection keeps this database even if the reply is an error: see `database`.
         self.database = Database::parse(number)?;
         if self.database != Database::FIRST {
-            let deadline = Instant::now() + CHANGE_TIMEOUT;
+            let deadline = self.deadline();
             self.shared
                 .service
                 .require_version(DATABASES_SINCE, deadline)
@@ -113,7 +113,7 @@ impl Session {
 
     pub(super) async fn scan(&self, caller: &Caller, cursor: &[u8], options: &[Vec<u8>]) -> Answer {
         let scan = Scan::parse(cursor, options)?;
-        self.catch_up(Instant::now() + CHANGE_TIMEOUT).await?;
+        self.catch_up(self.deadline()).await?;
         Ok(scan.run(&self.shared.service.table(), self.database, caller))
     }
 

@@ -1,12 +1,11 @@
 //! Runs commands on keys, scripts and transactions, and commits their changes.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use lock_model::{LockChange, LockName, LockTable, Owner};
 
 use super::admission::check_role;
-use super::{Answer, CHANGE_TIMEOUT, Session};
+use super::{Answer, Session};
 use crate::auth::Caller;
 use crate::redis::command_error::CommandError;
 use crate::redis::commands::{Keys, TtlLimits, only_reads};
@@ -66,7 +65,7 @@ impl Session {
 
     async fn add_watched(&mut self, keys: &[Vec<u8>]) -> Answer {
         let keys = keys_in(self.database, keys)?;
-        self.catch_up(Instant::now() + CHANGE_TIMEOUT).await?;
+        self.catch_up(self.deadline()).await?;
         let watched = self.shared.service.node().read(|machine| {
             let watch = |key: Key| {
                 let lock = SeenLock::read(&machine.table, key.lock(&machine.table));
@@ -165,7 +164,7 @@ impl Session {
         watched: &Watched,
         operations: &[Operation],
     ) -> Result<Option<Vec<Reply>>, Reply> {
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let deadline = self.deadline();
         if !watched.is_empty() {
             // The lock table does not refuse a command after a change that was undone, so this node must see it.
             self.catch_up(deadline).await?;

@@ -9,7 +9,7 @@ use super::client::Client;
 use super::{Value, eventually, until};
 use crate::settings::config::ServeArgs;
 use crate::simulation::faults::{links_to_peers, reversed};
-use crate::simulation::network::{Disturbance, DisturbedLink, Link};
+use crate::simulation::network::{Disturbance, DisturbedLink, Host, Link};
 use crate::simulation::process::TICK;
 use crate::simulation::redis::RedisConnection;
 use crate::simulation::world::{
@@ -209,6 +209,17 @@ impl Cluster {
     #[must_use]
     pub fn disturb_to(&self, node: usize, disturbance: Disturbance) -> Vec<DisturbedLink> {
         self.disturb(&reversed(&links_to_peers(node)), disturbance)
+    }
+
+    /// Disturbs both directions between two nodes, until the result is dropped.
+    #[must_use]
+    pub fn disturb_between(
+        &self,
+        [a, b]: [usize; 2],
+        disturbance: Disturbance,
+    ) -> Vec<DisturbedLink> {
+        let (a, b) = (Host::Node(a), Host::Node(b));
+        self.disturb(&[(a, b), (b, a)], disturbance)
     }
 
     fn disturb(&self, links: &[Link], disturbance: Disturbance) -> Vec<DisturbedLink> {

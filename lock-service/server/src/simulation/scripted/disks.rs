@@ -49,6 +49,12 @@ impl Cluster {
         fs::remove_dir_all(self.data_dir(node)).unwrap();
     }
 
+    /// Like [`Self::wipe`], and deletes what the node has recorded beside its data directory, as on a new machine.
+    pub fn wipe_machine(&self, node: usize) {
+        self.wipe(node);
+        fs::remove_dir_all(self.data_dir(node).with_extension("cluster")).unwrap();
+    }
+
     /// The node may be running.
     pub fn snapshot_disk(&self, node: usize) -> DiskSnapshot {
         let folder = PathBuf::from(random::hex());

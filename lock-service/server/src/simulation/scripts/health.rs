@@ -1,4 +1,4 @@
-//! Nodes that are alive but useless: disks that hang, links that drop large packets, and slow round trips.
+//! Nodes that are alive but useless: disks that hang, and links that drop large packets.
 
 use std::time::Duration;
 
@@ -125,62 +125,5 @@ fn link_that_drops_large_packets_is_found_while_idle() {
         until_sick(&client, sick, "drops_large_packets").await;
         drop(small);
         until_healthy(&client).await;
-    });
-}
-
-#[test]
-fn round_trips_may_be_longer_than_the_heartbeat_interval() {
-    script(3, async |cluster| {
-        // Heartbeats are then sent every 250 ms.
-        cluster.set_election_timeout_ms(1_000).await;
-        let client = cluster.at(cluster.leader().await);
-        let term = client.view().await["term"].take();
-        let _far = NODES.map(|node| cluster.disturb_from(node, Disturbance::Delays(millis(200))));
-        for _ in 0..10 {
-            sleep(seconds(1)).await;
-            assert!(
-                client.view().await["leader"].is_object(),
-                "an idle leader has no quorum"
-            );
-        }
-        for node in NODES {
-            cluster.at(node).get(path::READYZ).await.expect(200);
-            cluster
-                .at(node)
-                .acquire(&Acquire::new(&format!("job-{node}")))
-                .await
-                .expect(200);
-        }
-        assert_eq!(client.view().await["term"], term);
-    });
-}
-
-async fn until_longer_election_timeout_is_advised(cluster: &Cluster, node: usize) {
-    cluster
-        .until_logged(node, "Raise election_timeout_ms")
-        .await;
-    until("the members show the timeout", async || {
-        let needs_more = |it: &Value| it["needed_election_timeout_ms"].as_u64() >= Some(750);
-        cluster.at(node).members().await.iter().any(needs_more)
-    })
-    .await;
-}
-
-#[test]
-fn round_trips_beyond_the_election_timeout_name_the_setting() {
-    script(3, async |cluster| {
-        let _far = NODES.map(|node| cluster.disturb_from(node, Disturbance::Delays(millis(125))));
-        until_longer_election_timeout_is_advised(cluster, 0).await;
-    });
-}
-
-#[test]
-fn slow_disk_of_a_follower_delays_no_grant_and_names_the_setting() {
-    script(3, async |cluster| {
-        let leader = cluster.leader().await;
-        cluster.set_disk(others(leader)[0], Disk::Slow(millis(300)));
-        let load = Load::start(cluster.at(leader));
-        until_longer_election_timeout_is_advised(cluster, leader).await;
-        assert!(load.longest_gap() < millis(200), "{:?}", load.longest_gap());
     });
 }

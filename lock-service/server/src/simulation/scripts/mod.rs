@@ -8,6 +8,8 @@ mod late_copies;
 mod late_messages;
 mod leadership;
 mod membership;
+mod memory;
+mod observing;
 mod one_way;
 mod restore;
 mod rollback;

@@ -55,3 +55,17 @@ fn follower_behind_a_firewall_costs_no_leader() {
         cluster.until_ready([follower]).await;
     });
 }
+
+#[test]
+fn leader_that_reaches_only_a_minority_lets_it_vote() {
+    script(5, async |cluster| {
+        let leader = cluster.leader().await;
+        let followers: Vec<usize> = (0..5).filter(|node| *node != leader).collect();
+        // The first follower still hears the leader, and the next two need its vote.
+        cluster.kill([followers[3]]).await;
+        let _cut = [followers[1], followers[2]]
+            .map(|node| cluster.disturb_between([leader, node], Disturbance::HoldsBack));
+        let client = cluster.at(followers[1]).with_timeout(millis(500));
+        within(LONGEST_GAP, "a grant", client.take("job", 1)).await;
+    });
+}

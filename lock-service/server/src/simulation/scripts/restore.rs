@@ -1,5 +1,7 @@
 //! A new cluster is made of a backup, while clients of the old cluster may still hold locks.
 
+use std::time::UNIX_EPOCH;
+
 use lock_api::path;
 
 use crate::simulation::scripted::*;
@@ -65,5 +67,162 @@ fn backup_of_the_last_node_gives_a_cluster_that_grows_again() {
             .expect(200);
         assert_eq!(settings["settings"]["ttl_max_ms"], 20_000, "{settings}");
         assert_ne!(client.view().await["cluster_id"], old_id);
+    });
+}
+
+async fn until_voters(cluster: &Cluster, asked: usize, count: usize) {
+    cluster.until_ready([asked]).await;
+    until(&format!("n{asked} sees {count} voters"), async || {
+        let view = cluster.at(asked).view().await;
+        let members = view["members"].as_array().unwrap().iter();
+        members.filter(|it| it["voter"] == true).count() == count && view["joint"] == false
+    })
+    .await;
+}
+
+/// Adds a node whose settings name only the member `through`.
+async fn add_voter(cluster: &Cluster, through: usize) -> usize {
+    let new = cluster.add_machine();
+    let join = vec![cluster.peer_address(through).to_string()];
+    cluster.configure(new, |own| own.join = Some(join));
+    cluster.restart([new]).await;
+    until_voters(cluster, new, cluster.running().len()).await;
+    new
+}
+
+async fn replace(cluster: &Cluster, old: usize) -> usize {
+    let new = add_voter(cluster, old).await;
+    let (client, body) = (
+        cluster.at(new),
+        json!({"node_id": cluster.node_id(old).await}),
+    );
+    let removal = client.repeat(path::REMOVE, &body);
+    cluster.assert_fails(old, &["removed"], removal).await;
+    new
+}
+
+/// Restarts the first nodes with a `bootstrap_until` that has not passed.
+async fn make_it_the_first_day(cluster: &Cluster) {
+    cluster.kill(NODES).await;
+    for node in NODES {
+        let until = UNIX_EPOCH + seconds(200 * 365 * 86_400);
+        cluster.configure(node, |own| own.bootstrap_until = Some(until));
+    }
+    cluster.restart(NODES).await;
+}
+
+/// Makes a backup, kills all nodes, lets them `lose` their data, and restores the backup on `first`.
+async fn lose_all(cluster: &Cluster, lose: fn(&Cluster, usize), first: usize) {
+    let (backup, nodes) = (cluster.back_up(cluster.leader().await), cluster.running());
+    cluster.kill(nodes.clone()).await;
+    nodes.into_iter().for_each(|node| lose(cluster, node));
+    cluster.restore(&backup, first);
+}
+
+#[test]
+fn new_machines_join_a_restored_node_that_no_settings_name() {
+    script(3, async |cluster| {
+        let (restored, late) = (replace(cluster, 2).await, replace(cluster, 1).await);
+        lose_all(cluster, Cluster::wipe_machine, restored).await;
+        cluster.restart([restored, 0]).await;
+        until_voters(cluster, restored, 2).await;
+        // The invitations outlast a restart, and the arrival of the first node.
+        cluster.stop(restored).await;
+        cluster.restart([restored, late]).await;
+        until_voters(cluster, restored, 3).await;
+    });
+}
+
+#[test]
+fn first_nodes_wait_for_a_later_member_on_the_first_day() {
+    script(3, async |cluster| {
+        make_it_the_first_day(cluster).await;
+        let later = add_voter(cluster, 0).await;
+        lose_all(cluster, Cluster::wipe, later).await;
+        cluster.run(NODES).await;
+        sleep(seconds(20)).await;
+        for node in NODES {
+            let log = cluster.log(node);
+            assert!(
+                log.contains("no initial peer") && !log.contains("agreed"),
+                "{log}"
+            );
+        }
+        cluster.restart([later]).await;
+        until_voters(cluster, later, 4).await;
+    });
+}
+
+#[test]
+fn new_machines_begin_no_cluster_beside_a_restored_node_on_the_first_day() {
+    script(3, async |cluster| {
+        make_it_the_first_day(cluster).await;
+        let later = add_voter(cluster, 0).await;
+        lose_all(cluster, Cluster::wipe_machine, later).await;
+        cluster.restart([later]).await;
+        cluster.restart(NODES).await;
+        until_voters(cluster, later, 4).await;
+    });
+}
+
+#[test]
+fn emptied_node_finds_members_that_its_settings_do_not_name() {
+    script(3, async |cluster| {
+        replace(cluster, 1).await;
+        let member = replace(cluster, 2).await;
+        let body = json!({"node_id": cluster.node_id(0).await});
+        cluster.kill([0]).await;
+        cluster.wipe(0);
+        cluster.leader_after(0).await;
+        cluster
+            .at(member)
+            .repeat(path::REMOVE, &body)
+            .await
+            .expect(200);
+        cluster.restart([0]).await;
+        until_voters(cluster, member, 3).await;
+    });
+}
+
+#[test]
+fn node_without_peers_in_its_settings_joins_a_restored_node() {
+    script(1, async |cluster| {
+        let later = add_voter(cluster, 0).await;
+        lose_all(cluster, Cluster::wipe, later).await;
+        cluster.configure(0, |own| own.alone = false);
+        cluster.restart([0, later]).await;
+        until_voters(cluster, later, 2).await;
+    });
+}
+
+#[test]
+fn restored_node_refuses_to_run_beside_later_members_of_the_old_cluster() {
+    script(3, async |cluster| {
+        replace(cluster, 1).await;
+        replace(cluster, 2).await;
+        let backup = cluster.back_up(0);
+        cluster.kill([0]).await;
+        cluster.wipe_machine(0);
+        cluster.restore(&backup, 0);
+        cluster
+            .assert_fails(0, &["two clusters"], cluster.run([0]))
+            .await;
+    });
+}
+
+#[test]
+fn node_that_waits_for_the_old_cluster_follows_an_invitation() {
+    script(3, async |cluster| {
+        let later = replace(cluster, 2).await;
+        let backup = cluster.back_up(later);
+        cluster.kill([0, 1, later]).await;
+        cluster.wipe_machine(0);
+        cluster.run([0, 1]).await;
+        cluster.until_logged(0, "waiting to be added").await;
+        cluster.kill([1]).await;
+        cluster.wipe_machine(later);
+        cluster.restore(&backup, later);
+        cluster.restart([later, 0]).await;
+        until_voters(cluster, later, 2).await;
     });
 }

@@ -1,28 +1,217 @@
 //! What must still work while nodes are slow or hang.
 
+use std::time::Duration;
+
+use lock_api::path;
+
+use crate::simulation::network::DisturbedLink;
 use crate::simulation::scripted::*;
 
-/// An election waits for a sync on the candidate and on a voter. Each sync must take less than the election timeout.
-#[test]
-fn election_succeeds_on_slow_disks() {
-    elect_on_slow_disks(200, 100);
+const SECOND: Duration = seconds(1);
+
+fn slow_disks(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>, sync: Duration) {
+    for node in nodes {
+        cluster.set_disk(node, Disk::Slow(sync));
+    }
+}
+
+#[must_use]
+fn slow_links(cluster: &Cluster, round_trip: Duration) -> [Vec<DisturbedLink>; 3] {
+    NODES.map(|node| cluster.disturb_from(node, Disturbance::Delays(round_trip / 2)))
+}
+
+/// Asserts that every node is ready, and says that one node may fail and that no setting needs a change.
+async fn assert_is_healthy(cluster: &Cluster) {
+    for client in NODES.map(|node| cluster.at(node)) {
+        client.get(path::READYZ).await.expect(200);
+        let health = client.get(path::HEALTH).await.expect(200);
+        assert_eq!(health["may_fail"], 1, "{health}");
+        assert!(!health.to_string().contains("needed_election"), "{health}");
+    }
+}
+
+/// Kills the leader of a cluster that is in use, and asserts that the others grant a lock in time.
+async fn assert_fails_over(cluster: &Cluster, limit: Duration) {
+    let leader = cluster.leader().await;
+    cluster.at(leader).take("before", 3).await;
+    assert_is_healthy(cluster).await;
+    cluster.kill([leader]).await;
+    let (client, request) = (cluster.among(others(leader)), Acquire::new("job"));
+    within(limit, "a grant", client.granted(&request)).await;
+}
+
+/// Asserts that a lease that nobody renews ends after its TTL, and at most `late` afterwards.
+async fn assert_expires_in_time(cluster: &Cluster, late: Duration) {
+    let (client, asked_at) = (cluster.among(NODES), now());
+    client
+        .granted(&Acquire::new("left").with("ttl_ms", 15_000))
+        .await;
+    let next = Acquire::waiting("left");
+    within(seconds(15) + late, "the lease ends", client.granted(&next)).await;
+    assert!(now() - asked_at >= seconds(15));
 }
 
 #[test]
-fn election_succeeds_on_slower_disks_with_a_longer_timeout() {
-    elect_on_slow_disks(600, 250);
+fn leader_is_replaced_within_five_seconds_on_slow_disks() {
+    script(3, async |cluster| {
+        slow_disks(cluster, NODES, millis(300));
+        assert_fails_over(cluster, seconds(5)).await;
+    });
 }
 
-fn elect_on_slow_disks(election_timeout_ms: u64, sync_ms: u64) {
-    script(3, async move |cluster| {
-        for node in NODES {
-            cluster.set_disk(node, Disk::Slow(millis(sync_ms)));
-        }
-        cluster.set_election_timeout_ms(election_timeout_ms).await;
+#[test]
+fn leader_is_replaced_within_ten_syncs_on_the_slowest_disks() {
+    script(3, async |cluster| {
+        slow_disks(cluster, NODES, SECOND);
+        assert_fails_over(cluster, 10 * SECOND).await;
+    });
+}
+
+#[test]
+fn leader_is_replaced_although_a_follower_has_a_slow_disk() {
+    script(3, async |cluster| {
+        slow_disks(cluster, [others(cluster.leader().await)[0]], SECOND);
+        assert_fails_over(cluster, 10 * SECOND).await;
+    });
+}
+
+#[test]
+fn leader_is_replaced_within_ten_round_trips_on_the_slowest_network() {
+    script(3, async |cluster| {
+        let _far = slow_links(cluster, SECOND);
+        sleep(seconds(10)).await;
+        assert_fails_over(cluster, 10 * SECOND).await;
+    });
+}
+
+#[test]
+fn disks_that_become_slow_and_fast_again_cost_no_leader() {
+    script(3, async |cluster| {
         let leader = cluster.leader().await;
-        cluster.kill([leader]).await;
-        let (client, request) = (cluster.among(others(leader)), Acquire::new("job"));
-        within(seconds(30), "a grant", client.granted(&request)).await;
+        let client = cluster.at(others(leader)[0]);
+        let (term, load) = (
+            client.view().await["term"].take(),
+            Load::start(client.clone()),
+        );
+        sleep(SECOND).await;
+        slow_disks(cluster, NODES, SECOND);
+        sleep(seconds(10)).await;
+        NODES
+            .iter()
+            .for_each(|node| cluster.set_disk(*node, Disk::Fast));
+        sleep(seconds(3)).await;
+        assert!(load.longest_gap() < 3 * SECOND, "{:?}", load.longest_gap());
+        assert_eq!(client.view().await["term"], term);
+
+        // The limits have become short again.
+        cluster.pause([leader]).await;
+        within(SECOND, "a new leader", cluster.leader_after(leader)).await;
+    });
+}
+
+#[test]
+fn network_that_becomes_slow_costs_no_leader() {
+    script(3, async |cluster| {
+        let client = cluster.at(cluster.leader().await);
+        let term = client.view().await["term"].take();
+        sleep(SECOND).await;
+        let _far = slow_links(cluster, SECOND);
+        sleep(seconds(10)).await;
+        client.take("job", 1).await;
+        assert_eq!(client.view().await["term"], term);
+    });
+}
+
+#[test]
+fn leases_expire_in_real_time_on_slow_disks() {
+    script(3, async |cluster| {
+        slow_disks(cluster, NODES, SECOND);
+        assert_expires_in_time(cluster, 3 * SECOND).await;
+    });
+}
+
+#[test]
+fn leases_expire_in_real_time_on_a_slow_network() {
+    script(3, async |cluster| {
+        let _far = slow_links(cluster, SECOND);
+        sleep(seconds(10)).await;
+        assert_expires_in_time(cluster, 3 * SECOND).await;
+    });
+}
+
+#[test]
+fn rolling_restart_ends_on_slow_disks() {
+    script(3, async |cluster| {
+        slow_disks(cluster, NODES, millis(700));
+        let client = cluster.among(NODES);
+        let held = client.granted(&Acquire::new("held")).await;
+        let leader = cluster.leader().await;
+        for node in [leader].into_iter().chain(others(leader)) {
+            cluster.stop(node).await;
+            within(
+                seconds(7),
+                "a grant",
+                client.take(&format!("job-{node}"), 1),
+            )
+            .await;
+            cluster.restart([node]).await;
+        }
+        client.assert_holds(&held).await;
+    });
+}
+
+#[test]
+fn cluster_starts_again_on_a_slow_network_with_slow_disks() {
+    script(3, async |cluster| {
+        cluster.kill(NODES).await;
+        let _far = slow_links(cluster, SECOND);
+        slow_disks(cluster, NODES, millis(500));
+        cluster.run(NODES).await;
+        within(seconds(30), "a grant", cluster.among(NODES).take("job", 1)).await;
+    });
+}
+
+#[test]
+fn slow_disk_of_a_follower_delays_no_grant() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        slow_disks(cluster, [others(leader)[0]], SECOND);
+        let load = Load::start(cluster.at(leader));
+        sleep(seconds(5)).await;
+        assert!(load.longest_gap() < millis(200), "{:?}", load.longest_gap());
+    });
+}
+
+#[test]
+fn disk_that_is_slower_than_the_limits_follow_names_the_setting() {
+    script(3, async |cluster| {
+        let leader = cluster.leader().await;
+        let [slow, _] = others(leader);
+        slow_disks(cluster, [slow], seconds(2));
+        let _load = Load::start(cluster.at(leader));
+        cluster
+            .until_logged(slow, "Raise election_timeout_ms")
+            .await;
+        until("the members show the timeout", async || {
+            let needs_more = |it: &Value| it["needed_election_timeout_ms"].as_u64() >= Some(3_000);
+            cluster.at(leader).members().await.iter().any(needs_more)
+        })
+        .await;
+    });
+}
+
+#[test]
+fn healthy_cluster_with_a_long_election_timeout_always_has_a_majority() {
+    script(3, async |cluster| {
+        cluster.set_election_timeout_ms(8_000).await;
+        sleep(seconds(3)).await;
+        for _ in 0..25 {
+            for client in NODES.map(|node| cluster.at(node)) {
+                assert_eq!(client.view().await["may_fail"], 1);
+                assert_eq!(client.metric("raft_has_quorum").await, Some(1.0));
+            }
+            sleep(millis(200)).await;
+        }
     });
 }
 

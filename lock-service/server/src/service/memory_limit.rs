@@ -1,0 +1,179 @@
+//! Keeps the lock table within this node's memory. The node does not propose a command for which the table has no room.
+//! Commands that add nothing always pass: repeats, renewals, releases and administration.
+//!
+//! The lock table itself knows no such limit, because the memory of a node must not change the effect of a command.
+
+use std::time::{Duration, Instant};
+
+use lock_api::{ErrorCode, Problem};
+use lock_model::{Command, Growth, LockTable};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout_at;
+
+use super::Service;
+use crate::http::problem::{Failure, unavailable};
+
+/// The table may take a quarter of the memory. A node that installs a snapshot has two tables, and a node that writes
+/// one keeps what has changed meanwhile. The rest is for the log, the connections and the allocator.
+const TABLE_SHARE: u64 = 4;
+/// The commands that one node has in flight may add this part of the limit. The table does not show them yet, so it can
+/// exceed its limit by this much for each node.
+const IN_FLIGHT_SHARE: u64 = 32;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_AFTER_MS: u64 = 5_000;
+
+#[derive(Debug)]
+pub struct MemoryLimit {
+    table_bytes: u64,
+    /// One permit for each KiB that commands in flight may add.
+    in_flight: Semaphore,
+    in_flight_kib: u32,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+impl MemoryLimit {
+    /// The limit of a node that may use `node_bytes` in all. 0 means no limit.
+    pub fn new(node_bytes: u64) -> Self {
+        let table_bytes = match node_bytes {
+            0 => u64::MAX,
+            bytes => bytes / TABLE_SHARE,
+        };
+        let in_flight_kib = kib(table_bytes / IN_FLIGHT_SHARE);
+        Self {
+            table_bytes,
+            in_flight: Semaphore::new(in_flight_kib as usize),
+            in_flight_kib,
+            warned_at: Mutex::new(None),
+        }
+    }
+
+    /// How much the lock table may take; `None` without a limit.
+    pub fn table_bytes(&self) -> Option<u64> {
+        (self.table_bytes < u64::MAX).then_some(self.table_bytes)
+    }
+
+    /// How much one access token may take. The rest lets the others work on while one of them leaks.
+    pub fn access_token_bytes(&self) -> u64 {
+        self.table_bytes / 4 * 3
+    }
+
+    /// Returns how many bytes the command would add, or why the table has no room for them.
+    fn check(&self, table: &LockTable, command: &Command) -> Result<u64, Failure> {
+        let Some(Growth { bytes, principal }) = table.growth(command) else {
+            return Ok(0);
+        };
+        let of_token = principal.map(|name| (name, table.memory_bytes_of(name)));
+        let (code, whose, used, max) = match of_token {
+            Some((name, used)) if used + bytes > self.access_token_bytes() => (
+                ErrorCode::QuotaExceeded,
+                format!("the access token `{name}`"),
+                used,
+                self.access_token_bytes(),
+            ),
+            _ if table.memory_bytes() + bytes > self.table_bytes => (
+                ErrorCode::LimitReached,
+                "the lock table".to_owned(),
+                table.memory_bytes(),
+                self.table_bytes,
+            ),
+            _ => return Ok(bytes),
+        };
+        let detail = format!(
+            "{whose} uses {used} of the {max} bytes of memory that it may use, and this request needs {bytes} more; \
+             nothing was applied. Release locks that are not needed, retry later, or have an administrator give the \
+             nodes more memory"
+        );
+        Err(Problem {
+            retry_after_ms: Some(RETRY_AFTER_MS),
+            ..Problem::new(code, detail)
+        }
+        .into())
+    }
+
+    fn is_warning_due(&self) -> bool {
+        let mut warned_at = self.warned_at.lock();
+        let is_due = warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            *warned_at = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// A command that is larger than the share of all commands in flight goes alone.
+    fn permits_for(&self, bytes: u64) -> u32 {
+        kib(bytes).min(self.in_flight_kib)
+    }
+}
+
+fn kib(bytes: u64) -> u32 {
+    u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX)
+}
+
+impl Service {
+    /// Fails if the lock table has no room for what the command adds. Keep the result until the command is applied.
+    pub(super) async fn reserve_memory(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Option<SemaphorePermit<'_>>, Failure> {
+        let limit = &self.memory_limit;
+        let reserved = match self.read(|table| limit.check(table, command)) {
+            Ok(0) => return Ok(None),
+            Ok(bytes) => limit
+                .in_flight
+                .try_acquire_many(limit.permits_for(bytes))
+                .ok(),
+            Err(_) => None,
+        };
+        match reserved {
+            Some(permit) => Ok(Some(permit)),
+            None => Box::pin(self.wait_for_memory(command, deadline))
+                .await
+                .map(Some),
+        }
+    }
+
+    async fn wait_for_memory(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<SemaphorePermit<'_>, Failure> {
+        let limit = &self.memory_limit;
+        let permits = limit.permits_for(self.confirm_room(command, deadline).await?);
+        let reserved = timeout_at(deadline.into(), limit.in_flight.acquire_many(permits)).await;
+        let Ok(Ok(permit)) = reserved else {
+            let detail = "the requests in flight need too much memory; this one was not applied. Retry later";
+            return Err(unavailable(ErrorCode::Overloaded, detail));
+        };
+        // The commands that went first have taken room.
+        self.confirm_room(command, deadline).await?;
+        Ok(permit)
+    }
+
+    /// Like [`MemoryLimit::check`], but refuses only on the cluster's newest state. A node that lags may not know that
+    /// locks were released, or that the command repeats a request that another node has had granted.
+    async fn confirm_room(&self, command: &Command, deadline: Instant) -> Result<u64, Failure> {
+        let check = || self.read(|table| self.memory_limit.check(table, command));
+        if let Ok(bytes) = check() {
+            return Ok(bytes);
+        }
+        self.node.read_barrier(deadline).await?;
+        check().inspect_err(|_| self.warn_of_full_table())
+    }
+
+    fn warn_of_full_table(&self) {
+        if !self.memory_limit.is_warning_due() {
+            return;
+        }
+        let table = self.table();
+        let largest = table.largest_memory_user();
+        tracing::warn!(
+            table_bytes = table.memory_bytes(),
+            limit_bytes = self.memory_limit.table_bytes,
+            largest_access_token = largest.map(|(name, _)| name.as_str()),
+            its_bytes = largest.map(|(_, bytes)| bytes),
+            "refusing new locks for lack of memory"
+        );
+    }
+}

@@ -1,0 +1,188 @@
+//! Clients that leak locks must not take the nodes' memory.
+
+use futures::future::join_all;
+use lock_api::{TokenHash, path};
+
+use crate::simulation::scripted::*;
+
+const NODE_BYTES: u64 = 64 << 20;
+const TABLE_BYTES: f64 = (16 << 20) as f64;
+const LEAKER: &str = "the access token of a program that leaks";
+
+async fn shrink_memory(cluster: &Cluster) {
+    cluster.kill(NODES).await;
+    for node in NODES {
+        cluster.configure(node, |own| {
+            own.memory_limit = Some(NODE_BYTES);
+            // Thousands of locks would be checked after each entry.
+            own.check_invariants = None;
+        });
+    }
+    cluster.restart(NODES).await;
+}
+
+/// A request for `count` new locks, each with the longest value.
+fn leak(count: usize) -> Value {
+    let prefix = rand::random::<u64>();
+    let locks = (0..count).map(|number| json!({"name": format!("{prefix}/{number}")}));
+    json!({"locks": Vec::from_iter(locks), "value": "v".repeat(4_096), "ttl_ms": 600_000})
+}
+
+/// Leaks until not even an empty lease fits. Returns the leases with locks, and the last refusal.
+async fn fill(client: &Client) -> (Vec<Value>, Response) {
+    let mut leases = Vec::new();
+    for count in [200, 20, 1] {
+        loop {
+            let mut response = client.post(path::ACQUIRE, &leak(count)).await;
+            if response.status != 200 {
+                break;
+            }
+            leases.push(response.body["lease"].take());
+            assert!(leases.len() < 100, "nothing is refused");
+        }
+    }
+    for _ in 0..20 {
+        let response = client.post(path::LEASES, &json!({"ttl_ms": 600_000})).await;
+        if response.status >= 400 {
+            return (leases, response);
+        }
+    }
+    panic!("no lease is refused");
+}
+
+async fn leaker(cluster: &Cluster, node: usize) -> Client {
+    let token = json!({"name": "leaker", "role": "lock", "sha256": TokenHash::of(LEAKER)});
+    cluster
+        .at(node)
+        .repeat(path::TOKENS, &token)
+        .await
+        .expect(200);
+    cluster.at(node).with_token(LEAKER)
+}
+
+async fn table_bytes(client: &Client) -> f64 {
+    client.metric("palisade_table_memory_bytes").await.unwrap()
+}
+
+#[test]
+fn access_token_that_leaks_is_refused_and_others_work_on() {
+    script(3, async |cluster| {
+        shrink_memory(cluster).await;
+        let (_, refusal) = fill(&leaker(cluster, 0).await).await;
+        let problem = refusal.expect_problem(429, "quota_exceeded");
+        assert_eq!(problem["outcome"], "not_applied");
+        assert!(
+            problem["detail"]
+                .as_str()
+                .unwrap()
+                .contains("`leaker` uses"),
+            "{problem}"
+        );
+        cluster
+            .until_logged(0, "largest_access_token=\"leaker\"")
+            .await;
+
+        let admin = cluster.at(0);
+        admin.acquire(&Acquire::new("job")).await.expect(200);
+        let limit = admin.metric("palisade_table_memory_limit_bytes").await;
+        assert_eq!(limit, Some(TABLE_BYTES));
+        let quota = admin
+            .metric("palisade_quota_used_ratio{quota=\"memory\"}")
+            .await;
+        assert!(quota > Some(0.99) && quota <= Some(1.0), "{quota:?}");
+    });
+}
+
+#[test]
+fn full_table_refuses_only_what_grows_and_recovers() {
+    script(3, async |cluster| {
+        shrink_memory(cluster).await;
+        let (client, mut redis) = (cluster.at(1), cluster.redis(1).await);
+        let held = client.granted(&Acquire::new("job")).await;
+        let waiting = client.queue_up(&Acquire::waiting("job")).await;
+        redis.call(&["SET", "key", "v", "NX"]).await.unwrap();
+        let (leaked, _) = fill(&leaker(cluster, 1).await).await;
+        let (_, refusal) = fill(&client).await;
+        refusal.expect_problem(503, "limit_reached");
+        assert!(table_bytes(&client).await <= TABLE_BYTES);
+
+        let update = json!({"lease": held.lease, "token": held.token, "value": "v".repeat(4_096)});
+        for (path, body) in [
+            (path::ACQUIRE, Acquire::new("other").body),
+            (path::ACQUIRE, Acquire::waiting("job").body),
+            (path::UPDATE, update),
+        ] {
+            let problem = client
+                .post(path, &body)
+                .await
+                .expect_problem(503, "limit_reached");
+            assert_eq!(problem["outcome"], "not_applied");
+        }
+        let error = redis.call(&["SET", "other", "v", "NX"]).await.unwrap_err();
+        assert!(error.to_string().contains("bytes of memory"), "{error}");
+        assert!(client.is_free("other").await);
+
+        let repeated = cluster.at(2).acquire(&held.request).await.expect(200);
+        assert_eq!(repeated["token"], held.token);
+        client.renew(&held).await.expect(200);
+        let settings = json!({"queue_max": 5});
+        client.post(path::SETTINGS, &settings).await.expect(200);
+        assert_eq!(
+            redis.call(&["PEXPIRE", "key", "60000"]).await.unwrap(),
+            ":1"
+        );
+        assert_eq!(redis.call(&["DEL", "key"]).await.unwrap(), ":1");
+        client.release(&held).await;
+        within(seconds(1), "the waiter's grant", waiting)
+            .await
+            .unwrap();
+
+        let revoke = json!({"lease": leaked[0]});
+        client.post(path::REVOKE_LEASE, &revoke).await.expect(200);
+        cluster
+            .at(2)
+            .acquire(&Acquire::new("other"))
+            .await
+            .expect(200);
+    });
+}
+
+#[test]
+fn burst_at_all_nodes_hardly_exceeds_the_limit() {
+    script(3, async |cluster| {
+        shrink_memory(cluster).await;
+        for node in NODES {
+            cluster.set_disk(node, Disk::Slow(millis(30)));
+        }
+        // Together they ask for three times the limit, before the first one is applied.
+        let send =
+            async |number: usize| cluster.at(number % 3).post(path::ACQUIRE, &leak(90)).await;
+        for response in join_all((0..100).map(send)).await {
+            assert!([200, 429].contains(&response.status), "{}", response.body);
+        }
+        let used = table_bytes(&cluster.at(cluster.leader().await)).await / TABLE_BYTES;
+        assert!((0.7..0.85).contains(&used), "{used}");
+    });
+}
+
+#[test]
+fn node_that_lags_does_not_refuse_the_repeat_of_a_grant() {
+    script(3, async |cluster| {
+        shrink_memory(cluster).await;
+        let leader = cluster.leader().await;
+        let (client, [lagging, _]) = (cluster.at(leader), others(leader));
+        let (leaked, _) = fill(&client).await;
+        sleep(seconds(1)).await;
+        let slow = cluster.disturb_to(lagging, Disturbance::HoldsBack);
+        let revoke = json!({"lease": leaked[0]});
+        client.post(path::REVOKE_LEASE, &revoke).await.expect(200);
+        let held = client.granted(&Acquire::new("job")).await;
+        let catches_up = async {
+            sleep(millis(50)).await;
+            drop(slow);
+        };
+        let behind = cluster.at(lagging);
+        let (repeated, ()) = tokio::join!(behind.acquire(&held.request), catches_up);
+        assert_eq!(repeated.expect(200)["token"], held.token);
+    });
+}

@@ -1,0 +1,204 @@
+//! One view of all members: who answers, who works, and whom the others can do without. This module does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use super::{Health, NodeProgress, Sickness, Status};
+use crate::types::NodeId;
+
+/// What a member has said about itself.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Report {
+    /// Its progress and health.
+    pub progress: NodeProgress,
+    /// When the report arrived.
+    pub at: Instant,
+}
+
+/// What a node knows of all members at one moment. See [`RaftNode::view`](crate::RaftNode::view).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClusterView {
+    /// What the node knows without asking.
+    pub status: Status,
+    /// The reports of the members that answer, the node itself included.
+    pub reports: BTreeMap<NodeId, Report>,
+}
+
+impl ClusterView {
+    pub(crate) fn new(status: Status, mut reports: BTreeMap<NodeId, Report>, at: Instant) -> Self {
+        reports.retain(|node, _| status.membership.contains(*node));
+        let progress = status.progress.clone();
+        reports.insert(status.node, Report { progress, at });
+        Self { status, reports }
+    }
+
+    fn leaders_report(&self) -> Option<&NodeProgress> {
+        Some(&self.reports.get(&self.status.progress.leader?)?.progress)
+    }
+
+    /// The health that the leader has reported, with what it sees of each member.
+    pub fn leaders_health(&self) -> Option<&Health> {
+        self.leaders_report().map(|report| &report.health)
+    }
+
+    /// Whether the node's leader answers, and says that a quorum answers it.
+    pub fn has_quorum(&self) -> bool {
+        let report = self.leaders_report();
+        report.is_some_and(|report| report.leader == self.status.progress.leader)
+    }
+
+    /// Why the cluster cannot rely on `node`, although it answers.
+    pub fn sickness(&self, node: NodeId) -> Option<Sickness> {
+        let unknown = Health::default();
+        let leader = self.leaders_health().unwrap_or(&unknown);
+        self.reports.get(&node)?.progress.sickness(node, leader)
+    }
+
+    /// The members that answer and are not sick.
+    pub fn working(&self) -> BTreeSet<NodeId> {
+        let answering = self.reports.keys().copied();
+        answering
+            .filter(|node| self.sickness(*node).is_none())
+            .collect()
+    }
+
+    /// Whether the other members can elect a leader and commit at once, without the node that has this view.
+    pub(crate) fn can_others_take_over(&self) -> bool {
+        let (membership, own) = (&self.status.membership, &self.status.progress);
+        // A member that needs a snapshot would stall the next leader too, and each new leader would begin to send it again.
+        let able: BTreeMap<NodeId, &NodeProgress> = self
+            .reports
+            .iter()
+            .map(|(node, report)| (*node, &report.progress))
+            .filter(|(node, _)| *node != self.status.node)
+            .filter(|(_, report)| !report.health.log_hangs && !report.health.snapshot_hangs)
+            .filter(|(_, report)| report.last_log_index >= own.purged_index)
+            .collect();
+        able.iter().any(|(candidate, its)| {
+            let reached: BTreeSet<NodeId> = able
+                .iter()
+                .filter(|(node, theirs)| {
+                    !its.cannot_connect_to.contains(node)
+                        || !theirs.cannot_connect_to.contains(candidate)
+                })
+                .map(|(node, _)| *node)
+                .collect();
+            membership.is_voter(*candidate) && membership.spare_voters(&reached).is_some()
+        })
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::membership::Membership;
+    use crate::status::{MemberHealth, Role};
+    use crate::types::Member;
+
+    /// A healthy follower of node 1.
+    pub fn progress() -> NodeProgress {
+        NodeProgress {
+            role: Role::Follower,
+            term: 1,
+            leader: Some(NodeId(1)),
+            last_log_index: Some(20),
+            committed_index: Some(20),
+            applied_index: Some(20),
+            snapshot_index: None,
+            purged_index: Some(10),
+            low_on_space: false,
+            cannot_connect_to: Vec::new(),
+            health: Health::default(),
+        }
+    }
+
+    /// The view of `node`, in a healthy cluster of the nodes 1 to 3.
+    fn view_of(node: u64) -> ClusterView {
+        let (nodes, at) = ([1, 2, 3].map(NodeId), Instant::now());
+        let membership = Membership {
+            version: None,
+            committed: true,
+            voters: vec![nodes.into()],
+            members: nodes.map(|node| (node, Member::default())).into(),
+        };
+        let status = Status {
+            node: NodeId(node),
+            progress: progress(),
+            members: Vec::new(),
+            membership,
+            failure: None,
+        };
+        let progress = progress();
+        let report = Report { progress, at };
+        ClusterView::new(status, nodes.map(|node| (node, report.clone())).into(), at)
+    }
+
+    fn of(view: &mut ClusterView, node: u64) -> &mut NodeProgress {
+        &mut view.reports.get_mut(&NodeId(node)).unwrap().progress
+    }
+
+    fn block(view: &mut ClusterView, from: u64, to: u64) {
+        of(view, from).cannot_connect_to.push(NodeId(to));
+    }
+
+    #[test]
+    fn view_of_the_leader_says_who_works_and_whether_the_others_can_take_over() {
+        type Change = fn(&mut ClusterView);
+        let is_behind: Change = |view| {
+            of(view, 1).health.members.push(MemberHealth {
+                node: NodeId(2),
+                stored_index: Some(19),
+                is_behind: true,
+                drops_large_packets: false,
+            });
+        };
+        let both_ways: Change = |view| {
+            block(view, 2, 3);
+            block(view, 3, 2);
+        };
+        let cases: [(&str, Change, &[u64], bool); 8] = [
+            ("healthy", |_| {}, &[1, 2, 3], true),
+            ("silent", |it| drop(it.reports.pop_last()), &[1, 2], false),
+            (
+                "hangs",
+                |it| of(it, 2).health.log_hangs = true,
+                &[1, 3],
+                false,
+            ),
+            (
+                "own disk",
+                |it| of(it, 1).health.log_hangs = true,
+                &[2, 3],
+                true,
+            ),
+            (
+                "purged",
+                |it| of(it, 2).last_log_index = Some(9),
+                &[1, 2, 3],
+                false,
+            ),
+            ("behind", is_behind, &[1, 3], true),
+            ("one way", |it| block(it, 2, 3), &[1, 2, 3], true),
+            ("both ways", both_ways, &[1, 2, 3], false),
+        ];
+        for (case, change, working, can_take_over) in cases {
+            let mut view = view_of(1);
+            change(&mut view);
+            let found: Vec<u64> = view.working().iter().map(|node| node.0).collect();
+            assert_eq!(found, working, "{case}");
+            assert_eq!(view.can_others_take_over(), can_take_over, "{case}");
+        }
+    }
+
+    #[test]
+    fn has_quorum_needs_the_word_of_the_leader() {
+        let mut view = view_of(2);
+        assert!(view.has_quorum());
+        of(&mut view, 1).leader = None;
+        assert!(!view.has_quorum());
+        view.reports.pop_first();
+        assert!(!view.has_quorum());
+    }
+}

@@ -1,0 +1,249 @@
+//! Derives every time limit between nodes from the settings, and from how slow the disks and the network are now.
+//!
+//! Each limit is a time for fast machines, plus a few *delays*. A delay is one sync and one round trip, each of the
+//! slowest member. So a slow cluster is patient, a fast one replaces its leader quickly, and nobody has to tune it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// A sync or a round trip counts up to this long, or up to the election timeout if that is more. Without such a limit, a
+/// disk that hangs would look like a slow one.
+const SLOWEST: Duration = Duration::from_millis(1_250);
+/// An answer can wait for a running write, for the log's synced mark, for its own write, and for the network.
+const DELAYS_PER_ANSWER: u32 = 4;
+const SILENCE: Duration = Duration::from_secs(1);
+const REPLY: Duration = Duration::from_secs(2);
+/// Longer than [`REPLY`], and short enough that a new leader is elected before most clients give up.
+const STALL: Duration = Duration::from_secs(3);
+const MISSED_HEARTBEATS: u32 = 3;
+const ELECTION_STAGGER: Duration = Duration::from_millis(60);
+/// Enough for the followers to notice a silent leader, and for a second election after split votes.
+const STEP_DOWN_TIMEOUTS: u32 = 8;
+
+pub(crate) const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const DEFAULT_ELECTION_TIMEOUT: (Duration, Duration) =
+    (Duration::from_millis(200), Duration::from_millis(400));
+
+/// How slow a member, or the slowest of several, is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Delay {
+    pub sync: Duration,
+    pub round_trip: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Timing {
+    pub heartbeat_interval: Duration,
+    pub election_timeout: (Duration, Duration),
+    delay: Delay,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self::new(DEFAULT_HEARTBEAT_INTERVAL, DEFAULT_ELECTION_TIMEOUT)
+    }
+}
+
+impl Timing {
+    pub fn new(heartbeat_interval: Duration, election_timeout: (Duration, Duration)) -> Self {
+        Self {
+            heartbeat_interval,
+            election_timeout,
+            delay: Delay::default(),
+        }
+    }
+
+    pub fn with_delay(self, measured: Delay) -> Self {
+        let delay = Delay {
+            sync: measured.sync.min(self.slowest()),
+            round_trip: measured.round_trip.min(self.slowest()),
+        };
+        Self { delay, ..self }
+    }
+
+    /// The longest sync or round trip that the limits follow.
+    pub fn slowest(&self) -> Duration {
+        SLOWEST.max(self.election_timeout.0)
+    }
+
+    /// An election timeout that would do for this delay. `None` if the limits follow the delay as they are.
+    pub fn needed_election_timeout_ms(&self, usual: Delay) -> Option<u64> {
+        let longest = usual.sync.max(usual.round_trip);
+        let needed_ms = (longest.as_millis() as u64 * 3 / 2).next_multiple_of(100);
+        (longest > self.slowest()).then_some(needed_ms)
+    }
+
+    pub fn delay(&self) -> Duration {
+        self.delay.sync + self.delay.round_trip
+    }
+
+    /// The limit for work that needs other members and their disks, if `on_fast_machines` is enough on those.
+    pub fn allow(&self, on_fast_machines: Duration) -> Duration {
+        on_fast_machines + DELAYS_PER_ANSWER * self.delay()
+    }
+
+    /// Like [`Self::allow`], for a question that needs no disk and no new connection.
+    pub fn allow_round_trip(&self, on_fast_machines: Duration) -> Duration {
+        on_fast_machines + 2 * self.delay.round_trip
+    }
+
+    /// A member that sends nothing for this long may be gone. A leader that no quorum answers for this long reports no
+    /// leader.
+    pub fn silence(&self) -> Duration {
+        self.allow(self.shortest_silence())
+    }
+
+    /// A member whose last report is older than this does not answer.
+    pub fn report_lifetime(&self) -> Duration {
+        self.allow_round_trip(SILENCE)
+    }
+
+    /// How long a member has for its report. The first answer from a distant member comes before its delay is known.
+    pub fn report_timeout(&self) -> Duration {
+        REPLY.max(2 * self.slowest())
+    }
+
+    fn shortest_silence(&self) -> Duration {
+        SILENCE.max((MISSED_HEARTBEATS + 1) * self.heartbeat_interval)
+    }
+
+    /// A leader that no quorum answers for this long ends the tasks that run on the leader.
+    pub fn leadership(&self) -> Duration {
+        self.allow(self.shortest_silence().max(2 * self.election_timeout.1))
+    }
+
+    /// For this long after a message from the leader, a follower rejects candidates. So does the leader after an answer
+    /// of a quorum, and it proposes nothing later than that.
+    pub fn loyalty(&self) -> Duration {
+        self.allow(self.election_timeout.1)
+    }
+
+    /// After this silence, a follower asks the leader's machine whether the leader is gone.
+    pub fn suspicion(&self) -> Duration {
+        MISSED_HEARTBEATS * self.heartbeat_interval + self.delay()
+    }
+
+    /// How long the leader's machine has to answer that question.
+    pub fn probe(&self) -> Duration {
+        self.allow_round_trip(MISSED_HEARTBEATS * self.heartbeat_interval)
+    }
+
+    /// The time between the elections of two followers. Without it, all would begin together and split the votes.
+    pub fn election_stagger(&self) -> Duration {
+        self.allow_round_trip(ELECTION_STAGGER)
+    }
+
+    /// A connection is replaced if a request is unanswered and the peer sends no reply for this long.
+    pub fn reply(&self) -> Duration {
+        self.allow(REPLY)
+    }
+
+    /// A write that takes this long hangs.
+    pub fn disk_stall(&self) -> Duration {
+        STALL.max(2 * self.election_timeout.1)
+    }
+
+    /// Without progress for this long, replication has stalled.
+    pub fn stall(&self) -> Duration {
+        self.allow(self.disk_stall())
+    }
+
+    /// How long a sick leader is silent.
+    pub fn step_down(&self) -> Duration {
+        STEP_DOWN_TIMEOUTS * (self.election_timeout.1 + self.delay())
+    }
+
+    /// After this long without a commit, the [`Stamper`](crate::Stamper) is rebased, so that time during which nothing
+    /// could commit does not count.
+    pub fn commit_gap(&self) -> Duration {
+        self.allow(SILENCE)
+    }
+
+    /// The election timeouts for openraft, which cannot change while it runs. They outlast [`Self::loyalty`] at any delay.
+    pub fn longest_election_timeout(&self) -> (Duration, Duration) {
+        let slack = 2 * DELAYS_PER_ANSWER * self.slowest();
+        let (shortest, longest) = self.election_timeout;
+        (shortest + slack, longest + slack)
+    }
+}
+
+/// The current timing of a node. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedTiming(Arc<Mutex<Timing>>);
+
+impl SharedTiming {
+    pub fn new(timing: Timing) -> Self {
+        Self(Arc::new(Mutex::new(timing)))
+    }
+
+    pub fn get(&self) -> Timing {
+        *self.0.lock()
+    }
+
+    pub fn set_delay(&self, measured: Delay) {
+        let mut timing = self.0.lock();
+        *timing = timing.with_delay(measured);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    fn delay(sync_ms: u64, round_trip_ms: u64) -> Delay {
+        let (sync, round_trip) = (ms(sync_ms), ms(round_trip_ms));
+        Delay { sync, round_trip }
+    }
+
+    #[test]
+    fn limits_follow_the_delay_up_to_the_slowest() {
+        for (measured, suspicion, loyalty, silence, stall) in [
+            (delay(0, 0), 150, 400, 1_000, 3_000),
+            (delay(300, 0), 450, 1_600, 2_200, 4_200),
+            (delay(0, 1_000), 1_150, 4_400, 5_000, 7_000),
+            (delay(60_000, 0), 1_400, 5_400, 6_000, 8_000),
+        ] {
+            let it = Timing::default().with_delay(measured);
+            assert_eq!(
+                [it.suspicion(), it.loyalty(), it.silence(), it.stall()],
+                [suspicion, loyalty, silence, stall].map(ms)
+            );
+            assert_eq!(it.disk_stall(), ms(3_000));
+        }
+    }
+
+    #[test]
+    fn limits_keep_their_order_with_any_setting() {
+        for timeout_ms in [50, 200, 5_000, 60_000] {
+            for measured in [delay(0, 0), delay(u32::MAX.into(), u32::MAX.into())] {
+                let timeout = (ms(timeout_ms), ms(2 * timeout_ms));
+                let it = Timing::new(ms(timeout_ms / 4), timeout).with_delay(measured);
+                assert!(it.silence() > 3 * it.heartbeat_interval, "{it:?}");
+                assert!(it.suspicion() < it.loyalty(), "{it:?}");
+                assert!(it.loyalty() <= it.longest_election_timeout().1, "{it:?}");
+                assert!(it.reply() < it.stall(), "{it:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn needed_election_timeout_ms_is_only_for_what_the_limits_cannot_follow() {
+        let default = Timing::default();
+        assert_eq!(
+            default.needed_election_timeout_ms(delay(1_000, 1_000)),
+            None
+        );
+        assert_eq!(
+            default.needed_election_timeout_ms(delay(2_000, 1)),
+            Some(3_000)
+        );
+        let raised = Timing::new(ms(750), (ms(3_000), ms(6_000)));
+        assert_eq!(raised.needed_election_timeout_ms(delay(2_000, 1)), None);
+    }
+}
