@@ -22,6 +22,10 @@ const (
 	longestAttempt = 8 * time.Second
 	firstPause     = 50 * time.Millisecond
 	longestPause   = time.Second
+	// If slowAnswers attempts of a call had at least attemptTime and still ended with deadline_exceeded, the cluster is
+	// slow, rather than one node dead. Each further attempt of the call then gets at least slowAttempt.
+	slowAnswers = 2
+	slowAttempt = 3 * time.Second
 	// The client does not retry if less time is left. The retry would most likely time out, and hide why the earlier
 	// attempts failed.
 	shortestRetry = 50 * time.Millisecond
@@ -73,6 +77,8 @@ type call struct {
 	uncertain bool
 	// Whether the last attempt failed on a connection that had been used before.
 	wasReused bool
+	// How many attempts count towards slowAnswers.
+	tooSlow int
 	// Whether any node has replied.
 	replied bool
 	// Whether the connection to a node is set up wrongly, so that this node will never reply.
@@ -179,7 +185,11 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 	number := c.nextNode(asked)
 	asked[number] = true
 	n, bearer := c.nodes[number], c.bearer.current()
-	limit := minTime(a.attempt+a.wait, left)
+	attempt := a.attempt
+	if a.tooSlow >= slowAnswers {
+		attempt = maxTime(attempt, slowAttempt)
+	}
+	limit := minTime(attempt+a.wait, left)
 	waiting, end := ctx, func() {}
 	if a.wait > 0 {
 		waiting, end = n.beginWait(ctx)
@@ -224,6 +234,10 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		switch answer.Code {
 		case "quota_exceeded", "limit_reached", "disk_full":
 			a.rejection = answer
+		case "deadline_exceeded":
+			if limit >= attemptTime {
+				a.tooSlow++
+			}
 		}
 		// If this node knows no leader or was too slow, ask the next node at once. After other errors, pause: if one
 		// node is overloaded, the other nodes are overloaded too.

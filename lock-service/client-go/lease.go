@@ -12,8 +12,8 @@ const (
 	// Time for delays in scheduling. safeTime subtracts it from the TTL.
 	schedulingMargin = 250 * time.Millisecond
 	// How long Unlock waits for a node to confirm the release. After this time, the client keeps trying in the
-	// background.
-	releaseTimeout = 3 * time.Second
+	// background. On a slow cluster, the time must cover two normal attempts and a slowAttempt.
+	releaseTimeout = 5 * time.Second
 )
 
 // safeTime returns how long a lock is safe to use, counted from when the last confirmed renewal was *sent*. It

@@ -385,7 +385,7 @@ func (l *Lock) TokenOf(name string) int64 {
 }
 
 // Unlock releases the lock. It returns ErrLost if the lock was already lost. In that case, somebody else may have held
-// the lock while you worked. If no node confirms the release within 3 s, Unlock returns ErrUnavailable, and the client
+// the lock while you worked. If no node confirms the release within 5 s, Unlock returns ErrUnavailable, and the client
 // keeps trying in the background. The lock becomes free after its TTL at the latest.
 //
 // Unlock releases the lock even if ctx has ended. A second call changes nothing and returns the same result.

@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,6 +33,7 @@ type received struct {
 	node          int
 	path          string
 	authorization string
+	timeoutMS     int
 	body          map[string]any
 }
 
@@ -53,6 +55,7 @@ func nodes(t *testing.T, count int, answer func(received) (int, string)) *script
 		number := number
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			got := received{node: number, path: r.URL.Path, authorization: r.Header.Get("Authorization")}
+			got.timeoutMS, _ = strconv.Atoi(r.Header.Get("Palisade-Timeout-Ms"))
 			text, _ := io.ReadAll(r.Body)
 			_ = json.Unmarshal(text, &got.body)
 			if s.observe != nil {
@@ -165,6 +168,23 @@ func TestARequestWhoseAnswerWasLostIsRepeatedWithTheSameIDs(t *testing.T) {
 	if sent := s.to("/v1/acquire"); sent[0].node == sent[1].node {
 		t.Error(sent)
 	}
+}
+
+func TestASlowClusterGetsMoreTimeFromTheThirdAttemptOn(t *testing.T) {
+	s := nodes(t, 5, func(got received) (int, string) {
+		if got.timeoutMS < 2000 {
+			return http.StatusGatewayTimeout, `{"code":"deadline_exceeded","retryable":true,"outcome":"unknown"}`
+		}
+		return http.StatusOK, grantJSON
+	})
+	lock, err := patientClient(t, s).TryLock(context.Background(), "a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if sent := s.to("/v1/acquire"); len(sent) != 3 {
+		t.Errorf("%d attempts: %v", len(sent), sent)
+	}
+	_ = lock.Unlock(context.Background())
 }
 
 func TestALockWithAnUnknownOutcomeIsGivenBackInTheBackground(t *testing.T) {

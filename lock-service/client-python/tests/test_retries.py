@@ -75,12 +75,14 @@ class Nodes:
         self.requests: list[tuple[int, str, Request]] = []
         self.traces: list[tuple[str, str | None]] = []
         self.authorizations: list[str | None] = []
+        self.timeouts_ms: list[int] = []
         self.connections = 0
         self._tls = tls
         self.urls = [self._serve(test, node, answer) for node in range(count)]
 
     def _serve(self, test: unittest.TestCase, node: int, answer: Callable[[int, str, Request], Any]) -> str:
         requests, traces, authorizations = self.requests, self.traces, self.authorizations
+        timeouts_ms = self.timeouts_ms
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
@@ -97,6 +99,7 @@ class Nodes:
                 requests.append((node, self.path, body))
                 traces.append((self.path, self.headers["traceparent"]))
                 authorizations.append(self.headers["authorization"])
+                timeouts_ms.append(int(self.headers["palisade-timeout-ms"] or 0))
                 reply = answer(node, self.path, body)
                 if reply is None:
                     self.close_connection = True
@@ -149,6 +152,17 @@ class Retries(unittest.TestCase):
             self.assertEqual(first, second)
             asked = [node for node, at, _ in nodes.requests if at == path]
             self.assertNotEqual(asked[0], asked[1])
+
+    def test_a_slow_cluster_gets_more_time_from_the_third_attempt_on(self) -> None:
+        def answer(node: int, path: str, body: Request) -> Any:
+            if nodes.timeouts_ms[-1] < 2000:
+                return 504, {"code": "deadline_exceeded", "retryable": True, "outcome": "unknown", "detail": "too slow"}
+            return 200, GRANT if path == "/v1/acquire" else LEASE
+
+        nodes = Nodes(self, 5, answer)
+        with palisade.Client(nodes.urls, timeout=60).lock("a") as lock:
+            self.assertEqual(lock.token, 7)
+        self.assertEqual(len(nodes.bodies("/v1/acquire")), 3)
 
     def test_a_free_lock_takes_one_request_and_a_taken_one_is_waited_for_with_a_lease_that_lives(self) -> None:
         refusals = iter([{"code": "lock_held", "detail": "taken"}, {"code": "held_back", "retryable": True}])

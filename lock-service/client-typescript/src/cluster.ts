@@ -20,6 +20,13 @@ import type { Credentials } from "./settings.js";
 export const ATTEMPT_TIMEOUT = 1000;
 /** This time plus `MAX_POLL` (50 s) must stay below the 60 s that a node allows for a request. */
 const MAX_ATTEMPT_TIMEOUT = 8000;
+/**
+ * If `SLOW_ANSWERS` attempts of a call had at least `ATTEMPT_TIMEOUT` and still ended with `deadline_exceeded`, the
+ * cluster is slow, rather than one node dead. Each further attempt of the call then gets at least
+ * `SLOW_ATTEMPT_TIMEOUT`.
+ */
+const SLOW_ANSWERS = 2;
+const SLOW_ATTEMPT_TIMEOUT = 3000;
 /** A stream of events counts as lost if no data arrives for this long. Nodes send a heartbeat every 10 s. */
 const MAX_SILENCE = 15_000;
 const FIRST_PAUSE = 50;
@@ -102,6 +109,7 @@ export class Cluster {
     const failures = new Map<Node, NoAnswer>();
     let maybeApplied = false;
     let rejections = 0;
+    let slowAnswers = 0;
     let round = 0;
     let asked: Node[] = [];
     let wasSlow = false;
@@ -120,7 +128,8 @@ export class Cluster {
       }
       // A single address may be a load balancer. Then a second short attempt is likely to reach another node.
       const doublings = this.nodes.length > 1 ? round : Math.max(round - 1, 0);
-      const attempt = Math.min((options.attempt ?? ATTEMPT_TIMEOUT) * 2 ** doublings, MAX_ATTEMPT_TIMEOUT);
+      const usual = Math.min((options.attempt ?? ATTEMPT_TIMEOUT) * 2 ** doublings, MAX_ATTEMPT_TIMEOUT);
+      const attempt = slowAnswers >= SLOW_ANSWERS ? Math.max(usual, SLOW_ATTEMPT_TIMEOUT) : usual;
       const limit = Math.min(until - sent, attempt + wait);
       const node = this.chooseNode(asked);
       const token = this.credentials.read();
@@ -135,6 +144,7 @@ export class Cluster {
           if (isProblem(reply) && reply["granted"] !== false) throw new RefusedError(reply);
           return reply;
         }
+        if (reply["code"] === "deadline_exceeded" && limit >= ATTEMPT_TIMEOUT) slowAnswers += 1;
         failure = toFailure(status, reply);
         node.avoidFor(SHORT_AVOID_TIME);
       } catch (error) {

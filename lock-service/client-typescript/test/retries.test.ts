@@ -29,6 +29,15 @@ void test("a request whose answer was lost is repeated with the same ids on the 
   }
 });
 
+void test("a slow cluster gets more time from the third attempt on", async (t) => {
+  const tooSlow = { code: "deadline_exceeded", retryable: true, outcome: "unknown", detail: "too slow" };
+  const nodes = await ScriptedNodes.start(t, 5, ({ headers }) =>
+    Number(headers["palisade-timeout-ms"]) >= 2000 ? [200, GRANT] : [504, tooSlow],
+  );
+  assert.equal(await new Client(nodes.urls, { timeout: 60_000 }).withLock("a", (lock) => lock.token), 7);
+  assert.equal(nodes.to("/v1/acquire").length, 3);
+});
+
 void test("a free lock needs one request, and a wait creates its lease first", async (t) => {
   const answers: [number, unknown][] = [
     [409, { code: "lock_held", detail: "a is held by b" }],

@@ -26,6 +26,9 @@ from ._trace import header
 # How long the client waits for one node before it asks the next node. A round asks each node once. This time doubles
 # with each round, up to a minute.
 ATTEMPT, LONGEST_ATTEMPT = 1.0, 60.0
+# If `SLOW_ANSWERS` attempts of a call had at least `ATTEMPT` and still ended with `deadline_exceeded`, the cluster is
+# slow, rather than one node dead. Each further attempt of the call then gets at least `SLOW_ATTEMPT`.
+SLOW_ANSWERS, SLOW_ATTEMPT = 2, 3.0
 # How often the client probes a node at which a request waits.
 PROBE_INTERVAL = 1.0
 FIRST_PAUSE = 0.05
@@ -126,6 +129,7 @@ class Cluster:
         rejected: set[tuple[Node, str]] = set()
         maybe_applied = is_retry = has_warned = False
         pause_limit = FIRST_PAUSE
+        slow_answers = 0
 
         while True:
             if check_stop is not None:
@@ -144,7 +148,8 @@ class Cluster:
                         known = {node: node.failure for node in self._nodes if node.failure}
                         if len(known) == len(self._nodes):
                             ends_at, failures = sent, known
-                limit = min(ends_at - sent, attempt + wait)
+                allowed = max(attempt, SLOW_ATTEMPT) if slow_answers >= SLOW_ANSWERS else attempt
+                limit = min(ends_at - sent, allowed + wait)
                 if limit <= 0:
                     raise Unavailable(_describe_failures(failures), maybe_applied)
                 node = self._choose_node(asked)
@@ -170,6 +175,8 @@ class Cluster:
                         raise Refused(reply)
                     asked = [it for it in self._nodes if it not in others]
                     continue
+                if reply.get("code") == "deadline_exceeded" and limit >= ATTEMPT:
+                    slow_answers += 1
                 failure = _failure_of_reply(status, reply)
                 node.back_off(SHORT_BACKOFF)
             finally:
@@ -179,7 +186,7 @@ class Cluster:
                     turn = None
 
             maybe_applied = maybe_applied or (failure.maybe_arrived and body is not None)
-            if limit >= attempt or node not in failures:
+            if limit >= allowed or node not in failures:
                 # Do not overwrite an earlier failure with that of a short attempt, which says less about the node.
                 failures[node] = failure
             if len(failures) == len(self._nodes) and all(it.is_permanent for it in failures.values()) and not wait:

@@ -53,6 +53,16 @@ class RetriesTest {
     }
 
     @Test
+    void a_slow_cluster_gets_more_time_from_the_third_attempt_on() throws Exception {
+        Answer tooSlow = Answer.problem(504, "deadline_exceeded", true);
+        try (var nodes = new ScriptedNodes(5, request -> Long.parseLong(request.timeoutMs()) < 2_000 ? tooSlow : granted(request));
+                var lock = nodes.client().build().lock("a").acquire()) {
+            assertEquals(7, lock.token());
+            assertEquals(3, nodes.at("/v1/acquire").size());
+        }
+    }
+
+    @Test
     void a_free_lock_needs_one_request_and_a_wait_creates_its_lease_first() throws Exception {
         var refusals = new ConcurrentLinkedQueue<>(List.of("lock_held", "held_back"));
         try (var nodes = new ScriptedNodes(1, request -> {

@@ -26,7 +26,8 @@ final class ScriptedNodes implements AutoCloseable {
     private static final AtomicLong POSITIONS = new AtomicLong();
 
     /** {@code port} is the client's port, which identifies the connection. */
-    record Request(int node, String path, Map<String, Object> body, String authorization, String traceparent, int port) {}
+    record Request(int node, String path, Map<String, Object> body, String authorization, String traceparent, int port,
+            String timeoutMs) {}
 
     /** The node waits {@code delay} milliseconds before each byte of the body. */
     record Answer(int status, String body, long delay) {
@@ -66,7 +67,7 @@ final class ScriptedNodes implements AutoCloseable {
             String body = new String(exchange.getRequestBody().readAllBytes(), StandardCharsets.UTF_8);
             Request request = new Request(node, exchange.getRequestURI().getPath(), Json.readObject(body),
                     exchange.getRequestHeaders().getFirst("authorization"), exchange.getRequestHeaders().getFirst("traceparent"),
-                    exchange.getRemoteAddress().getPort());
+                    exchange.getRemoteAddress().getPort(), exchange.getRequestHeaders().getFirst("palisade-timeout-ms"));
             requests.add(request);
             Answer answer = script.answer(request);
             if (answer == null) {

@@ -30,6 +30,13 @@ class Call {
      */
     static final long ATTEMPT_TIMEOUT = 1_000;
     private static final long MAX_ATTEMPT_TIMEOUT = 8_000;
+    /**
+     * If this many attempts of a call had at least {@link #ATTEMPT_TIMEOUT} and still ended with
+     * {@code deadline_exceeded}, the cluster is slow, rather than one node dead. Each further attempt of the call then
+     * gets at least {@link #SLOW_ATTEMPT_TIMEOUT}.
+     */
+    private static final int SLOW_ANSWERS = 2;
+    private static final long SLOW_ATTEMPT_TIMEOUT = 3_000;
     /** A request that does not wait must not be repeated for longer, because the cluster forgets ended leases. */
     private static final long MAX_REPEAT_TIME = 15_000;
     /**
@@ -79,6 +86,8 @@ class Call {
     private long failingSince;
     /** How many attempts in a row failed because the client did not accept the node's certificate. */
     private int untrustedInRow;
+    /** How many attempts count towards {@link #SLOW_ANSWERS}. */
+    private int slowAnswers;
     /** When the first attempt was sent. {@code sent} is the same for the latest attempt. */
     private long began;
     private long sent;
@@ -188,6 +197,9 @@ class Call {
                         cluster.aliveAt = now();
                         return answer;
                     }
+                    if ("deadline_exceeded".equals(answer.get("code")) && limit >= ATTEMPT_TIMEOUT) {
+                        slowAnswers++;
+                    }
                     pause = reply == null ? 0 : handleError(node, reply.status(), answer);
                 } finally {
                     if (needsTurn) {
@@ -230,6 +242,9 @@ class Call {
         }
         if (cluster.isClosed && !isRelease) {
             throw new IllegalStateException("the client was closed");
+        }
+        if (slowAnswers >= SLOW_ANSWERS) {
+            attempt = Math.max(attempt, SLOW_ATTEMPT_TIMEOUT);
         }
         return Math.min(left, attempt + wait);
     }
