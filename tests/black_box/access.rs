@@ -165,6 +165,7 @@ fn rules(lease: &Value) -> Vec<Rule> {
         get(path::CLUSTER, "", Somewhere("read")),
         get(path::HEALTH, "", Somewhere("read")),
         get(path::NODE, "", Somewhere("read")),
+        get(path::CLOCK, "", Somewhere("read")),
         post(path::ACQUIRE, one("jobs/a"), OnTheLock("lock")),
         post(path::ACQUIRE, two(["jobs/b", "jobs/c"]), OnTheLock("lock")),
         post(path::ACQUIRE, two(["jobs/d", "other"]), Everywhere("lock")),

@@ -240,6 +240,8 @@ async fn alerts_fire_only_for_their_outage() {
         table_of(600.0).test("room in memory", ""),
         table_of(720.0).test("a leak", "MemoryNearlyFull"),
         table_of(990.0).test("no memory", "MemoryFull MemoryNearlyFull"),
+        all("palisade_quota_used_ratio", 1.0)
+            .test("one access token leaks", "MemoryFull QuotaNearlyUsed"),
         all("palisade_restore_hold_seconds", 600.0).test("after a restore", "RestoreHold"),
         all("raft_oldest_write_seconds", 20.0).test("a disk hangs", "DiskHangs"),
         all("raft_commit_stall_seconds", 20.0).test("no commits", "NothingCommitted"),

@@ -223,13 +223,18 @@ pub struct NodeResponse {
     pub http_certificate_expires: Option<u64>,
     /// When the node's certificate for peers expires, in Unix time; absent if it has no such certificate.
     pub peer_certificate_expires: Option<u64>,
-    /// The date of the node's clock, in Unix time. The node checks certificates with it. Older versions do not send it.
-    pub clock: Option<u64>,
     /// A hash of the access tokens in the node's own file. Nodes with the same access tokens have the same hash. Absent
     /// if the node has no such file.
     pub auth_file_hash: Option<String>,
     /// Settings that are usually the same on all nodes.
     pub settings: BTreeMap<String, String>,
+}
+
+/// 200 response of `GET /v1/cluster/clock`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ClockResponse {
+    /// The date of the answering node's clock, in Unix time. The node checks certificates with it.
+    pub date: u64,
 }
 
 /// 200 response of `GET /version`.

@@ -59,7 +59,7 @@ request_bodies! {
 }
 
 response_bodies! {
-    CancelResponse, ClusterResponse, EndDelayResponse, QuotaResponse, FenceBatchResponse, FenceResponse,
+    CancelResponse, ClockResponse, ClusterResponse, EndDelayResponse, QuotaResponse, FenceBatchResponse, FenceResponse,
     GrantedResponse, HeartbeatEvent, LeaseCreatedResponse, LeasePage, LeaseResponse, LockEvent,
     LockPage, LockResponse, MembershipResponse, ModelVersionResponse, NodeResponse, Problem,
     CompareResponse, ReadyResponse, ReleaseResponse, RenewManyResponse, RenewResponse, RevokeLeaseResponse,

@@ -34,6 +34,8 @@ pub mod path {
     pub const HEALTH: &str = "/v1/cluster/health";
     /// `GET`: version, certificates and settings of the node that receives the request.
     pub const NODE: &str = "/v1/cluster/node";
+    /// `GET`: the date at the node that receives the request.
+    pub const CLOCK: &str = "/v1/cluster/clock";
     /// `POST`: make a learner a voter.
     pub const PROMOTE: &str = "/v1/cluster/promote";
     /// `POST`: remove a member from the cluster.

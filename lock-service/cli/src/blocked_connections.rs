@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::join_all;
 use itertools::Itertools;
 use lock_api::{ClusterResponse, MemberView};
 
 use crate::connection::Connection;
-use crate::details::{Details, members_by_name};
+use crate::details::{ANSWER_TIMEOUT, members_by_name};
 use crate::text::unix_time;
 
 const DAY_SECONDS: i64 = 86_400;
@@ -22,8 +23,14 @@ pub(crate) async fn find_wrong_clocks(
     if describe(cluster, &WrongClocks::new()).is_empty() {
         return WrongClocks::new();
     }
-    let details = Details::ask_members(cluster, connection).await;
-    wrong_clocks(&details.clocks(), unix_time().as_secs())
+    // The clocks are only a hint, so members that do not tell them are left out.
+    let asked = cluster.members.iter().map(async |member| {
+        let client = connection.client_of_member(member).ok()?;
+        let answer = client.with_timeout(ANSWER_TIMEOUT).node_clock().await;
+        Some((member.name.as_str(), answer.ok()?.date))
+    });
+    let clocks: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+    wrong_clocks(&clocks, unix_time().as_secs())
 }
 
 /// Compares each clock with the middle one of all, including that of this machine. Of two in the middle, the one that is

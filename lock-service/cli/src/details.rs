@@ -15,7 +15,7 @@ use crate::output::{Output, or_dash};
 use crate::text::unix_time;
 
 /// A member that does not answer within this time is shown without details.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_FILE: &str = "none";
 
 #[derive(Serialize)]
@@ -49,14 +49,6 @@ impl<'a> Details<'a> {
             cluster,
             details: details.await,
         }
-    }
-
-    /// The name of each member that has told the date of its clock, and that date in Unix time.
-    pub(crate) fn clocks(&self) -> Vec<(&str, u64)> {
-        let members = self.details.iter();
-        members
-            .filter_map(|member| Some((member.name.as_str(), member.node.as_ref()?.clock?)))
-            .collect()
     }
 
     pub(crate) fn describe(&self, output: Output) -> String {
@@ -130,7 +122,6 @@ async fn ask(member: &MemberView, connection: &Connection) -> anyhow::Result<Nod
                     commit: version.commit,
                     http_certificate_expires: None,
                     peer_certificate_expires: None,
-                    clock: None,
                     auth_file_hash: None,
                     settings: BTreeMap::new(),
                 })

@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
 use lock_api::{
-    AddTokenRequest, AddressRequest, ChangeQuotaRequest, ChangeSettingsRequest, ClusterResponse,
-    CompareRequest, CompareResponse, EndDelayRequest, EndDelayResponse, EndRestoreHoldRequest,
-    FinishChangeRequest, ForceReleaseRequest, LeaseId, MemberRequest, MembershipResponse,
-    ModelVersionRequest, ModelVersionResponse, NodeResponse, QuotaResponse, RemoveTokenRequest,
-    ReplaceRequest, RevokeLeaseRequest, RevokeLeaseResponse, RotateTokenRequest, SettingsResponse,
-    SnapshotRequest, SnapshotResponse, TokensChangedResponse, TokensResponse, TransferRequest,
-    TransferResponse, path,
+    AddTokenRequest, AddressRequest, ChangeQuotaRequest, ChangeSettingsRequest, ClockResponse,
+    ClusterResponse, CompareRequest, CompareResponse, EndDelayRequest, EndDelayResponse,
+    EndRestoreHoldRequest, FinishChangeRequest, ForceReleaseRequest, LeaseId, MemberRequest,
+    MembershipResponse, ModelVersionRequest, ModelVersionResponse, NodeResponse, QuotaResponse,
+    RemoveTokenRequest, ReplaceRequest, RevokeLeaseRequest, RevokeLeaseResponse,
+    RotateTokenRequest, SettingsResponse, SnapshotRequest, SnapshotResponse, TokensChangedResponse,
+    TokensResponse, TransferRequest, TransferResponse, path,
 };
 
 use crate::transport::WireRequest;
@@ -43,6 +43,11 @@ impl Client {
     /// Returns the version, certificates and settings of one node. To choose the node, use a client with one endpoint.
     pub async fn node(&self) -> Result<NodeResponse, Error> {
         self.read(path::NODE, &()).await
+    }
+
+    /// Returns the date at one node. Older nodes refuse it with `not_found`.
+    pub async fn node_clock(&self) -> Result<ClockResponse, Error> {
+        self.read(path::CLOCK, &()).await
     }
 
     /// Makes a learner a voter. The learner must have caught up with the log. Repeating is harmless.

@@ -38,6 +38,11 @@ const TOKEN_CHECK_TIME: Duration = Duration::from_millis(250);
 const BUSY_TIMEOUT_FACTOR: u32 = 4;
 /// A repeat with less time than this would most likely time out, and hide why the earlier attempts failed.
 const SHORTEST_REPEAT: Duration = Duration::from_millis(50);
+/// If nodes say this often that [`NORMAL_ATTEMPT`] was too short, the cluster is slow, and not one node dead. Further
+/// attempts then get at least [`SLOW_ATTEMPT`].
+const SLOW_ANSWERS: u32 = 2;
+const NORMAL_ATTEMPT: Duration = Duration::from_secs(1);
+const SLOW_ATTEMPT: Duration = Duration::from_secs(3);
 
 /// What happens if the request is sent twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,11 +107,14 @@ impl AttemptLimit {
         }
     }
 
-    /// Returns the local limit and the server's limit of an attempt, after this many failed rounds.
-    fn after_rounds(self, rounds: u32, transport: &Transport) -> (Duration, Duration) {
-        let local = transport
+    /// Returns the local limit and the server's limit of an attempt, after the failures of `call` so far.
+    fn adapted_to(self, call: &Call<'_>) -> (Duration, Duration) {
+        let is_slow = call.slow_answers >= SLOW_ANSWERS;
+        let local = call
+            .transport
             .adapted_limit(self.local)
-            .saturating_mul(1 + rounds)
+            .saturating_mul(1 + call.rounds)
+            .max(if is_slow { SLOW_ATTEMPT } else { self.local })
             .min(self.longest)
             .max(self.local);
         let factor = local.as_secs_f64() / self.local.as_secs_f64().max(f64::MIN_POSITIVE);
@@ -143,6 +151,8 @@ pub(crate) struct Call<'a> {
     /// The endpoints that have failed in this round. `rounds` counts the rounds in which all endpoints failed.
     asked: Vec<usize>,
     rounds: u32,
+    /// How many attempts of at least [`NORMAL_ATTEMPT`] have ended with `deadline_exceeded`.
+    slow_answers: u32,
     last_endpoint: usize,
     /// The bound of the next pause.
     next_pause: Duration,
@@ -206,6 +216,7 @@ impl<'a> Call<'a> {
             token_rejected: None,
             asked: Vec::new(),
             rounds: 0,
+            slow_answers: 0,
             last_endpoint: 0,
             next_pause: FIRST_PAUSE,
         }
@@ -303,7 +314,7 @@ impl<'a> Call<'a> {
                 let next = self.transport.choose_endpoint(&self.asked);
                 let endpoint = next.unwrap_or_default();
                 self.last_endpoint = endpoint;
-                let (local, server) = limit.after_rounds(self.rounds, self.transport);
+                let (local, server) = limit.adapted_to(self);
                 let (local, server) = (local.min(remaining), server.min(remaining));
                 let waits = self.waits().then_some(&mut self.turn);
                 let reply = self
@@ -316,7 +327,7 @@ impl<'a> Call<'a> {
                     Ok(reply) => {
                         self.contacted = true;
                         self.authenticated |= self.waits() && self.now() > sent + TOKEN_CHECK_TIME;
-                        match self.judge_reply(&reply, accepted) {
+                        match self.judge_reply(&reply, accepted, local) {
                             Verdict::Answered => {
                                 return Ok(Answer {
                                     reply,
@@ -350,7 +361,7 @@ impl<'a> Call<'a> {
             .record_answer(endpoint, (!self.waits()).then_some(time));
     }
 
-    fn judge_reply(&mut self, reply: &Reply, accepted: &[u16]) -> Verdict {
+    fn judge_reply(&mut self, reply: &Reply, accepted: &[u16], limit: Duration) -> Verdict {
         if (200..300).contains(&reply.status) {
             return Verdict::Answered;
         }
@@ -372,6 +383,9 @@ impl<'a> Call<'a> {
             return Verdict::Failed(Failure::of_node(problem.to_string(), false));
         }
         let uncertain = problem.outcome == Outcome::Unknown && self.effect != Effect::Read;
+        if problem.code == ErrorCode::DeadlineExceeded && limit >= NORMAL_ATTEMPT {
+            self.slow_answers += 1;
+        }
         if problem.retryable {
             // Another node may know a leader. But if one node is overloaded, the other nodes are overloaded too.
             let of_cluster = !matches!(

@@ -55,11 +55,14 @@ groups:
           description: Wait. If all old holders have stopped, `palisade end-restore-hold` ends it.
 
       - alert: PalisadeMemoryFull
-        expr: max by (cluster, namespace, service) (palisade_table_memory_bytes / palisade_table_memory_limit_bytes) > 0.95
+        expr: >-
+          max by (cluster, namespace, service) (
+            palisade_table_memory_bytes / palisade_table_memory_limit_bytes or palisade_quota_used_ratio{quota="memory"}
+          ) > 0.95
         labels: {severity: critical}
         annotations:
-          summary: The lock table has reached its memory limit. New locks are refused, but renewals and releases work.
-          description: Stop the client that leaks locks, which `palisade quota` shows, or give the nodes more memory.
+          summary: The lock table, or an access token, has reached its memory limit. New locks are refused, but renewals and releases work.
+          description: The log names the access token, and `palisade quota` counts its locks. Stop its leak, or give the nodes more memory.
 
       # Acknowledged changes may be lost.
 
@@ -260,7 +263,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The lock table takes {{ $value | humanizePercentage }} of its memory limit. New locks will soon be refused.
-          description: Look for a client that leaks locks with `palisade quota`, or give the nodes more memory.
+          description: Look for an access token with many locks in `palisade quota`, or give the nodes more memory.
 
       - alert: PalisadeQuotaNearlyUsed
         expr: max by (cluster, namespace, service) (palisade_quota_used_ratio) > 0.8
@@ -268,7 +271,8 @@ groups:
         annotations:
           summary: An access token uses {{ $value | humanizePercentage }} of a quota and will soon be refused.
           description: >-
-            `palisade quota` shows which one, and changes it. The quota `memory` grows with the memory of the nodes.
+            `palisade quota` shows which one, and changes it. It does not show the quota `memory`, which grows with the
+            memory of the nodes.
 
       # Something is wrong with a lock, and not with the cluster. The console shows which.
 

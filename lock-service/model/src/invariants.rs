@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::memory::delay_bytes;
 use crate::state::{Due, Lease, Lock, LockTable, Needs, Origin, WaitingRequest, change_lock};
 use crate::{LeaseId, LockName, LockRequest, Mode, Token};
 
@@ -84,7 +83,7 @@ impl LockTable {
                 self.deadlines
                     .insert((delay.until, Due::Delay(name.clone())));
                 *self.delays.count(delay.reason) += 1;
-                self.memory.add(None, delay_bytes(name));
+                self.memory.add(None, Self::delay_bytes(name));
             }
         }
         for (name, principal) in &self.delay_principals.clone() {
@@ -94,7 +93,7 @@ impl LockTable {
             })?;
             self.change_usage(Some(principal), |usage| usage.locks += 1);
             self.memory
-                .transfer(None, Some(principal), delay_bytes(name));
+                .transfer(None, Some(principal), Self::delay_bytes(name));
         }
         for (id, tombstone) in &self.tombstones.clone() {
             self.index_tombstone(*id, tombstone);

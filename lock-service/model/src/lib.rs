@@ -77,7 +77,7 @@
 //! | which model version has which rule | `rules` |
 //! | the state and its indexes | `state` |
 //! | reading the state | `read` |
-//! | how much memory the state takes | `memory` |
+//! | how much memory the state takes | `memory`, `memory_use` |
 //! | snapshots | `snapshot` |
 //! | what must always be true | `invariants` |
 
@@ -103,6 +103,7 @@ mod decided_requests;
 mod event;
 mod invariants;
 mod memory;
+mod memory_use;
 mod older_answers;
 mod outcome;
 mod quota;

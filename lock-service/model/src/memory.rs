@@ -5,8 +5,6 @@
 //! text counts each time that it is used, because a state that was read from a snapshot shares few texts. Events and
 //! access tokens do not count: clients cannot make them grow.
 
-use imbl::OrdMap;
-
 use crate::decided_requests::{Decided, OlderAnswer, Verdict};
 use crate::recent_changes::Subject;
 use crate::state::{LastGrant, Lease, LockTable, Needs, Tombstone, Wait};
@@ -21,8 +19,10 @@ const HOLD: u64 = 520;
 /// The set of holders of a lock that is not exclusive.
 const HOLDERS: u64 = 330;
 const WAIT: u64 = 950;
-const DELAY: u64 = 380;
-const TOMBSTONE: u64 = 450;
+const DELAY: u64 = 440;
+const TOMBSTONE: u64 = 500;
+/// The lists of a lease that has finished requests.
+const RECENT_ANSWERS: u64 = 450;
 /// A finished request in its lease.
 const RECENT_ANSWER: u64 = 260;
 const OLDER_ANSWER: u64 = 420;
@@ -34,48 +34,6 @@ const METADATA: u64 = 600;
 const METADATA_ENTRY: u64 = 80;
 const RECENT_CHANGE: u64 = 220;
 
-/// The bytes of all items, and of those that count against the quota of each principal.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct MemoryUse {
-    total: u64,
-    by_principal: OrdMap<Principal, u64>,
-}
-
-impl MemoryUse {
-    pub(crate) fn add(&mut self, principal: Option<&Principal>, bytes: u64) {
-        self.resize(principal, 0, bytes);
-    }
-
-    pub(crate) fn remove(&mut self, principal: Option<&Principal>, bytes: u64) {
-        self.resize(principal, bytes, 0);
-    }
-
-    pub(crate) fn transfer(
-        &mut self,
-        from: Option<&Principal>,
-        to: Option<&Principal>,
-        bytes: u64,
-    ) {
-        self.add(to, bytes);
-        self.remove(from, bytes);
-    }
-
-    /// Records that an item has changed its size.
-    pub(crate) fn resize(&mut self, principal: Option<&Principal>, before: u64, after: u64) {
-        let resized = |sum: u64| (sum + after).saturating_sub(before);
-        self.total = resized(self.total);
-        let Some(principal) = principal else { return };
-        match resized(self.of(principal)) {
-            0 => self.by_principal.remove(principal),
-            sum => self.by_principal.insert(principal.clone(), sum),
-        };
-    }
-
-    fn of(&self, principal: &Principal) -> u64 {
-        self.by_principal.get(principal).copied().unwrap_or(0)
-    }
-}
-
 /// About how much memory a command would add, and whose it would be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Growth<'a> {
@@ -86,7 +44,7 @@ pub struct Growth<'a> {
 impl LockTable {
     /// About how many bytes of memory the state takes.
     pub fn memory_bytes(&self) -> u64 {
-        self.memory.total + self.recent_changes.bytes()
+        self.memory.total() + self.recent_changes.bytes()
     }
 
     /// The part of [`Self::memory_bytes`] that belongs to the leases of a principal.
@@ -96,9 +54,7 @@ impl LockTable {
 
     /// The principal that uses the most memory, and its bytes.
     pub fn largest_memory_user(&self) -> Option<(&Principal, u64)> {
-        let all = self.memory.by_principal.iter();
-        all.map(|(name, bytes)| (name, *bytes))
-            .max_by_key(|(_, bytes)| *bytes)
+        self.memory.largest()
     }
 
     /// What the command would add to this state. `None` for a repeat, and for all that only keeps, frees or
@@ -169,6 +125,10 @@ impl LockTable {
         (bytes > 0).then_some(Growth { bytes, principal })
     }
 
+    pub(crate) fn delay_bytes(lock: &LockName) -> u64 {
+        DELAY + text_bytes(lock.bytes())
+    }
+
     fn acquire_bytes(&self, acquire: &Acquire, needs: Needs) -> Option<u64> {
         if !self.is_new_request(acquire.lease, acquire.request) {
             return None;
@@ -202,7 +162,8 @@ impl Lease {
         let holds = holds.map(|it| hold_bytes(&it.lock, it.mode) + value_bytes(it.value.as_ref()));
         let answers = self.decided.iter();
         let answers = answers.map(|decided| RECENT_ANSWER + verdict_bytes(decided));
-        holds.chain(answers).sum::<u64>() + last_grant_bytes(self.last_grant.as_ref())
+        let lists = self.decided.iter().next().map(|_| RECENT_ANSWERS);
+        holds.chain(answers).chain(lists).sum::<u64>() + last_grant_bytes(self.last_grant.as_ref())
     }
 }
 
@@ -234,17 +195,6 @@ impl Subject {
             Self::Key(lock) | Self::Delay(lock) => RECENT_CHANGE + text_bytes(lock.bytes()),
             _ => RECENT_CHANGE,
         }
-    }
-}
-
-pub(crate) fn delay_bytes(lock: &LockName) -> u64 {
-    DELAY + text_bytes(lock.bytes())
-}
-
-/// Frees the room of removed items, which the estimate does not count.
-pub(crate) fn trim<T>(items: &mut Vec<T>) {
-    if items.capacity() > 2 * items.len() + 4 {
-        items.shrink_to(items.len() + items.len() / 2 + 1);
     }
 }
 

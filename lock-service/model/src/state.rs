@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attempts::{Attempts, Connections};
 use crate::decided_requests::{AnswerKey, Decided, OlderAnswers, RecentAnswers};
-use crate::memory::{MemoryUse, delay_bytes, trim};
+use crate::memory_use::{MemoryUse, trim};
 use crate::recent_changes::RecentChanges;
 use crate::{
     AccessTokens, BodyHash, ClusterId, Event, Grant, LeaseEnd, LeaseId, LockHeldReason, LockName,
@@ -914,7 +914,7 @@ impl LockTable {
                     .remove(&(before.until, Due::Delay(name.clone())));
                 *self.delays.count(before.reason) -= 1;
             } else {
-                self.memory.add(None, delay_bytes(name));
+                self.memory.add(None, Self::delay_bytes(name));
             }
             self.deadlines
                 .insert((delay.until, Due::Delay(name.clone())));
@@ -935,7 +935,7 @@ impl LockTable {
         self.change_usage(before.as_ref(), |usage| usage.locks -= 1);
         self.change_usage(principal, |usage| usage.locks += 1);
         self.memory
-            .transfer(before.as_ref(), principal, delay_bytes(name));
+            .transfer(before.as_ref(), principal, Self::delay_bytes(name));
     }
 
     /// Makes all delays overdue. The next entries end them, a few at a time.
@@ -973,7 +973,7 @@ impl LockTable {
             .remove(&(ended.until, Due::Delay(name.clone())));
         *self.delays.count(ended.reason) -= 1;
         self.count_delay_for(name, None);
-        self.memory.remove(None, delay_bytes(name));
+        self.memory.remove(None, Self::delay_bytes(name));
         Some(ended)
     }
 }

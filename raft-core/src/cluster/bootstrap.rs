@@ -43,9 +43,11 @@ use crate::types::{ClusterId, Member, NodeId, TypeConfig};
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 /// Enough for a new connection, a question and its two syncs, if each round trip and each sync takes a second.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
-/// Until [`Config::bootstrap_until`], new machines cannot tell a first start from a restore on a node that they do not
-/// know. So they all wait this long for its invitation, before they begin a cluster.
+/// New machines cannot tell a first start from a restore on a node that they do not know. So they all wait this long for
+/// its invitation, before they begin a cluster.
 const INVITATION_TIME: Duration = Duration::from_secs(3);
+/// The same without [`Config::bootstrap_until`], as in tests and on a developer's machine.
+const SHORT_INVITATION_TIME: Duration = Duration::from_secs(1);
 
 /// Why a question to a peer has no useful answer.
 #[derive(Debug, thiserror::Error)]
@@ -76,6 +78,7 @@ pub(crate) struct BootstrapState {
     invitations: Mutex<BTreeMap<String, AbortOnDropHandle<()>>>,
     /// The peer address of a restored node that has invited this one.
     inviter: Mutex<Option<String>>,
+    started_at: Instant,
     dialer: Dialer,
     waits: LogThrottle,
 }
@@ -105,6 +108,7 @@ impl BootstrapState {
             awaited: Mutex::new(awaited),
             invitations: Mutex::default(),
             inviter: Mutex::default(),
+            started_at: Instant::now(),
             config: config.clone(),
             waits: LogThrottle::default(),
             permission,
@@ -146,7 +150,14 @@ impl BootstrapState {
             }
         }
         let cluster = self.identity().cluster();
-        cluster.ok_or_else(|| StartError::Raft("the bootstrap ended without a cluster".to_owned()))
+        let cluster = cluster
+            .ok_or_else(|| StartError::Raft("the bootstrap ended without a cluster".to_owned()))?;
+        // The rest of the start can be slow, and new machines do not wait for long.
+        let is_restored = self.awaited.lock().is_some();
+        if is_restored {
+            self.invite_missing(cluster, &BTreeSet::new());
+        }
+        Ok(cluster)
     }
 
     /// Fails if this node is the only member of a new cluster, and a peer that should join it is in a different cluster.
@@ -215,6 +226,10 @@ impl BootstrapState {
     /// cluster, this node joins that cluster instead.
     async fn bootstrap(self: &Arc<Self>, peers: &[String]) -> Result<(), StartError> {
         let own_address = &self.me.peer_address;
+        let invitation_time = match self.config.bootstrap_until {
+            Some(_) => INVITATION_TIME,
+            None => SHORT_INVITATION_TIME,
+        };
         let mut all_empty_since = None;
         loop {
             // Ask all other nodes who they are, and whether they have a cluster.
@@ -255,9 +270,7 @@ impl BootstrapState {
             } else if peers[0] != *own_address {
                 self.wait_for(&format!("{} to begin the cluster", peers[0]))
                     .await;
-            } else if self.config.bootstrap_until.is_some()
-                && empty_since.elapsed() < INVITATION_TIME
-            {
+            } else if empty_since.elapsed() < invitation_time {
                 all_empty_since = Some(empty_since);
                 self.wait_for("a moment, in case another node has a restored backup")
                     .await;

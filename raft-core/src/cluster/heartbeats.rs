@@ -18,7 +18,8 @@ pub(crate) fn turn_off_timer(config: &mut openraft::Config, timing: Timing) {
     config.election_timeout_min = shortest.as_millis() as u64;
     config.election_timeout_max = longest.as_millis() as u64;
     config.heartbeat_interval = config.election_timeout_min - 1;
-    config.quorum_loss_probe_interval = Some(2 * config.election_timeout_max);
+    // With these timeouts, openraft would silence a leader without a quorum for far too long. `step_down` does that.
+    config.quorum_loss_probe_interval = None;
     // While a sync hangs, ticks would also fill a channel to which openraft's main loop then sends, and waits for ever.
     config.enable_tick = false;
 }

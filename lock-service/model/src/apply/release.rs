@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::Transition;
 use super::lease::check_size;
 use crate::decided_requests::{Decided, Verdict};
-use crate::memory::trim;
+use crate::memory_use::trim;
 use crate::state::{Hold, LastGrant};
 use crate::{
     Cancelled, EventKind, Field, Grant, LeaseEnd, LeaseId, Refusal, Released, ReleasedBy,

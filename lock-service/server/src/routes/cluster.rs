@@ -2,8 +2,8 @@
 
 use axum::extract::State;
 use lock_api::{
-    ClusterId, ClusterResponse, Consistency, END_EARLIER, ErrorCode, LeaderView, MemberRole,
-    MemberSickness, MemberView, NodeId, NodeResponse, ReadyResponse, VersionResponse,
+    ClockResponse, ClusterId, ClusterResponse, Consistency, END_EARLIER, ErrorCode, LeaderView,
+    MemberRole, MemberSickness, MemberView, NodeId, NodeResponse, ReadyResponse, VersionResponse,
 };
 use raft_core::Sickness;
 use raft_core::simulated_host::spawn_blocking;
@@ -12,7 +12,7 @@ use super::extract::RequestOptions;
 use super::{App, Reply, membership, service_for_read};
 use crate::COMMIT;
 use crate::auth::{Caller, Role};
-use crate::cluster_clock::whole_ms;
+use crate::cluster_clock::{unix_ms, whole_ms};
 use crate::http::json::Json;
 use crate::http::problem::{Failure, unavailable};
 use crate::service::Service;
@@ -109,6 +109,12 @@ pub async fn node(State(app): State<App>, caller: Caller) -> Reply<NodeResponse>
     let read = spawn_blocking(move || app.details.read(id, &app.auth));
     let body = read.await.map_err(|error| Failure::internal(&error))?;
     Ok(Json::new(&body))
+}
+
+pub async fn clock(caller: Caller) -> Reply<ClockResponse> {
+    caller.check_somewhere(Role::Read)?;
+    let date = unix_ms() / 1_000;
+    Ok(Json::new(&ClockResponse { date }))
 }
 
 fn role(role: raft_core::Role) -> MemberRole {

@@ -233,6 +233,7 @@ fn authenticated_api() -> Api {
         .get(path::CLUSTER, cluster::cluster, read::<ClusterResponse>())
         .get(path::HEALTH, cluster::health, read::<ClusterResponse>())
         .get(path::NODE, cluster::node, read::<NodeResponse>())
+        .get(path::CLOCK, cluster::clock, read::<ClockResponse>())
         .get(path::METRICS, metrics::metrics, metrics)
         .get(path::BACKUP, backup::backup, backup)
 }

@@ -264,7 +264,8 @@ impl ServeConfig {
     /// Returns the settings that are usually the same on all nodes. The keys are those of the TOML file.
     pub fn common_settings(&self) -> BTreeMap<String, String> {
         let node = &self.node;
-        let settings: [(&str, &dyn Display); 12] = [
+        let memory_limit = self.memory_limit.map(|bytes| bytes.to_string());
+        let settings: [(&str, &dyn Display); 13] = [
             ("http_cert", &self.http_certificate.is_some()),
             ("peer_cert", &(node.security != PeerSecurity::Plaintext)),
             ("listen_redis", &self.listen_redis.is_some()),
@@ -277,6 +278,10 @@ impl ServeConfig {
             ("max_in_flight_proposals", &node.max_in_flight_proposals),
             ("max_in_flight_bytes", &node.max_in_flight_bytes),
             ("free_space_floor", &node.free_space_floor_bytes),
+            (
+                "memory_limit",
+                &memory_limit.as_deref().unwrap_or("default"),
+            ),
         ];
         settings
             .map(|(name, value)| (name.to_owned(), value.to_string()))

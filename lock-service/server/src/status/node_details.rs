@@ -12,7 +12,6 @@ use tracing::subscriber::{NoSubscriber, with_default};
 
 use crate::COMMIT;
 use crate::auth::Auth;
-use crate::cluster_clock::unix_ms;
 use crate::connections::certificate::Certificate;
 use crate::settings::config::ServeConfig;
 
@@ -52,7 +51,6 @@ impl NodeDetails {
                 .peer_tls
                 .as_ref()
                 .and_then(|tls| certificate_expiry(tls, &self.peer_address)),
-            clock: Some(unix_ms() / 1_000),
             auth_file_hash: auth.file_fingerprint(),
             settings: self.settings.clone(),
         }

@@ -3,7 +3,8 @@
 //! The membership is the source. Each member copies the peer addresses in it [beside its data
 //! directory](crate::cluster::bootstrap_permission), and each backup has them. A node without data asks the members
 //! that it has recorded. If it has lost this record too, it may know nobody who still runs. So after a restore, the
-//! first node also *invites* the members of the old cluster, until the new cluster is as large as the old one was.
+//! first node also *invites* the members of the old cluster, until the new cluster is as large as the old one was, and
+//! for at least a day.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +21,8 @@ use crate::network::{Dialer, LogThrottle, Reply, Request};
 use crate::types::ClusterId;
 
 const INVITATION_INTERVAL: Duration = Duration::from_millis(500);
+/// The cluster may have grown since the backup. Its first nodes may then begin a cluster of their own, for about this long.
+const SHORTEST_INVITATION: Duration = Duration::from_secs(24 * 3_600);
 
 /// The nodes that a restored cluster waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,6 +109,10 @@ impl BootstrapState {
         mut others: BTreeSet<String>,
     ) -> Result<(), StartError> {
         let awaited = self.awaited.lock().clone();
+        let keeps_inviting = awaited.is_some() || self.started_at.elapsed() < SHORTEST_INVITATION;
+        self.invitations
+            .lock()
+            .retain(|peer, _| keeps_inviting && !others.contains(peer));
         match awaited {
             Some(awaited) if others.len() < awaited.others => {
                 self.invite_missing(cluster, &others);
@@ -114,7 +121,6 @@ impl BootstrapState {
             }
             Some(_) => {
                 *self.awaited.lock() = None;
-                self.invitations.lock().clear();
                 let state = self.clone();
                 run_blocking(move || Ok(state.directory.lock().forget_backup_members()?)).await?;
             }
@@ -132,9 +138,8 @@ impl BootstrapState {
     }
 
     /// Each node is invited by a task of its own, so that addresses that are gone for good delay nothing.
-    fn invite_missing(&self, cluster: ClusterId, members: &BTreeSet<String>) {
+    pub(super) fn invite_missing(&self, cluster: ClusterId, members: &BTreeSet<String>) {
         let mut invitations = self.invitations.lock();
-        invitations.retain(|peer, _| !members.contains(peer));
         let expected = self.expected_peers().into_iter();
         for peer in expected.filter(|peer| !members.contains(peer)) {
             invitations.entry(peer.clone()).or_insert_with(|| {

@@ -31,6 +31,8 @@ pub(super) struct Checks<'a> {
     snapshot: Stall<u64>,
     apply: Stall<(Option<LogId>, u64)>,
     commit: Stall<(u64, Option<u64>)>,
+    /// A new leader waits for the first answer of a quorum in its term.
+    first_answer: Stall<u64>,
     members: BTreeMap<NodeId, Stall<(u64, Option<u64>)>>,
     /// The members about whose sickness the log has a line.
     reported_members: BTreeSet<NodeId>,
@@ -46,6 +48,7 @@ impl<'a> Checks<'a> {
             snapshot: Stall::default(),
             apply: Stall::default(),
             commit: Stall::default(),
+            first_answer: Stall::default(),
             members: BTreeMap::new(),
             reported_members: BTreeSet::new(),
         }
@@ -76,11 +79,20 @@ impl<'a> Checks<'a> {
             self.step_down
                 .consider(sickness, &view, self.timing.step_down());
         }
-        let unanswered_for = metrics.last_quorum_acked.map(|at| at.elapsed());
-        if metrics.state.is_leader() && unanswered_for > Some(self.timing.leadership()) {
+        if self.check_quorum(&metrics) {
             self.step_down
                 .release_minority(&view.status, self.timing.step_down());
         }
+    }
+
+    /// Returns whether this node leads, and no quorum has answered it for too long.
+    fn check_quorum(&mut self, metrics: &Metrics) -> bool {
+        let (leads, answered_at) = (metrics.state.is_leader(), metrics.last_quorum_acked);
+        let is_new = leads && answered_at.is_none();
+        let since_election = self
+            .first_answer
+            .check(is_new, metrics.current_term, INTERVAL);
+        leads && answered_at.map_or(since_election, |at| at.elapsed()) > self.timing.leadership()
     }
 
     /// Returns a longer election timeout, if this node's syncs or round trips are slower than the time limits follow.

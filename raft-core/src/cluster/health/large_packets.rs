@@ -31,6 +31,7 @@ impl HealthWatch {
     /// On the leader, finds the links that drop large packets, before an entry gets stuck in them. Never returns.
     pub(super) async fn send_large_requests(&self) {
         let mut probes: BTreeMap<NodeId, LargeRequests> = BTreeMap::new();
+        set(SMALL_PACKET_LINKS, 0);
         loop {
             sleep(ASK_INTERVAL).await;
             let ClusterView { status, reports } = self.view(self.status());

@@ -166,6 +166,40 @@ fn new_machines_begin_no_cluster_beside_a_restored_node_on_the_first_day() {
 }
 
 #[test]
+fn new_machines_without_bootstrap_until_wait_for_the_invitation() {
+    script(3, async |cluster| {
+        let later = add_voter(cluster, 0).await;
+        lose_all(cluster, Cluster::wipe_machine, later).await;
+        cluster.restart([later]).await;
+        // The nodes start just after an invitation.
+        sleep(millis(50)).await;
+        cluster.restart(NODES).await;
+        until_voters(cluster, later, 4).await;
+    });
+}
+
+#[test]
+fn first_nodes_are_invited_although_the_cluster_is_as_large_as_in_the_backup() {
+    script(3, async |cluster| {
+        make_it_the_first_day(cluster).await;
+        let backup = cluster.back_up(cluster.leader().await);
+        let mut later = Vec::new();
+        for _ in 0..3 {
+            later.push(add_voter(cluster, *later.first().unwrap_or(&0)).await);
+        }
+        let all = cluster.running();
+        cluster.kill(all.clone()).await;
+        all.into_iter().for_each(|node| cluster.wipe_machine(node));
+        cluster.restore(&backup, later[0]);
+        cluster.restart(later.clone()).await;
+        until_voters(cluster, later[0], 3).await;
+        sleep(seconds(10)).await;
+        cluster.restart(NODES).await;
+        until_voters(cluster, later[0], 6).await;
+    });
+}
+
+#[test]
 fn emptied_node_finds_members_that_its_settings_do_not_name() {
     script(3, async |cluster| {
         replace(cluster, 1).await;
