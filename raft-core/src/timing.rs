@@ -11,8 +11,10 @@ use parking_lot::Mutex;
 /// A sync or a round trip counts up to this long, or up to the election timeout if that is more. Without such a limit, a
 /// disk that hangs would look like a slow one.
 const SLOWEST: Duration = Duration::from_millis(1_250);
-/// An answer can wait for a running write, for the log's synced mark, for its own write, and for the network.
+/// An answer can wait for a running write, for the log's synced mark if the disk does one sync at a time, for its own
+/// write, and for the network.
 const DELAYS_PER_ANSWER: u32 = 4;
+const ENTRIES_PER_DELAY: u32 = 3;
 const SILENCE: Duration = Duration::from_secs(1);
 const REPLY: Duration = Duration::from_secs(2);
 /// Longer than [`REPLY`], and short enough that a new leader is elected before most clients give up.
@@ -138,6 +140,12 @@ impl Timing {
     /// A connection is replaced if a request is unanswered and the peer sends no reply for this long.
     pub fn reply(&self) -> Duration {
         self.allow(REPLY)
+    }
+
+    /// The leader leaves this time between entries that are in flight together. More of them would fill the window of
+    /// appends to a slow follower, and the next entry would wait for a whole further sync or round trip.
+    pub fn entry_spacing(&self) -> Duration {
+        self.delay() / ENTRIES_PER_DELAY
     }
 
     /// A write that takes this long hangs.

@@ -64,6 +64,14 @@ pub(crate) struct QueuedProposal {
     pub not_proposed: Box<dyn FnOnce() + Send>,
 }
 
+/// An entry that was passed to openraft.
+struct Submitted<R: Runtime> {
+    /// Closes when the entry is no longer in flight.
+    in_flight: oneshot::Receiver<()>,
+    commands: usize,
+    at: InstantOf<R>,
+}
+
 pub(crate) struct Proposer<R: Runtime = Tokio> {
     pub raft: Raft<TypeConfig<R>, Applier<R>>,
     pub queue: mpsc::Receiver<QueuedProposal>,
@@ -87,9 +95,7 @@ pub(crate) struct Proposer<R: Runtime = Tokio> {
 
 impl<R: Runtime> Proposer<R> {
     pub async fn run(mut self) {
-        // For the previous entry: a channel that closes when the entry is no longer in flight, and its number of
-        // commands.
-        let mut previous: Option<(oneshot::Receiver<()>, usize)> = None;
+        let mut previous: Option<Submitted<R>> = None;
         let mut next = self.queue.recv().await;
         while let Some(first) = next {
             let term = first.term;
@@ -99,7 +105,11 @@ impl<R: Runtime> Proposer<R> {
             // time.
             if self.is_leader(term) && self.has_quorum() && self.wait_until_leading(term).await {
                 let (done, in_flight) = oneshot::channel();
-                previous = Some((in_flight, batch.len()));
+                previous = Some(Submitted {
+                    in_flight,
+                    commands: batch.len(),
+                    at: InstantOf::<R>::now(),
+                });
                 if !self.submit(term, batch, done).await {
                     return;
                 }
@@ -117,15 +127,21 @@ impl<R: Runtime> Proposer<R> {
     async fn collect_batch(
         &mut self,
         batch: &mut Vec<QueuedProposal>,
-        previous: Option<(oneshot::Receiver<()>, usize)>,
+        previous: Option<Submitted<R>>,
     ) -> Option<QueuedProposal> {
         let mut callers = 0;
-        if let Some((mut in_flight, answered)) = previous {
-            callers = answered;
+        if let Some(Submitted {
+            mut in_flight,
+            commands,
+            at,
+        }) = previous
+        {
+            callers = commands;
             // Wait for the previous entry, but not for long.
             if in_flight.try_recv() == Err(TryRecvError::Empty) {
                 let longest = (2 * self.log.last_sync()).clamp(MIN_BATCH_DELAY, MAX_BATCH_DELAY);
-                let limit = InstantOf::<R>::now() + longest;
+                let spaced = at + self.timing.get().entry_spacing();
+                let limit = spaced.max(InstantOf::<R>::now() + longest);
                 match timeout_at::<R, _>(limit, in_flight).await {
                     Some(_) => callers += 1 + self.queue.len(),
                     None => callers = 0,

@@ -2,7 +2,7 @@
 //!
 //! After a power cut, RocksDB cannot distinguish a torn (partly written) record that was never synced from synced data
 //! that was lost. In both cases, the log ends early. The mark shows the difference: recovery requires all entries that
-//! the mark lists as synced. The mark lags by up to about a second, so a loss within that last second can go unnoticed.
+//! the mark lists as synced. The mark lags by a second or two, so a loss within that time can go unnoticed.
 //! The mark never lists too many entries: the database is synced first, and the mark is lowered and synced before a
 //! truncation.
 //!

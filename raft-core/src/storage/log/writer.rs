@@ -27,7 +27,7 @@ use crate::types::{LogId, TypeConfig, Vote};
 
 /// The size limit of one batch, which limits the latency of a sync.
 const MAX_BATCH_BYTES: usize = 4 << 20;
-/// How long the synced mark may lag behind the log.
+/// How often the synced mark catches up with the log.
 const MAX_MARK_LAG: Duration = Duration::from_secs(1);
 
 /// openraft combines entries into a few large appends, so this limit is high enough.
@@ -348,7 +348,13 @@ impl WriterThread {
     fn write_next(&mut self, next: Result<Group, RecvTimeoutError>) -> ControlFlow<End> {
         match next {
             Err(RecvTimeoutError::Disconnected) => return Break((Ok(()), None)),
-            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Timeout) => {
+                if self.is_mark_due()
+                    && let Err(error) = self.advance_mark()
+                {
+                    return Break((Err(error), None));
+                }
+            }
             Ok(mut group) => {
                 let result = self.write(&mut group);
                 self.backlog.remove_jobs(group.jobs, group.bytes);
@@ -358,12 +364,11 @@ impl WriterThread {
                 }
             }
         }
-        if self.marked_at.elapsed() >= MAX_MARK_LAG
-            && let Err(error) = self.advance_mark()
-        {
-            return Break((Err(error), None));
-        }
         Continue(())
+    }
+
+    fn is_mark_due(&self) -> bool {
+        self.marked_at.elapsed() >= MAX_MARK_LAG
     }
 
     fn finish(mut self, queue: Receiver<(Job, Callback)>, (result, closing): End) {
@@ -432,9 +437,10 @@ impl WriterThread {
             durable.term = vote.leader_id().term;
             durable.voted_for = vote.leader_id().voted_for;
         }
-        if sync && durable != self.durable {
-            self.durable = durable;
-            // An election waits for the vote in RocksDB and for its copy in the mark, so write both at the same time.
+        if sync && (durable != self.durable || self.is_mark_due()) {
+            (self.durable, self.marked_at) = (durable, Instant::now());
+            // Write both at the same time, or elections and commits would wait for one more sync. The mark lists only
+            // entries of earlier batches.
             thread::scope(|scope| {
                 let stored = scope.spawn(store);
                 self.mark.advance(durable)?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use lock_api::path;
 
 use crate::simulation::network::DisturbedLink;
@@ -81,6 +82,22 @@ fn leader_is_replaced_within_ten_round_trips_on_the_slowest_network() {
         let _far = slow_links(cluster, SECOND);
         sleep(seconds(10)).await;
         assert_fails_over(cluster, 10 * SECOND).await;
+    });
+}
+
+#[test]
+fn overlapping_requests_need_little_more_than_two_syncs() {
+    script(3, async |cluster| {
+        slow_disks(cluster, NODES, SECOND);
+        let client = cluster.at(others(cluster.leader().await)[0]);
+        client.take("before", 3).await;
+        join_all((0..100).map(async |number| {
+            sleep(number * millis(70)).await;
+            let request = Acquire::new(&format!("job-{number}"));
+            // Clients give a node this long, once they have found the cluster slow.
+            within(millis(2_700), "a grant", client.granted(&request)).await;
+        }))
+        .await;
     });
 }
 
