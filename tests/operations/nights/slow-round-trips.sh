@@ -13,7 +13,8 @@ start_prometheus
 round_trip_ms 500
 # An idle leader depends on its heartbeats alone.
 sleep 3
-within 10 "locks are granted after an idle time" grants
+# An acquire, a renewal and a release each take several round trips.
+timeout 20 palisade lock night -- true || fail "no lock is granted after an idle time"
 within 10 "one node may fail" status_says "may fail 1 more node"
 timeout 20 palisade members transfer >/dev/null || fail "the leadership cannot be transferred"
 round_trip_ms 1300
