@@ -1,12 +1,7 @@
 """Uses the client as the judge commands. Requests and answers are lines of JSON on standard input and output.
 
-    {"id": 1, "f": "open", "endpoints": "http://127.0.0.1:7101,...", "ca": "FILE", "token_file": "FILE"}
-    {"id": 2, "f": "lock", "name": "x", "ttl_ms": 2000, "timeout_ms": 3000}
-    {"id": 3, "f": "check"}    {"id": 4, "f": "unlock"}    {"id": 5, "f": "cancel"}
-    {"id": 6, "f": "cycles", "workers": 64, "ms": 2000}
-    {"id": 6, "f": "plain_cycles", "workers": 16, "ms": 1000}
-    {"id": 7, "f": "tasks", "workers": 300, "locks": 300, "prefix": "p/", "ms": 4000}
-    {"id": 8, "f": "take", "count": 200, "prefix": "p/", "ttl_ms": 15000}    {"id": 9, "f": "give_back"}
+jepsen/harness/src/clients/README.md lists the requests. The program uses `AsyncClient`. With the argument `--blocking`,
+it uses `Client`, with a thread for each call.
 
 `PLANTED_BUG` makes the client wrong in one of several ways, to show that the judge finds it.
 """
@@ -17,11 +12,14 @@ import asyncio
 import json
 import os
 import sys
+import threading
 from collections.abc import Awaitable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Callable, TypeVar
 
 import aiohttp
+import httpx
 
 import palisade
 from palisade import _cluster, _lease
@@ -36,12 +34,22 @@ ERRORS = {
     palisade.LockLost: "lost",
     palisade.Unavailable: "unavailable",
     palisade.Refused: "refused",
+    palisade.Stopped: "cancelled",
     asyncio.CancelledError: "cancelled",
 }
+IS_BLOCKING = "--blocking" in sys.argv
+THREADS = ThreadPoolExecutor(1000)
 
 
 def say(line: dict[str, Any]) -> None:
-    print(json.dumps(line), flush=True)
+    print(json.dumps(line) + "\n", end="", flush=True)
+
+
+async def call(method: Callable[..., Any], *arguments: Any) -> Any:
+    """Calls a method of either client."""
+    if IS_BLOCKING:
+        return await asyncio.get_running_loop().run_in_executor(THREADS, method, *arguments)
+    return await method(*arguments)
 
 
 class Tally:
@@ -74,13 +82,14 @@ class Tally:
 
 
 class User:
-    client: palisade.AsyncClient
-    lock: palisade.AsyncLock | None = None
+    client: Any
+    lock: Any = None
     token = 0
-    waiting: asyncio.Future[palisade.AsyncLock] | None = None
+    # Ends the wait for a lock, while there is one.
+    end_wait: Callable[[], object] | None = None
 
     def __init__(self) -> None:
-        self.taken: list[palisade.AsyncLock] = []
+        self.taken: list[Any] = []
 
     async def answer(self, line: str) -> None:
         number = None
@@ -90,6 +99,8 @@ class User:
             calls = {"open": self.open, "lock": self.take, "check": self.check, "unlock": self.unlock}
             calls |= {"cancel": self.cancel, "cycles": self.cycles, "tasks": self.tasks}
             calls |= {"take": self.take_many, "give_back": self.give_back, "plain_cycles": self.plain_cycles}
+            calls |= {"set_value": self.set_value, "fence": self.fence, "holders": self.holders}
+            calls |= {"count_held": self.count_held}
             result = await calls[request["f"]](request)
         except BaseException as error:
             kind = next((name for known, name in ERRORS.items() if isinstance(error, known)), "usage")
@@ -100,25 +111,31 @@ class User:
     async def open(self, request: dict[str, Any]) -> dict[str, int]:
         token = Path(request["token_file"]) if request.get("token_file") else None
         options = {name: request.get(name) for name in ("ca", "proxy", "certificate", "key", "headers", "path_prefix")}
-        self.client = palisade.AsyncClient(request.get("endpoints"), token=token, **options)
+        kind = palisade.Client if IS_BLOCKING else palisade.AsyncClient
+        self.endpoints, timeout = request.get("endpoints"), request.get("request_timeout_ms", 5000) / 1000
+        self.client = kind(self.endpoints, token=token, timeout=timeout, **options)
         return {}
 
     async def take(self, request: dict[str, Any]) -> dict[str, int]:
-        if self.waiting is not None or (self.lock is not None and self.lock.held):
+        if self.end_wait is not None or (self.lock is not None and self.lock.held):
             raise RuntimeError("this program holds one lock at a time")
         ttl, timeout = request["ttl_ms"] / 1000, request.get("timeout_ms")
+        names, stop = [] if "one_of" in request else [request["name"], *request.get("and", [])], threading.Event()
         lock = self.client.lock(
-            request["name"],
+            *names,
+            **{name: request[name] for name in ("one_of", "owner", "metadata", "value") if name in request},
+            stop=stop,
             ttl=ttl,
             timeout=None if timeout is None else timeout / 1000,
             stop_time=min(1.0, ttl / 8),
             lost=lambda loss: say({"event": "lost", "token": self.token, "message": str(loss)}),
         )
-        self.waiting = asyncio.ensure_future(lock.acquire())
+        waiting = asyncio.ensure_future(call(lock.acquire))
+        self.end_wait = stop.set if IS_BLOCKING else waiting.cancel
         try:
-            self.lock = await self.waiting
+            self.lock = await waiting
         finally:
-            self.waiting = None
+            self.end_wait = None
         self.token = lock.token
         return {"token": self.token}
 
@@ -130,12 +147,24 @@ class User:
     async def unlock(self, _: dict[str, Any]) -> dict[str, int]:
         if self.lock is None:
             raise RuntimeError("no lock has been taken")
-        await self.lock.release()
+        await call(self.lock.release)
         return {}
 
+    async def set_value(self, request: dict[str, Any]) -> dict[str, int]:
+        if self.lock is None:
+            raise palisade.LockLost("no lock has been taken")
+        await call(self.lock.set_value, request["value"])
+        return {}
+
+    async def fence(self, request: dict[str, Any]) -> dict[str, str]:
+        return {"verdict": await call(self.client.fence, request["name"], request["token"])}
+
+    async def holders(self, request: dict[str, Any]) -> dict[str, list[int]]:
+        return {"tokens": [holder["token"] for holder in await call(self.client.holders, request["name"])]}
+
     async def cancel(self, _: dict[str, Any]) -> dict[str, int]:
-        if self.waiting is not None:
-            self.waiting.cancel()
+        if self.end_wait is not None:
+            self.end_wait()
         return {}
 
     async def tasks(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -148,11 +177,11 @@ class User:
             nonlocal longest_gap
             while now() < until:
                 lock = self.client.lock(f"{request['prefix']}{number}")
-                if await tally.count(lock.acquire(), is_timed=not must_wait):
+                if await tally.count(call(lock.acquire), is_timed=not must_wait):
                     time = now()
                     longest_gap = max(longest_gap, time - granted.get(number, time))
                     granted[number] = time
-                    await tally.count(lock.release())
+                    await tally.count(call(lock.release))
 
         await asyncio.gather(*(work(worker % locks) for worker in range(request["workers"])))
         return {**tally.answer(), "longest_gap_ms": round(longest_gap * 1000)}
@@ -160,13 +189,16 @@ class User:
     async def take_many(self, request: dict[str, Any]) -> dict[str, Any]:
         tally, ttl = Tally(), request["ttl_ms"] / 1000
         locks = [self.client.lock(f"{request['prefix']}{number}", ttl=ttl) for number in range(request["count"])]
-        taken = await asyncio.gather(*(tally.count(lock.acquire()) for lock in locks))
+        taken = await asyncio.gather(*(tally.count(call(lock.acquire)) for lock in locks))
         self.taken += [lock for lock in taken if lock is not None]
         return tally.answer()
 
+    async def count_held(self, _: dict[str, Any]) -> dict[str, int]:
+        return {"held": sum(lock.held for lock in self.taken)}
+
     async def give_back(self, _: dict[str, Any]) -> dict[str, Any]:
         tally, taken, self.taken = Tally(), self.taken, []
-        await asyncio.gather(*(tally.count(lock.release()) for lock in taken))
+        await asyncio.gather(*(tally.count(call(lock.release)) for lock in taken))
         return tally.answer()
 
     async def cycles(self, request: dict[str, Any]) -> dict[str, int]:
@@ -180,11 +212,18 @@ class User:
                     count += 1
             return count
 
-        return {"cycles": sum(await asyncio.gather(*map(work, range(request["workers"]))))}
+        def work_in_thread(worker: int) -> int:
+            count = 0
+            while now() < until:
+                with self.client.lock(f"cycles/{worker}"):
+                    count += 1
+            return count
+
+        return await count_cycles(work_in_thread if IS_BLOCKING else work, request["workers"])
 
     async def plain_cycles(self, request: dict[str, Any]) -> dict[str, int]:
-        """Like `cycles`, with nothing but aiohttp."""
-        until = now() + request["ms"] / 1000
+        """Like `cycles`, with nothing but aiohttp, or httpx for threads."""
+        url, until = self.endpoints.split(",")[0], now() + request["ms"] / 1000
 
         async def work(worker: int) -> int:
             count, name = 0, f"plain-cycles/{worker}"
@@ -197,8 +236,25 @@ class User:
                 count += 1
             return count
 
-        async with aiohttp.ClientSession(self.client._cluster._nodes[0].url, raise_for_status=True) as http:
-            return {"cycles": sum(await asyncio.gather(*map(work, range(request["workers"]))))}
+        def work_in_thread(worker: int) -> int:
+            count, name = 0, f"plain-cycles/{worker}"
+            while now() < until:
+                grant = blocking.post("/v1/acquire", json={"lock": name, "ttl_ms": 15000}).raise_for_status().json()
+                hold = {"lease": grant["lease"], "token": grant["locks"][0]["token"]}
+                blocking.post("/v1/release", json=hold).raise_for_status()
+                count += 1
+            return count
+
+        if IS_BLOCKING:
+            # Without `verify=False`, loading the CAs would count as a part of the cycles.
+            with httpx.Client(base_url=url, trust_env=False, verify=False) as blocking:
+                return await count_cycles(work_in_thread, request["workers"])
+        async with aiohttp.ClientSession(url, raise_for_status=True) as http:
+            return await count_cycles(work, request["workers"])
+
+
+async def count_cycles(work: Callable[[int], Any], workers: int) -> dict[str, int]:
+    return {"cycles": sum(await asyncio.gather(*(call(work, worker) for worker in range(workers))))}
 
 
 def plant(bug: str) -> None:
@@ -244,7 +300,7 @@ async def main() -> None:
     if answers:
         await asyncio.wait(answers)
     if user.lock is not None and user.lock.held:
-        await user.lock.release()
+        await call(user.lock.release)
 
 
 if __name__ == "__main__":
