@@ -1,0 +1,416 @@
+"""The rules of docs/reference/write-a-client.md, as cases for every client. On a busy machine, a client may repeat any
+request, so no case counts on an exact number of them."""
+
+from __future__ import annotations
+
+import itertools
+import tempfile
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from client_program import PATIENCE, Program
+from cluster import eventually
+from scripted_nodes import DROP, HANG, Answer, Json, Nodes, Request, Script, lease_id, problem
+
+ACQUIRE, RENEW, UPDATE = "/v1/acquire", "/v1/renew", "/v1/update"
+RELEASES = ("/v1/release", "/v1/leases/revoke")
+OTHER_ID = "0" * 32
+# The TTLs of a lock that is never renewed, that is renewed every second or two, and that a case wants to see lost.
+LONG_TTL_MS, RENEWED_TTL_MS, SHORT_TTL_MS = 600_000, 30_000, 8_000
+LOCK_HELD = problem(409, "lock_held")
+
+
+class User:
+    """A program that uses a client, and its nodes."""
+
+    def __init__(self, program: Program, nodes: Nodes) -> None:
+        self.program, self.nodes = program, nodes
+
+    def open(self, script: Script, **options: Any) -> None:
+        self.nodes.script = script
+        self.ok("open", **{"endpoints": ",".join(self.nodes.urls), "request_timeout_ms": 50_000, **options})
+
+    def ok(self, function: str, **fields: Any) -> Json:
+        answer = self.program.ask(function, **fields)
+        assert "ok" in answer, f"{function}: {answer}"
+        result: Json = answer["ok"]
+        return result
+
+    def lock(self, **options: Any) -> Json:
+        name = {} if "one_of" in options else {"name": "a"}
+        return self.program.ask("lock", **{**name, "ttl_ms": LONG_TTL_MS, "timeout_ms": 0, **options})
+
+    def hold(self, **options: Any) -> None:
+        answer = self.lock(**options)
+        assert "ok" in answer, answer
+
+    def take(self, count: int, ttl_ms: int) -> None:
+        answer = self.ok("take", count=count, prefix="many/", ttl_ms=ttl_ms)
+        assert answer["errors"] == 0, answer
+
+    def wait_for_loss(self) -> str:
+        eventually("the lock is lost", lambda: self.program.ask("check").get("error") == "lost")
+        return str(self.program.ask("check")["message"])
+
+    def count_held(self) -> int:
+        return int(self.ok("count_held")["held"])
+
+    def wait_for_renewals(self, count: int) -> None:
+        before = len(self.nodes.to(RENEW))
+        eventually("more renewals arrive", lambda: len(self.nodes.to(RENEW)) >= before + count)
+
+
+Case = Callable[[User], None]
+CASES: list[tuple[Case, int]] = []
+
+
+def case(nodes: int = 1) -> Callable[[Case], None]:
+    return lambda function: CASES.append((function, nodes))
+
+
+def healthy(request: Request, answer: Json) -> None:
+    pass
+
+
+def at_first(paths: tuple[str, ...], first: Script, then: Script = healthy) -> Script:
+    """Answers the first request for one of these paths by one script, and the later ones by another."""
+    count = itertools.count()
+    return lambda request, answer: (then if next(count) else first)(request, answer) if request.path in paths else None
+
+
+def always(path: str, script: Script) -> Script:
+    return at_first((path,), script, script)
+
+
+def reply(other: Answer) -> Script:
+    return lambda request, answer: other
+
+
+def change(**fields: Any) -> Script:
+    return lambda request, answer: answer.update(fields)
+
+
+def holds(*names: str) -> list[Json]:
+    return [{"lock": name, "mode": "exclusive", "token": 7} for name in names]
+
+
+def assert_repeated_elsewhere(requests: list[Request]) -> None:
+    assert len(requests) > 1, "the request was not repeated"
+    assert requests[0].body == requests[1].body, f"the repeat differs: {requests}"
+    assert requests[0].connection != requests[1].connection, "the connection was used again"
+
+
+@case(nodes=3)
+def lost_answer_is_repeated_with_the_same_ids(user: User) -> None:
+    user.open(at_first((ACQUIRE,), reply(DROP)))
+    user.hold()
+    first, second, *_ = user.nodes.to(ACQUIRE)
+    assert first.body == second.body and first.node != second.node, (first, second)
+    user.nodes.script = at_first(RELEASES, reply(DROP))
+    user.ok("unlock")
+    eventually("the release is repeated", lambda: len(user.nodes.to(*RELEASES)) > 1)
+    assert_repeated_elsewhere(user.nodes.to(*RELEASES))
+
+
+@case(nodes=3)
+def slow_cluster_gets_a_long_attempt_at_a_node_that_has_answered(user: User) -> None:
+    slow_nodes: list[int] = []
+
+    def answer_slowly(request: Request, answer: Json) -> Answer | None:
+        if request.node not in slow_nodes and len(slow_nodes) < 2:
+            slow_nodes.append(request.node)
+        if request.node not in slow_nodes:
+            return HANG
+        return problem(504, "deadline_exceeded", True, "unknown") if request.timeout_ms < 2_000 else None
+
+    user.open(always(ACQUIRE, answer_slowly))
+    user.ok("fence", name="a", token=7)  # A program's first request can be slow by itself.
+    user.hold()
+    attempts = [(request.node, request.timeout_ms) for request in user.nodes.to(ACQUIRE)]
+    number, node = next((number, node) for number, (node, ms) in enumerate(attempts) if ms >= 2_000)
+    assert node in slow_nodes, f"the long attempt went to the silent node: {attempts}"
+    assert number < 6, f"two rounds have failed before it: {attempts}"
+
+
+@case(nodes=2)
+def acquire_with_an_unknown_outcome_is_cancelled(user: User) -> None:
+    user.open(always(ACQUIRE, reply(DROP)), request_timeout_ms=3_000)
+    answer = user.lock()
+    assert answer.get("error") == "unavailable", answer
+    eventually("a cancel arrives", lambda: user.nodes.to("/v1/cancel"))
+    acquire = user.nodes.to(ACQUIRE)[0].body
+    assert user.nodes.to("/v1/cancel")[0].body == {"lease": acquire["lease"], "request_id": acquire["request_id"]}
+
+
+@case()
+def token_file_is_read_again_after_a_rejection(user: User) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "token")
+        file.write_text("first\n")
+
+        def replace_token(request: Request, answer: Json) -> Answer | None:
+            if request.authorization == "Bearer second":
+                return None
+            file.write_text("second\n")
+            return problem(401, "unauthenticated")
+
+        user.open(replace_token, token_file=str(file))
+        user.hold()
+        user.ok("unlock")
+        user.nodes.script = reply(problem(401, "unauthenticated"))
+        answer = user.lock()
+        assert answer.get("error") == "refused" and "second" not in answer["message"], answer
+
+
+@case(nodes=2)
+def error_names_every_node_and_its_reason(user: User) -> None:
+    answers = [problem(503, "no_leader", True), Answer("<html>Welcome</html>", 503)]
+    user.open(lambda request, answer: answers[request.node], request_timeout_ms=5_000)
+    answer = user.program.ask("fence", name="a", token=7)
+    assert answer.get("error") == "unavailable", answer
+    for words in (*user.nodes.urls, "no leader", "not from Palisade"):
+        assert words in answer["message"], f"{words} is missing: {answer}"
+
+
+@case(nodes=2)
+def rejection_by_the_cluster_is_repeated_and_then_reported(user: User) -> None:
+    user.open(always(ACQUIRE, reply(problem(429, "quota_exceeded", True))), request_timeout_ms=5_000)
+    user.ok("fence", name="a", token=7)
+    answer = user.lock()
+    assert answer.get("error") == "refused" and "quota" in answer["message"], answer
+    assert len(user.nodes.to(ACQUIRE)) > 1
+
+
+@case()
+def acquire_believes_no_foreign_answer(user: User) -> None:
+    user.open(healthy)
+    for foreign in (
+        change(lease_id=OTHER_ID),
+        change(request_id=OTHER_ID),
+        change(locks=holds("b")),
+        change(locks=holds("a", "b")),
+        reply(problem(409, "lease_ended", lease_id=OTHER_ID)),
+        reply(Answer({"result": "cancelled", "position": "1.0"})),
+    ):
+        before = len(user.nodes.to(ACQUIRE))
+        user.nodes.script = at_first((ACQUIRE,), foreign, reply(LOCK_HELD))
+        answer = user.lock()
+        assert answer.get("error") == "held", answer
+        assert_repeated_elsewhere(user.nodes.to(ACQUIRE)[before:])
+
+
+@case()
+def one_of_believes_only_one_lock_of_its_list(user: User) -> None:
+    user.open(healthy)
+    for locks in (holds("c"), holds("a", "b"), holds()):
+        user.nodes.script = at_first((ACQUIRE,), change(locks=locks), reply(LOCK_HELD))
+        answer = user.lock(one_of=["a", "b"])
+        assert answer.get("error") == "held", (locks, answer)
+
+
+@case()
+def release_is_repeated_after_a_foreign_answer(user: User) -> None:
+    user.open(at_first(RELEASES, change(lease_id=OTHER_ID, tokens=[{"token": 7, "was_held": True}])))
+    user.hold()
+    user.ok("unlock")
+    eventually("the release is repeated", lambda: len(user.nodes.to(*RELEASES)) > 1)
+    assert_repeated_elsewhere(user.nodes.to(*RELEASES))
+
+
+@case()
+def reads_believe_no_foreign_answer(user: User) -> None:
+    user.open(at_first(("/v1/fence",), change(token=8, verdict="current")))
+    assert user.ok("fence", name="a", token=7) == {"verdict": "superseded"}
+    holder = {"lease_id": OTHER_ID, "mode": "exclusive", "token": 7, "age_ms": 1, "remaining_ms": 1}
+    user.nodes.script = at_first(("/v1/locks",), change(lock="b", holders=[holder]))
+    assert user.ok("holders", name="a") == {"tokens": []}
+
+
+@case()
+def interim_responses_are_skipped(user: User) -> None:
+    tokens = itertools.count(1)
+
+    def answer_after_hints(request: Request, answer: Json) -> Answer:
+        holder = {"lease_id": OTHER_ID, "mode": "exclusive", "token": next(tokens), "age_ms": 1, "remaining_ms": 1}
+        return Answer({**answer, "holders": [holder]}, has_interim=True)
+
+    user.open(answer_after_hints)
+    for _ in range(3):
+        before = next(tokens)
+        assert user.ok("holders", name="a")["tokens"][0] > before
+
+
+@case()
+def grant_counts_only_with_its_remaining_time(user: User) -> None:
+    def grant_late(request: Request, answer: Json) -> Answer | None:
+        answer["remaining_ms"] = 1_000
+        return problem(409, "lease_ended") if request.path == RENEW else None
+
+    user.open(grant_late)
+    answer = user.lock()
+    assert answer.get("error") in ("unavailable", "lost"), answer
+
+
+def spoil_renewals(user: User, foreign: Script) -> None:
+    user.open(always(RENEW, foreign))
+    user.hold(ttl_ms=SHORT_TTL_MS)
+    why = user.wait_for_loss()
+    assert "no node confirmed" in why, why
+
+
+@case()
+def renewal_of_another_lease_is_ignored(user: User) -> None:
+    spoil_renewals(user, change(lease_id=OTHER_ID))
+
+
+@case()
+def renewal_with_an_old_position_is_ignored(user: User) -> None:
+    spoil_renewals(user, change(position="1.0"))
+
+
+@case()
+def renewal_without_one_of_the_locks_is_a_loss(user: User) -> None:
+    def drop_one(request: Request, answer: Json) -> None:
+        answer["holds"].pop()
+
+    def replace_one(request: Request, answer: Json) -> None:
+        answer["holds"][-1]["token"] += 1_000
+
+    user.open(healthy)
+    for script in (drop_one, replace_one):
+        user.nodes.script = healthy
+        user.hold(ttl_ms=RENEWED_TTL_MS, **{"and": ["b"]})
+        user.nodes.script = always(RENEW, script)
+        why = user.wait_for_loss()
+        assert "no longer holds" in why, why
+        lease = user.nodes.to(ACQUIRE)[-1].body["lease"]
+        released = [request for request in user.nodes.to(*RELEASES) if request.body["lease"] == lease]
+        assert not released, "the program may still use the other lock"
+
+
+def leases_of(request: Request) -> list[str]:
+    leases: list[str] = request.body.get("leases") or [request.body["lease"]]
+    return leases
+
+
+@case()
+def all_leases_gather_in_one_renewal(user: User) -> None:
+    user.open(healthy)
+    user.take(40, RENEWED_TTL_MS)
+    eventually("one request has all leases", lambda: any(len(leases_of(it)) == 40 for it in user.nodes.to(RENEW)))
+    assert user.count_held() == 40
+
+
+def spoil_batches(user: User, spoil: Callable[[Json], None]) -> None:
+    """Single renewals fail, too, so that only the spoiled answers could keep the locks."""
+
+    def answer_batches(request: Request, answer: Json) -> Answer | None:
+        if "leases" not in answer:
+            return problem(503, "no_leader", True)
+        spoil(answer)
+        return None
+
+    user.open(healthy)
+    user.take(3, SHORT_TTL_MS)
+    user.nodes.script = always(RENEW, answer_batches)
+    eventually("all locks are lost", lambda: user.count_held() == 0)
+
+
+@case()
+def batch_with_another_lease_is_ignored(user: User) -> None:
+    spoil_batches(user, lambda answer: answer["leases"][-1].update(lease_id=OTHER_ID))
+
+
+@case()
+def batch_with_an_old_position_is_ignored(user: User) -> None:
+    spoil_batches(user, lambda answer: answer.update(position="1.0"))
+
+
+@case()
+def ended_lease_in_a_batch_harms_no_other(user: User) -> None:
+    user.open(healthy)
+    user.take(4, RENEWED_TTL_MS)
+    ended, emptied, *_ = dict.fromkeys(lease_id(request.body["lease"]) for request in user.nodes.to(ACQUIRE))
+
+    def end_two(request: Request, answer: Json) -> None:
+        for result in answer.get("leases", []):
+            if result["lease_id"] == ended:
+                del result["renewal"]
+                result["problem"] = problem(409, "lease_ended", lease_id=ended).body
+            elif result["lease_id"] == emptied:
+                result["renewal"]["holds"] = []
+
+    user.nodes.script = always(RENEW, end_two)
+    eventually("two locks are lost", lambda: user.count_held() <= 2)
+    user.wait_for_renewals(2)
+    assert user.count_held() == 2
+    assert len(leases_of(user.nodes.to(RENEW)[-1])) <= 2, "a lost lease is still renewed"
+
+
+@case()
+def lease_from_before_a_restore_harms_no_other(user: User) -> None:
+    def grant_one_ahead(request: Request, answer: Json) -> None:
+        if answer["locks"][0]["lock"] == "many/0":
+            answer.update(position="9000000.0", queued_position="9000000.0")
+
+    user.open(always(ACQUIRE, grant_one_ahead))
+    # A client may renew an old grant before it hands it out. That fails for this one.
+    user.ok("take", count=4, prefix="many/", ttl_ms=2 * SHORT_TTL_MS)
+    eventually("one lock is lost", lambda: user.count_held() <= 3)
+    user.wait_for_renewals(3)
+    assert user.count_held() == 3
+
+
+@case()
+def connections_that_a_balancer_has_forgotten_are_not_tried_one_by_one(user: User) -> None:
+    count = 12
+    connections: set[int] = set()
+    are_open = threading.Event()
+
+    def wait_for_all(request: Request, answer: Json) -> None:
+        connections.add(request.connection)
+        if len(connections) >= count:
+            are_open.set()
+        are_open.wait(PATIENCE)
+
+    user.open(always(ACQUIRE, wait_for_all))
+    user.take(count, 2 * RENEWED_TTL_MS)
+    user.nodes.forget_connections()
+    user.ok("fence", name="a", token=7)
+    user.wait_for_renewals(1)
+    # A read, a renewal and their first repeats may each have found one.
+    assert len(user.nodes.forgotten_requests) <= 4, user.nodes.forgotten_requests
+    assert user.count_held() == count
+
+
+@case()
+def owner_metadata_and_value_are_sent(user: User) -> None:
+    user.open(healthy)
+    user.hold(owner="Ada", metadata={"zone": "b"}, value="begun")
+    lease, acquire = user.nodes.to("/v1/leases")[0].body, user.nodes.to(ACQUIRE)[0].body
+    assert (lease["owner"], lease["metadata"]) == ("Ada", {"zone": "b"}), lease
+    assert (acquire["lease"], acquire["value"]) == (lease["lease"], "begun"), acquire
+
+
+@case()
+def lease_with_metadata_ends_if_it_gets_no_lock(user: User) -> None:
+    user.open(always(ACQUIRE, reply(LOCK_HELD)))
+    assert user.lock(metadata={"zone": "b"}).get("error") == "held"
+    eventually("the lease is revoked", lambda: user.nodes.to("/v1/leases/revoke"))
+
+
+@case()
+def value_changes_for_each_lock_until_one_is_lost(user: User) -> None:
+    user.open(at_first((UPDATE,), change(lock="other")))
+    user.hold(**{"and": ["b"]})
+    tokens = {hold["token"] for holds in user.nodes.cluster.holds.values() for hold in holds.values()}
+    for value in ("half", None):
+        user.ok("set_value", value=value)
+        assert {it.body["token"] for it in user.nodes.to(UPDATE) if it.body["value"] == value} == tokens
+    first = user.nodes.to(UPDATE)[0]
+    assert_repeated_elsewhere([it for it in user.nodes.to(UPDATE) if it.body == first.body])
+    user.nodes.script = always(UPDATE, reply(problem(409, "token_stale")))
+    assert user.program.ask("set_value", value="late").get("error") == "lost"
+    assert user.program.ask("check").get("error") == "lost"

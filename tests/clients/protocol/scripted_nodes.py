@@ -1,0 +1,198 @@
+"""Nodes that answer as a healthy cluster would, unless a case changes their answers. They grant every lock."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import itertools
+import json
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+Json = dict[str, Any]
+HEALTH_CHECKS = ("/healthz", "/readyz")
+
+
+@dataclass
+class Request:
+    node: int
+    connection: int
+    path: str
+    body: Json
+    """The JSON of a POST, or the query of a GET."""
+    timeout_ms: int
+    authorization: str | None
+
+
+@dataclass
+class Answer:
+    body: Json | str = field(default_factory=dict)
+    status: int = 200
+    has_interim: bool = False
+
+
+DROP = Answer()
+"""Closes the connection without an answer."""
+HANG = Answer()
+"""Keeps the connection open, and never answers."""
+Script = Callable[[Request, Json], "Answer | None"]
+"""Gets a request and its healthy answer. It may change that answer, or return another one."""
+
+
+def problem(status: int, code: str, retryable: bool = False, outcome: str = "not_applied", **fields: Any) -> Answer:
+    detail = code.replace("_", " ")
+    body = {"type": "about:blank", "title": detail, "status": status, "code": code, "detail": detail}
+    return Answer({**body, "retryable": retryable, "outcome": outcome, **fields}, status)
+
+
+def lease_id(secret: str) -> str:
+    return hashlib.sha256(bytes.fromhex(secret)).hexdigest()[:32]
+
+
+class HealthyCluster:
+    """Asks for renewals as often as clients allow, which is after a twentieth of the TTL."""
+
+    def __init__(self) -> None:
+        self.counter = itertools.count(100)
+        self.ttls: dict[str, int] = {}
+        self.holds: dict[str, dict[str, Json]] = {}
+
+    def answer(self, path: str, body: Json) -> Json:
+        position = f"{next(self.counter)}.0"
+        answer = {"position": position}
+        if path == "/v1/fence":
+            return {**answer, "lock": body["lock"], "token": int(body["token"]), "verdict": "superseded"}
+        if path == "/v1/locks":
+            return {**answer, "lock": body["name"], "holders": [], "queue": []}
+        if "leases" in body:
+            renewals = [{"lease_id": lease_id(lease), "renewal": self.renewal(lease)} for lease in body["leases"]]
+            return {**answer, "leases": renewals}
+        lease = body["lease"]
+        self.ttls.setdefault(lease, body.get("ttl_ms") or 15_000)
+        holds = self.holds.setdefault(lease, {})
+        about_lease = {**answer, "lease_id": lease_id(lease)}
+        if path == "/v1/acquire":
+            names = [lock["name"] for lock in body.get("locks") or []] or [body.get("lock") or body["one_of"][0]]
+            for name in names:
+                holds.setdefault(name, {"lock": name, "mode": "exclusive", "token": next(self.counter)})
+            locks = [dict(holds[name]) for name in names]
+            grant = {"granted": True, "locks": locks, "request_id": body["request_id"], "queued_position": position}
+            return {**about_lease, **self.renewal(lease), **grant, "lease": lease}
+        if path == "/v1/release":
+            tokens = [{"token": token, "was_held": True} for token in body.get("tokens") or [body["token"]]]
+            return {**answer, "was_held": True, "tokens": tokens}
+        if path == "/v1/update":
+            return {**answer, "lock": next(name for name, hold in holds.items() if hold["token"] == body["token"])}
+        answers: dict[str, Json] = {
+            "/v1/leases": {**about_lease, **self.renewal(lease), "lease": lease},
+            "/v1/renew": {**about_lease, **self.renewal(lease)},
+            "/v1/leases/revoke": {**about_lease, "was_live": True},
+            "/v1/cancel": {**answer, "result": "cancelled"},
+        }
+        return answers[path]
+
+    def renewal(self, lease: str) -> Json:
+        ttl_ms = self.ttls[lease]
+        holds = [dict(hold) for hold in self.holds[lease].values()]
+        return {"ttl_ms": ttl_ms, "remaining_ms": ttl_ms, "renew_after_ms": 1, "holds": holds}
+
+
+class Nodes:
+    def __init__(self, count: int) -> None:
+        self.script: Script = lambda request, answer: None
+        self.errors: list[BaseException] = []
+        """What the script has raised."""
+        self.cluster = HealthyCluster()
+        self.requests: list[Request] = []
+        self.connections = itertools.count()
+        self.first_known_connection = 0
+        self.forgotten_requests: list[Request] = []
+        self.mutex = threading.Lock()
+        self.has_ended = threading.Event()
+        self.servers = [Server(self, number) for number in range(count)]
+        self.urls = [f"http://127.0.0.1:{server.server_port}" for server in self.servers]
+
+    def to(self, *paths: str) -> list[Request]:
+        return [request for request in list(self.requests) if request.path in paths]
+
+    def forget_connections(self) -> None:
+        """From now on, all that is sent over today's connections is lost, as after the restart of a balancer."""
+        self.first_known_connection = next(self.connections)
+
+    def answer(self, request: Request) -> Answer:
+        if request.connection < self.first_known_connection:
+            if request.path not in HEALTH_CHECKS:
+                self.forgotten_requests.append(request)
+            return HANG
+        if request.path in HEALTH_CHECKS:
+            return Answer()
+        try:
+            with self.mutex:
+                self.requests.append(request)
+                healthy = self.cluster.answer(request.path, request.body)
+            return self.script(request, healthy) or Answer(healthy)
+        except Exception as error:
+            self.errors.append(error)
+            return DROP
+
+    def close(self) -> None:
+        self.has_ended.set()
+        for server in self.servers:
+            server.shutdown()
+            server.server_close()
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 128
+
+    def __init__(self, nodes: Nodes, number: int) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.nodes, self.number = nodes, number
+        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: Server
+
+    def handle(self) -> None:
+        self.number = next(self.server.nodes.connections)
+        with contextlib.suppress(ConnectionError):  # Clients close the connection of a request that they give up.
+            super().handle()
+
+    def do_GET(self) -> None:
+        self.reply(dict(parse_qsl(urlsplit(self.path).query)))
+
+    def do_POST(self) -> None:
+        length = int(self.headers["content-length"])
+        text = self.rfile.read(length)
+        if len(text) < length:
+            raise ConnectionError
+        self.reply(json.loads(text))
+
+    def reply(self, body: Json) -> None:
+        nodes, path = self.server.nodes, urlsplit(self.path).path
+        timeout_ms = int(self.headers.get("palisade-timeout-ms", 0))
+        request = Request(self.server.number, self.number, path, body, timeout_ms, self.headers["authorization"])
+        answer = nodes.answer(request)
+        if answer is HANG:
+            nodes.has_ended.wait()
+        if answer is HANG or answer is DROP:
+            self.close_connection = True
+            return
+        if answer.has_interim:
+            self.wfile.write(b"HTTP/1.1 103 Early Hints\r\n\r\n")
+        text = (answer.body if isinstance(answer.body, str) else json.dumps(answer.body)).encode()
+        self.send_response(answer.status)
+        self.send_header("content-type", "application/json" if answer.status < 400 else "application/problem+json")
+        self.send_header("content-length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text)
+
+    def log_message(self, *_: object) -> None:
+        pass
