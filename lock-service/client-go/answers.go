@@ -20,10 +20,10 @@ type subject struct {
 	lease, requestID string
 	locks            []*lockOrder
 	isOneOf          bool
-	// The lock and the fencing token of a read.
+	// The lock and the fencing token of a read or an update.
 	lock  string
 	token int64
-	// The position of an earlier reply. Nothing else tells one renewal of a lease from the next.
+	// The position of an earlier reply. Nothing else tells one renewal or update from the next.
 	after string
 }
 
@@ -31,7 +31,7 @@ type subject struct {
 func (r *request) isAnsweredBy(a *reply) bool {
 	s := &r.about
 	if a.Lease != "" && a.Lease != s.lease || a.RequestID != "" && a.RequestID != s.requestID ||
-		a.LeaseID != "" && a.LeaseID != leaseID(s.lease) {
+		a.LeaseID != "" && a.LeaseID != leaseID(s.lease) || a.Code == "token_stale" && a.Token != 0 && a.Token != s.token {
 		return false
 	}
 	route, _, _ := strings.Cut(r.path, "?")
@@ -51,6 +51,9 @@ func (r *request) isAnsweredBy(a *reply) bool {
 		return a.LeaseID != "" && a.Lease != ""
 	case "/v1/renew":
 		return a.LeaseID != "" && a.Holds != nil && isLater(a.Position, s.after)
+	case "/v1/update":
+		// Grants and reads also name a lock.
+		return a.Lock == s.lock && a.Granted == nil && a.Holders == nil && a.Verdict == "" && isLater(a.Position, s.after)
 	case "/v1/leases/revoke":
 		return a.LeaseID != "" && a.WasLive != nil
 	case "/v1/cancel":

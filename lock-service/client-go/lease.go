@@ -44,7 +44,7 @@ type lease struct {
 	granted map[string]int64
 	// The position of the last reply that named the locks.
 	position string
-	// Whether a renewal has shown that the lease no longer holds the locks.
+	// Whether a reply has shown that the lease no longer holds the locks.
 	hasGrantEnded bool
 	// When the maximum hold ends.
 	holdUntil time.Duration
@@ -219,7 +219,7 @@ func (l *lease) renew(ctx context.Context) {
 	}
 }
 
-// endGrant records that a renewal has shown the end of the grant. The caller must hold l.mutex.
+// endGrant records that a reply has shown the end of the grant. The caller must hold l.mutex.
 func (l *lease) endGrant(why string) {
 	l.hasGrantEnded = true
 	if l.wasGranted() && l.loss == nil {
@@ -227,11 +227,11 @@ func (l *lease) endGrant(why string) {
 	}
 }
 
-// lose does what a renewal does if the cluster has ended the lease.
-func (l *lease) lose() {
+// lose is like endGrant, but the caller must not hold l.mutex.
+func (l *lease) lose(why string) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	l.endGrant("the cluster ended its lease")
+	l.endGrant(why)
 }
 
 // markHeld records that the program now holds the locks of grant, and starts the maximum hold. The lease calls

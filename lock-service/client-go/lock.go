@@ -33,6 +33,7 @@ type order struct {
 
 	ttl, stopTime, wait, maximumHold time.Duration
 	throughOutages                   bool
+	metadata                         map[string]string
 	// Whether the options Or and And were used. With Or, only one of Locks is wanted, and only it is left after the grant.
 	hasOr, hasAnd bool
 	onLeader      func(*Holder)
@@ -110,8 +111,20 @@ func MaximumHold(hold time.Duration) Option { return func(o *order) { o.maximumH
 // become the leader, and with nil when nobody leads. The function must return soon.
 func OnLeader(call func(leader *Holder)) Option { return func(o *order) { o.onLeader = call } }
 
-// Value is a text that others can read with [Client.Holders] while the lock is held.
+// Value is a text that others can read with [Client.Holders] while the lock is held. [Lock.SetValue] changes it.
 func Value(text string) Option { return func(o *order) { o.Value = &text } }
+
+// Owner is a text that shows people who holds this lock. Default: Config.Owner.
+func Owner(text string) Option { return func(o *order) { o.Owner = text } }
+
+// Metadata are keys and values that people and tools can read in the lock's lease. They cost one more request.
+func Metadata(metadata map[string]string) Option {
+	copied := make(map[string]string, len(metadata))
+	for key, value := range metadata {
+		copied[key] = value
+	}
+	return func(o *order) { o.metadata = copied }
+}
 
 // And adds another lock to the request. The client acquires all locks at once, or none of them.
 func And(name string) Option {
@@ -258,7 +271,7 @@ func (c *Client) isOutage(err *Error) bool {
 //
 // Each Lock has its own lease. If queue is false, a single request creates the lease and acquires the locks. If queue
 // is true, acquire creates the lease first and renews it during the wait. So a program that is killed leaves the queue
-// within its TTL.
+// within its TTL. A lease with metadata is always created first, because an acquire request has no field for them.
 func (c *Client) acquire(
 	ctx, parent context.Context, o order, until time.Duration, queue bool,
 ) (lock *Lock, err error) {
@@ -268,25 +281,31 @@ func (c *Client) acquire(
 		o.follower.add(lease)
 	}
 	undecidedID := ""
+	createsLeaseFirst := queue || len(o.metadata) > 0
 	defer func() {
 		var failure *Error
 		if err == nil {
 			return
 		}
 		lease.markReleased()
-		if errors.As(err, &failure); queue || failure.uncertain {
+		if errors.As(err, &failure); createsLeaseFirst || failure.uncertain {
 			lease.revokeInBackground(undecidedID)
 		}
 	}()
 	about := subject{lease: o.Lease, requestID: o.RequestID, locks: o.Locks, isOneOf: o.hasOr}
 	call := request{path: "/v1/acquire", about: about}
-	if queue {
+	if createsLeaseFirst {
 		body := map[string]any{"lease": o.Lease, "ttl_ms": o.TTLMS, "owner": o.Owner}
+		if len(o.metadata) > 0 {
+			body["metadata"] = o.metadata
+		}
 		answer, err := c.call(ctx, request{path: "/v1/leases", body: body, about: subject{lease: o.Lease}})
 		if err != nil {
 			return nil, err
 		}
 		lease.startRenewals(answer)
+	}
+	if queue {
 		wait := minTime(maxTime(until-now(), time.Millisecond), longestWait)
 		o.WaitMS = milliseconds(wait)
 		call.until = until + c.timeout
@@ -314,10 +333,13 @@ func (c *Client) acquire(
 		return nil, err
 	}
 	if c.fake != nil {
-		c.fake.NoteHeld(lease.secret, lease.lose)
+		c.fake.NoteHeld(lease.secret, func() { lease.lose("the cluster ended its lease") })
 	}
 	handle := &handle{lease}
-	lock = &Lock{handle: handle, ctx: &lockContext{held, handle}, tokens: tokensOf(answer.Locks), first: o.Locks[0].Name}
+	lock = &Lock{
+		handle: handle, ctx: &lockContext{held, handle}, tokens: tokensOf(answer.Locks), first: o.Locks[0].Name,
+		updating: make(chan struct{}, 1), valuePosition: answer.Position,
+	}
 	runtime.SetFinalizer(handle, func(any) { go lease.handleForgotten(held) })
 	return lock, nil
 }
@@ -353,6 +375,10 @@ type Lock struct {
 	tokens map[string]int64
 	unlock sync.Once
 	result error
+	// Has an element while a call of SetValue sends requests. Only that call uses valuePosition.
+	updating chan struct{}
+	// The position of the grant, or of the last update.
+	valuePosition string
 }
 
 // handle detects forgotten locks. Only a Lock and its context point to the handle. So when the garbage collector

@@ -26,6 +26,8 @@ import (
 const (
 	leaseJSON = `{"ttl_ms":15000,"renew_after_ms":5000}`
 	grantJSON = `{"ttl_ms":15000,"renew_after_ms":5000,"granted":true}`
+	// A grant that needs no renewal during a test.
+	longJSON = `{"ttl_ms":3600000,"renew_after_ms":1200000,"granted":true}`
 )
 
 // received is a request that a scripted node got.

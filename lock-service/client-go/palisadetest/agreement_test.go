@@ -232,6 +232,42 @@ func TestHoldersAndFenceFollowTheGrants(t *testing.T) {
 	})
 }
 
+func TestSetValueChangesWhatHoldersShows(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
+		metadata := palisade.Metadata(map[string]string{"version": "2"})
+		lock := take(t, client, "a", palisade.And("b"), palisade.Owner("alice"), palisade.Value("starting"), metadata)
+		for _, value := range []string{"ready", ""} {
+			expect(t, lock.SetValue(ctx, value), nil)
+			for _, name := range []string{"a", "b"} {
+				holders, err := client.Holders(ctx, name)
+				if err != nil || holders[0].Value != value || holders[0].Owner != "alice" || holders[0].TTLMS == 0 {
+					t.Error(holders, err)
+				}
+			}
+		}
+		c.Lose("a")
+		expect(t, lock.SetValue(ctx, "late"), palisade.ErrLost)
+		expect(t, lock.Context().Err(), context.Canceled)
+	})
+}
+
+func TestMinimumHoldKeepsOthersOutUntilItIsOver(t *testing.T) {
+	onBoth(t, func(ctx context.Context, t *testing.T, c cluster, client *palisade.Client) {
+		expect(t, take(t, client, "long", palisade.MinimumHold(time.Hour)).Unlock(ctx), nil)
+		_, err := client.TryLock(ctx, "long")
+		expect(t, err, palisade.ErrHeld)
+		if c.IsHeld("long") {
+			t.Error("the lock has a holder")
+		}
+		begin := time.Now()
+		expect(t, take(t, client, "short", palisade.MinimumHold(500*time.Millisecond)).Unlock(ctx), nil)
+		expect(t, take(t, client, "short").Unlock(ctx), nil)
+		if took := time.Since(begin); took < 450*time.Millisecond {
+			t.Error("it was free after", took)
+		}
+	})
+}
+
 func TestFakeClusterRefusesWhatItDoesNotImitate(t *testing.T) {
 	ctx, client := context.Background(), palisadetest.NewFakeCluster(t).Client()
 	check := func(_ palisade.Event, err error) bool {
@@ -240,7 +276,7 @@ func TestFakeClusterRefusesWhatItDoesNotImitate(t *testing.T) {
 		}
 		return false
 	}
-	options := []palisade.Option{palisade.Shared(), palisade.Permits(1, 2), palisade.MinimumHold(time.Hour)}
+	options := []palisade.Option{palisade.Shared(), palisade.Permits(1, 2)}
 	for _, option := range options {
 		_, err := client.Lock(ctx, "a", option)
 		check(palisade.Event{}, err)

@@ -13,8 +13,8 @@ import (
 )
 
 // FakeCluster is a cluster in memory, without a process or a socket. It imitates exclusive locks, waits, elections,
-// Holders and Fence. It refuses shared locks, permits, MinimumHold and Watch: test those with a [TestNode]. Its leases
-// never expire.
+// values, MinimumHold, Holders and Fence. It refuses shared locks, permits and Watch: test those with a [TestNode]. Its
+// leases never expire.
 //
 // You can call its methods from any goroutine. A method that is used wrongly fails the test.
 type FakeCluster struct {
@@ -58,7 +58,7 @@ func (f *FakeCluster) Free(name string) {
 }
 
 // Lose takes the lock away from your program, with all locks that were acquired together with it. When Lose returns,
-// their context has ended, and they are free.
+// their context has ended, and they are free, unless their MinimumHold lasts.
 func (f *FakeCluster) Lose(name string) {
 	f.t.Helper()
 	if !f.table.takeAway(name) {

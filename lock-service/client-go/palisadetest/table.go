@@ -18,7 +18,9 @@ type claim struct {
 	// Whether the claim wants only one of names. After the grant, names has only that one.
 	isOneOf bool
 	owner   string
-	value   *string
+	// The value of each name. Once the claim is in the table, its mutex guards them.
+	values      map[string]*string
+	minimumHold time.Duration
 	// When the wait ends.
 	until time.Time
 	// The fencing token of each name. They are set before granted is closed.
@@ -35,13 +37,18 @@ type table struct {
 	bySecret map[string]*claim
 	holders  map[string]*claim
 	queue    []*claim
+	// The claim whose minimum hold keeps others from each lock.
+	blockers map[string]*claim
 	// The newest fencing token of each lock, and of all locks.
 	newest    map[string]int64
 	lastToken int64
 }
 
 func newTable() *table {
-	return &table{bySecret: map[string]*claim{}, holders: map[string]*claim{}, newest: map[string]int64{}}
+	return &table{
+		bySecret: map[string]*claim{}, holders: map[string]*claim{}, blockers: map[string]*claim{},
+		newest: map[string]int64{},
+	}
 }
 
 // add puts the claim into the queue, and grants it if it can. If the claim repeats another one, add returns that one.
@@ -64,10 +71,11 @@ func (t *table) add(c *claim) *claim {
 func (t *table) grantWaiting() {
 	var waiting []*claim
 	wanted := make(map[string]bool)
+	isAvailable := func(name string) bool { return t.holders[name] == nil && t.blockers[name] == nil && !wanted[name] }
 	for _, c := range t.queue {
 		if c.isOneOf {
 			for _, name := range c.names {
-				if t.holders[name] == nil && !wanted[name] {
+				if isAvailable(name) {
 					c.names = []string{name}
 					break
 				}
@@ -75,7 +83,7 @@ func (t *table) grantWaiting() {
 		}
 		isFree := true
 		for _, name := range c.names {
-			isFree = isFree && t.holders[name] == nil && !wanted[name]
+			isFree = isFree && isAvailable(name)
 			wanted[name] = true
 		}
 		if !isFree {
@@ -87,9 +95,52 @@ func (t *table) grantWaiting() {
 			t.holders[name], t.newest[name] = c, t.lastToken
 			c.tokens = append(c.tokens, t.lastToken)
 		}
+		if c.minimumHold > 0 {
+			t.startMinimumHold(c)
+		}
 		close(c.granted)
 	}
 	t.queue = waiting
+}
+
+// startMinimumHold blocks the locks of the claim for others. The caller holds t.mutex.
+func (t *table) startMinimumHold(c *claim) {
+	for _, name := range c.names {
+		t.blockers[name] = c
+	}
+	time.AfterFunc(c.minimumHold, func() { t.endMinimumHold(c) })
+}
+
+func (t *table) endMinimumHold(c *claim) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	for _, name := range c.names {
+		if t.blockers[name] == c {
+			delete(t.blockers, name)
+		}
+	}
+	t.grantWaiting()
+}
+
+// setValue changes the value of the lock that a lease holds with this fencing token, and returns the lock's name.
+func (t *table) setValue(secret string, token int64, value *string) (name string, isHeld bool) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	if c := t.bySecret[secret]; c != nil {
+		for i, own := range c.tokens {
+			if own == token {
+				c.values[c.names[i]] = value
+				return c.names[i], true
+			}
+		}
+	}
+	return "", false
+}
+
+func (t *table) valueOf(c *claim, name string) *string {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	return c.values[name]
 }
 
 // remove ends the wait of the claim, and frees its locks.

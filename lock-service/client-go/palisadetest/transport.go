@@ -28,6 +28,7 @@ type transport struct{ table *table }
 // request has the fields of all request bodies that the fake reads.
 type request struct {
 	Lease         string
+	Token         int64
 	RequestID     string `json:"request_id"`
 	Locks         []struct{ Name, Mode string }
 	OneOf         []string `json:"one_of"`
@@ -84,8 +85,16 @@ func (t transport) answer(r *http.Request, body request) (object, error) {
 	case "/v1/cancel", "/v1/leases/revoke":
 		if c := t.table.find(body.Lease); c != nil {
 			t.table.remove(c)
+			if r.URL.Path == "/v1/cancel" {
+				t.table.endMinimumHold(c)
+			}
 		}
 		return object{"lease_id": leaseID(body.Lease), "result": "cancelled", "was_live": true}, nil
+	case "/v1/update":
+		if name, isHeld := t.table.setValue(body.Lease, body.Token, body.Value); isHeld {
+			return object{"lock": name}, nil
+		}
+		return object{"code": "token_stale", "detail": "the lease holds no lock with this fencing token"}, nil
 	case "/v1/locks":
 		return t.view(query.Get("name")), nil
 	case "/v1/fence":
@@ -99,29 +108,30 @@ func (t transport) answer(r *http.Request, body request) (object, error) {
 }
 
 func (t transport) acquire(r *http.Request, body request) (object, error) {
-	if body.MinimumHoldMS != 0 {
-		return notImitated("MinimumHold"), nil
+	if body.MinimumHoldMS < 0 {
+		return object{"code": "invalid_request", "detail": "minimum_hold_ms is negative"}, nil
 	}
 	for _, name := range body.OneOf {
 		body.Locks = append(body.Locks, struct{ Name, Mode string }{Name: name})
 	}
 	var names []string
-	isNamed := make(map[string]bool)
+	values := make(map[string]*string)
 	for _, lock := range body.Locks {
 		if lock.Mode != "" {
 			return notImitated("Shared and Permits"), nil
 		}
-		if lock.Name == "" || isNamed[lock.Name] {
+		if _, isNamed := values[lock.Name]; isNamed || lock.Name == "" {
 			return object{"code": "invalid_request", "detail": "the name of a lock is empty, or given twice"}, nil
 		}
-		names, isNamed[lock.Name] = append(names, lock.Name), true
+		names, values[lock.Name] = append(names, lock.Name), body.Value
 	}
 	if len(names) > maxLocks {
 		return object{"code": "invalid_request", "detail": fmt.Sprintf("expected 1 to %d locks", maxLocks)}, nil
 	}
 	until := time.Now().Add(time.Duration(body.WaitMS) * time.Millisecond)
 	c := t.table.add(&claim{
-		secret: body.Lease, names: names, isOneOf: body.OneOf != nil, owner: body.Owner, value: body.Value, until: until,
+		secret: body.Lease, names: names, isOneOf: body.OneOf != nil, owner: body.Owner, values: values, until: until,
+		minimumHold: time.Duration(body.MinimumHoldMS) * time.Millisecond,
 	})
 
 	// If the request times out first, the client repeats it, and the claim keeps its place.
@@ -143,7 +153,7 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 	if body.WaitMS == 0 {
 		code = "lock_held"
 	}
-	return object{"code": code, "detail": strings.Join(names, ", ") + " is held by somebody else"}, nil
+	return object{"code": code, "detail": strings.Join(names, ", ") + " is held by somebody else, or within a minimum hold"}, nil
 }
 
 func (t transport) lease(secret string) object {
@@ -163,8 +173,8 @@ func (t transport) view(name string) object {
 		for i := range c.names {
 			if c.names[i] == name {
 				holders = append(holders, object{
-					"owner": c.owner, "value": c.value, "token": c.tokens[i], "mode": "exclusive",
-					"lease_id": leaseID(c.secret), "remaining_ms": ttl.Milliseconds(),
+					"owner": c.owner, "value": t.table.valueOf(c, name), "token": c.tokens[i], "mode": "exclusive",
+					"lease_id": leaseID(c.secret), "remaining_ms": ttl.Milliseconds(), "ttl_ms": ttl.Milliseconds(),
 				})
 			}
 		}

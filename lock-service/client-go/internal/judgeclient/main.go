@@ -31,6 +31,13 @@ type request struct {
 	Locks     int
 	Count     int
 	Prefix    string
+	Token     int64
+
+	RequestTimeoutMS int64 `json:"request_timeout_ms"`
+	Owner, Value     *string
+	Metadata         map[string]string
+	And              []string
+	OneOf            []string `json:"one_of"`
 
 	Proxy, Certificate, Key string
 	Headers                 map[string]string
@@ -56,7 +63,7 @@ type user struct {
 	bug      *bug
 	lock     *palisade.Lock
 	token    int64
-	// The locks that takeMany has acquired, for measurements.
+	// The locks that takeMany has acquired, and that giveBack releases.
 	kept []*palisade.Lock
 	// Cancels the running lock call.
 	interrupt context.CancelFunc
@@ -85,7 +92,7 @@ func main() {
 				continue
 			}
 			work = func() any { return u.take(ctx, r) }
-		case "tasks", "take", "give_back":
+		case "tasks", "take", "give_back", "set_value", "fence", "holders":
 		default:
 			u.answer(r.ID, work())
 			continue
@@ -149,7 +156,7 @@ func (u *user) do(r request) any {
 			CA: r.CA, TokenFile: r.TokenFile, Transport: u.bug.plant,
 			Log:   func(line ...any) { fmt.Fprintln(os.Stderr, line...) },
 			Proxy: r.Proxy, Certificate: r.Certificate, Key: r.Key, PathPrefix: r.PathPrefix,
-			Headers: make(http.Header),
+			Headers: make(http.Header), Timeout: time.Duration(r.RequestTimeoutMS) * time.Millisecond,
 		}
 		for name, value := range r.Headers {
 			config.Headers.Set(name, value)
@@ -196,6 +203,16 @@ func (u *user) do(r request) any {
 			u.interrupt()
 		}
 		return nil
+	case "set_value":
+		return u.setValue(r)
+	case "fence":
+		verdict, err := u.client.Fence(context.Background(), r.Name, r.Token)
+		if err != nil {
+			return err
+		}
+		return message{"verdict": verdict}
+	case "holders":
+		return u.holders(r)
 	case "cycles":
 		return cycles(r.Workers, time.Duration(r.MS)*time.Millisecond, u.cycle)
 	case "plain_cycles":
@@ -204,10 +221,37 @@ func (u *user) do(r request) any {
 		return u.tasks(r)
 	case "take":
 		return u.takeMany(r)
+	case "count_held":
+		return u.countHeld()
 	case "give_back":
 		return u.giveBack()
 	}
 	return usage("unknown f: " + r.F)
+}
+
+func (u *user) setValue(r request) error {
+	u.mutex.Lock()
+	lock := u.lock
+	u.mutex.Unlock()
+	if lock == nil {
+		return palisade.ErrLost
+	}
+	if r.Value == nil {
+		return lock.SetValue(context.Background(), "")
+	}
+	return lock.SetValue(context.Background(), *r.Value)
+}
+
+func (u *user) holders(r request) any {
+	holders, err := u.client.Holders(context.Background(), r.Name)
+	if err != nil {
+		return err
+	}
+	tokens := []int64{}
+	for _, holder := range holders {
+		tokens = append(tokens, holder.Token)
+	}
+	return message{"tokens": tokens}
 }
 
 func (u *user) cycle(name string) error {
@@ -267,14 +311,32 @@ func (u *user) beginLock() (context.Context, error) {
 	return ctx, nil
 }
 
-func (u *user) take(ctx context.Context, r request) any {
+// lockArguments returns the name and the options for a lock request.
+func lockArguments(r request) (name string, options []palisade.Option) {
 	ttl := time.Duration(r.TTLMS) * time.Millisecond
 	// The default StopTime of 1 s is too long for a TTL of 2 s.
-	options := []palisade.Option{palisade.TTL(ttl), palisade.StopTime(ttl / 8)}
+	options = []palisade.Option{palisade.TTL(ttl), palisade.StopTime(ttl / 8), palisade.Metadata(r.Metadata)}
 	if r.TimeoutMS != nil {
 		options = append(options, palisade.Wait(time.Duration(*r.TimeoutMS)*time.Millisecond))
 	}
-	lock, err := u.client.Lock(ctx, r.Name, options...)
+	if r.Owner != nil {
+		options = append(options, palisade.Owner(*r.Owner))
+	}
+	if r.Value != nil {
+		options = append(options, palisade.Value(*r.Value))
+	}
+	for _, other := range r.And {
+		options = append(options, palisade.And(other))
+	}
+	if len(r.OneOf) > 0 {
+		return r.OneOf[0], append(options, palisade.Or(r.OneOf[1:]...))
+	}
+	return r.Name, options
+}
+
+func (u *user) take(ctx context.Context, r request) any {
+	name, options := lockArguments(r)
+	lock, err := u.client.Lock(ctx, name, options...)
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
 	if err != nil {
@@ -285,7 +347,7 @@ func (u *user) take(ctx context.Context, r request) any {
 	u.interrupt = nil // A later cancel must not end the lock.
 	old := u.lock
 	u.lock, u.token = lock, lock.Token()
-	u.bug.hold(ttl)
+	u.bug.hold(time.Duration(r.TTLMS) * time.Millisecond)
 	if old != nil {
 		go func() { _ = old.Unlock(context.Background()) }() // The old lock was lost, and its loss was reported.
 	}

@@ -126,6 +126,19 @@ func (u *user) takeMany(r request) any {
 	return t.answer()
 }
 
+// countHeld says how many of the locks that takeMany acquired are still held.
+func (u *user) countHeld() any {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	held := 0
+	for _, lock := range u.kept {
+		if lock.Check() == nil {
+			held++
+		}
+	}
+	return message{"held": held}
+}
+
 // giveBack releases all locks that takeMany acquired, at the same time.
 func (u *user) giveBack() any {
 	u.mutex.Lock()
