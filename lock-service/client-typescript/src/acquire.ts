@@ -2,7 +2,8 @@
  * Acquires locks. Each acquire uses a lease of its own.
  *
  * If the lock is free, one request acquires the lock and creates the lease. If the lock is held, the client first
- * creates the lease, and renews it while it waits. So a program that is killed leaves the queue within its TTL.
+ * creates the lease, and renews it while it waits. So a program that is killed leaves the queue within its TTL. A
+ * lease with metadata is always created first, because an acquire request has no field for them.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -30,6 +31,7 @@ export interface AcquireOptions extends LeaseOptions {
   /** The fields of the HTTP request that describe the locks. `leaseRequest` has the fields that describe the lease. */
   readonly request: Json;
   readonly leaseRequest: Json;
+  readonly metadata: Json | undefined;
   /** Whether only one of the locks is wanted. */
   readonly isOneOf: boolean;
   readonly timeout: number;
@@ -86,8 +88,8 @@ async function acquireWithRetries(
       return await requestLocks(cluster, wanted, lease, requestId, wait, until, signal);
     } catch (error) {
       const isDecided = error instanceof PalisadeError && !error.maybeApplied;
-      // The lease must be ended unless it cannot exist: the request did not wait, and certainly had no effect.
-      if (!isDecided || wait > 0) await lease.end(isDecided ? undefined : requestId);
+      // The lease must be ended unless it cannot exist: it was not created first, and the request certainly had no effect.
+      if (!isDecided || wait > 0 || wanted.metadata) await lease.end(isDecided ? undefined : requestId);
       const left = until - now();
       if (error instanceof RefusedError) {
         const mustQueue = LOCK_HELD_CODES.includes(error.code) && wait === 0 && left > 0;
@@ -117,10 +119,10 @@ async function requestLocks(
   until: number,
   signal: AbortSignal | undefined,
 ): Promise<Lock> {
-  const { traceparent } = wanted;
+  const { traceparent, metadata } = wanted;
   let sent = now();
-  if (wait > 0) {
-    const body = { ...wanted.leaseRequest, lease: lease.secret };
+  if (wait > 0 || metadata) {
+    const body = { ...wanted.leaseRequest, metadata, lease: lease.secret };
     lease.confirm(sent, await cluster.call("/v1/leases", body, { traceparent }));
   }
   const ids = { lease: lease.secret, request_id: requestId, wait_ms: Math.ceil(wait) };

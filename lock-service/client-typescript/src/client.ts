@@ -6,6 +6,7 @@ import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
 import { LockLostError } from "./errors.js";
 import { createNodes } from "./gateway.js";
+import type { Json } from "./json.js";
 import type { ConnectionOptions, Holder, LockEvent, Observer } from "./types.js";
 import { smallestTtl } from "./lease.js";
 import type { Lock } from "./lock.js";
@@ -49,8 +50,12 @@ export interface LockOptions {
    * `stopTime`. Default: no limit.
    */
   readonly maximumHold?: number | undefined;
-  /** A text that everybody can read while the lock is held. */
+  /** A text that everybody can read while the lock is held. `Lock.setValue` changes it. */
   readonly value?: string | undefined;
+  /** A name that shows people who holds this lock. Default: the client's `owner`. */
+  readonly owner?: string | undefined;
+  /** Keys and values that people and tools can read in the lock's lease. They cost one more request. */
+  readonly metadata?: Readonly<Record<string, string>> | undefined;
   /**
    * How long your work needs to stop when the lock is lost. The client reports a loss this much earlier. Default: 1000.
    */
@@ -84,7 +89,7 @@ const CLIENT_OPTIONS = [
 ];
 const LOCK_OPTIONS = [
   ...["timeout", "signal", "ttl", "shared", "permits", "limit", "minimumHold", "maximumHold", "value", "stopTime"],
-  ...["throughOutages", "traceparent"],
+  ...["owner", "metadata", "throughOutages", "traceparent"],
 ];
 
 function hasOneOf(names: unknown): names is { oneOf: unknown } {
@@ -102,6 +107,15 @@ function checkOneOf(names: unknown, hasMode: boolean): string[] | undefined {
   }
   if (hasMode) throw new TypeError("`oneOf` is always exclusive: leave out `shared`, `permits` and `limit`");
   return [...oneOf];
+}
+
+/** Returns a copy of the metadata, or `undefined` if there are none. */
+function checkMetadata(metadata: unknown = {}): Json | undefined {
+  const isPlain = typeof metadata === "object" && metadata !== null && !(Symbol.iterator in metadata);
+  if (!isPlain || Object.values(metadata).some((value) => typeof value !== "string")) {
+    throw new TypeError("`metadata` must be a plain object whose values are strings");
+  }
+  return Object.keys(metadata).length > 0 ? { ...metadata } : undefined;
 }
 
 /** A client of one cluster. Make one for the whole process. */
@@ -204,12 +218,15 @@ export class Client {
     // `traceparent` becomes an HTTP header, so it must contain only printable ASCII.
     if (/[^ -~]/.test(traceparent ?? "")) throw new TypeError("`traceparent` must be a W3C trace context");
     const minimum_hold_ms = Math.ceil(checkDuration("minimumHold", minimumHold)) || undefined;
+    const { owner = this.owner } = options;
+    if (owner !== this.owner && typeof owner !== "string") throw new TypeError("`owner` must be a string");
     const wanted = {
       locks,
       isOneOf: oneOf !== undefined,
       names: locks.map(({ name }) => name),
       request: { ...(oneOf ? { one_of: oneOf } : { locks }), value, minimum_hold_ms },
-      leaseRequest: { ttl_ms: Math.ceil(ttl), owner: this.owner },
+      leaseRequest: { ttl_ms: Math.ceil(ttl), owner },
+      metadata: checkMetadata(options.metadata),
       ...{ ttl, stopTime, ownLeaseIds, signal, throughOutages },
       maximumHold: maximumHold === Infinity ? maximumHold : checkDuration("maximumHold", maximumHold),
       timeout: timeout === Infinity ? timeout : checkDuration("timeout", timeout),

@@ -10,7 +10,7 @@ import { RefusedError, UnavailableError, type Problem } from "./errors.js";
 import type { Json } from "./json.js";
 import { NoAnswer, readObject, type Node } from "./node.js";
 import { PROXY_PASSWORD_HINT } from "./proxy.js";
-import { Question } from "./question.js";
+import { Question, type Expected } from "./question.js";
 import type { Credentials } from "./settings.js";
 
 /**
@@ -71,8 +71,7 @@ export interface CallOptions {
    * Renewals keep locks held. So they need no retry budget, and are sent before other requests that wait for a turn.
    */
   readonly isRenewal?: boolean;
-  /** A position. A reply that is not newer belongs to an earlier request. */
-  readonly after?: string | undefined;
+  readonly expected?: Expected;
   readonly traceparent?: string | undefined;
 }
 
@@ -104,7 +103,7 @@ export class Cluster {
   async call(path: string, content: Json | undefined, options: CallOptions = {}): Promise<Json> {
     const { wait = 0, signal, isRenewal = false, traceparent } = options;
     const body = content && JSON.stringify(content);
-    const question = new Question(path, content, options.after);
+    const question = new Question(path, content, options.expected);
     let until = options.until ?? now() + this.timeout;
     const failures = new Map<Node, NoAnswer>();
     let maybeApplied = false;

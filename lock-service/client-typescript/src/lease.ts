@@ -60,10 +60,10 @@ export class Lease {
   private isEnded = false;
   /** The fencing tokens of the grant, even before the program gets them. */
   private granted: ReadonlyMap<string, number> | undefined;
-  /** Whether a renewal has shown that the lease no longer holds the locks. */
+  /** Whether a reply has shown that the lease no longer holds the locks. */
   private hasGrantEnded = false;
   /** The position of the last reply that confirmed the lease. */
-  private position: string | undefined;
+  position: string | undefined;
   private lostAt = Infinity;
   private endedAt = Infinity;
   private onEnd: EndListener | undefined;
@@ -101,6 +101,11 @@ export class Lease {
       this.markLost(wasTooLong ? maximum : `no node confirmed a renewal in time${this.failure}`);
     }
     return left;
+  }
+
+  /** Whether the locks are released or lost. */
+  get isOver(): boolean {
+    return this.isEnded || this.loss !== undefined;
   }
 
   /** The locks that were granted, or else those that were asked for. */
@@ -174,7 +179,7 @@ export class Lease {
    * rely on the lock until the process ends.
    */
   reportForgotten(): void {
-    if (this.isEnded || this.loss) return;
+    if (this.isOver) return;
     const names = this.names.join(", ");
     warn(`the lock ${names} was forgotten without a release, and stays taken until this process ends`);
   }
@@ -225,7 +230,7 @@ export class Lease {
     this.renewAt = Infinity;
     const { granted } = this;
     try {
-      const options = { until, attempt, isRenewal: true, after: granted && this.position };
+      const options = { until, attempt, isRenewal: true, expected: { after: granted && this.position } };
       const reply = await this.cluster.call("/v1/renew", { lease: this.secret }, options);
       // A renewal says nothing about a grant that came after it.
       if (granted !== this.granted) return;
@@ -246,7 +251,8 @@ export class Lease {
     return [...(this.granted ?? [])].every(([name, token]) => held.get(name) === token);
   }
 
-  private endGrant(reason: string): void {
+  /** Records that the lease no longer holds the locks. */
+  endGrant(reason: string): void {
     this.hasGrantEnded = true;
     this.failure = ` (${reason})`;
     if (this.isHolding) this.markLost(reason);

@@ -3,6 +3,7 @@ import { setMaxListeners } from "node:events";
 import type { Cluster } from "./cluster.js";
 import { LockLostError } from "./errors.js";
 import type { EndListener, Lease } from "./lease.js";
+import { ValueSender } from "./value.js";
 
 // These declarations let programs compile that have neither `@types/node` nor TypeScript's `dom` library.
 declare global {
@@ -34,6 +35,7 @@ export class Lock {
   /** The lease refers to this controller. It must not refer to the `Lock`, or a forgotten `Lock` is never collected. */
   private aborting: AbortController | undefined;
   private releasing: Promise<void> | undefined;
+  private values: ValueSender | undefined;
   private hasThrown = false;
 
   /** @internal */
@@ -103,6 +105,24 @@ export class Lock {
     }
     this.lease.remainingMs();
     return this.aborting.signal;
+  }
+
+  /**
+   * Replaces the `value` of the lock, or of all locks that were acquired together. `null` removes it. Calls for one
+   * `Lock` run one after the other, so an older value never replaces a newer one.
+   *
+   * Throws `LockLostError` like `check`. After `UnavailableError`, the lock has the old or the new value.
+   */
+  async setValue(value: string | null): Promise<void> {
+    if (typeof (value as unknown) !== "string" && value !== null)
+      throw new TypeError("`value` must be a string or null");
+    this.check();
+    this.values ??= new ValueSender(this.lease, this.tokens);
+    try {
+      await this.values.send(value);
+    } finally {
+      this.check();
+    }
   }
 
   /** Releases the lock. Throws `LockLostError` if the lock was already lost: somebody else may have held it since. */

@@ -7,6 +7,7 @@ const FIELDS: Record<string, readonly string[]> = {
   "/v1/acquire": ["lease_id", "request_id", "granted", "locks"],
   "/v1/leases": ["lease_id", "lease"],
   "/v1/renew": ["lease_id", "holds"],
+  "/v1/update": ["lock", "position"],
   "/v1/leases/revoke": ["lease_id", "was_live"],
   "/v1/cancel": ["result"],
   "/v1/locks": ["lock", "holders"],
@@ -23,6 +24,14 @@ export function tokensOf(holds: unknown): Map<string, number> {
   return new Map((holds as { lock: string; token: number }[]).map(({ lock, token }) => [lock, token]));
 }
 
+/** What a reply must say, beyond what the request shows. */
+export interface Expected {
+  /** The lock of an update. */
+  readonly lock?: string;
+  /** The position of an earlier reply. Nothing else tells one renewal or update from the next. */
+  readonly after?: string | undefined;
+}
+
 /**
  * What a request asks. A faulty proxy, or a connection that is out of step, can deliver the reply to another request. A
  * client that believes such a reply holds a lock that somebody else was granted.
@@ -31,11 +40,10 @@ export class Question {
   private readonly route: string;
   private readonly asked: Json;
 
-  /** `after` is the position of an earlier reply. Nothing else tells one renewal of a lease from the next. */
   constructor(
     path: string,
     body: Json | undefined,
-    private readonly after: string | undefined,
+    private readonly expected: Expected = {},
   ) {
     const [route = "", query] = path.split("?");
     this.route = route;
@@ -44,11 +52,12 @@ export class Question {
 
   /** Whether the reply belongs to the request. An error belongs to it unless the error names other ids. */
   isAnsweredBy(reply: Json): boolean {
-    const { route, asked, after } = this;
+    const { route, asked, expected } = this;
     const lease = asked["lease"] as string | undefined;
     const ids = { lease, lease_id: lease && leaseId(lease), request_id: asked["request_id"] };
     if (Object.entries(ids).some(([name, own]) => (reply[name] ?? own) !== own)) return false;
     if (reply["granted"] === false) return route === "/v1/acquire";
+    if (reply["code"] === "token_stale") return (reply["token"] ?? asked["token"]) === asked["token"];
     if ("code" in reply) return true;
     if (!FIELDS[route]?.every((name) => name in reply)) return false;
     switch (route) {
@@ -62,14 +71,19 @@ export class Question {
         return reply["lock"] === asked["name"];
       case "/v1/fence":
         return reply["lock"] === asked["lock"] && reply["token"] === Number(asked["token"]);
+      case "/v1/update":
+        // Grants and reads also name a lock.
+        if (["granted", "holders", "verdict"].some((name) => name in reply)) return false;
+        return reply["lock"] === expected.lock && isLater(reply["position"], expected.after);
       default:
-        return after === undefined || isLater(reply["position"] as string, after);
+        return isLater(reply["position"], expected.after);
     }
   }
 }
 
-function isLater(position: string, other: string): boolean {
-  const [index = 0, ordinal = 0] = position.split(".").map(Number);
+function isLater(position: unknown, other: string | undefined): boolean {
+  if (other === undefined) return true;
+  const [index = 0, ordinal = 0] = String(position).split(".").map(Number);
   const [otherIndex = 0, otherOrdinal = 0] = other.split(".").map(Number);
   return index > otherIndex || (index === otherIndex && ordinal > otherOrdinal);
 }

@@ -25,7 +25,14 @@ interface Request {
   key?: string;
   headers?: Record<string, string>;
   path_prefix?: string;
+  request_timeout_ms?: number;
   name: string;
+  and?: string[];
+  one_of?: string[];
+  owner?: string;
+  metadata?: Record<string, string>;
+  value?: string | null;
+  token: number;
   ttl_ms: number;
   timeout_ms?: number;
   workers: number;
@@ -70,14 +77,14 @@ let waiting: AbortController | undefined;
 let taken: Lock[] = [];
 
 const functions: Record<string, (request: Request) => object | Promise<object>> = {
-  open({ endpoints, ca, token_file, proxy, certificate, key, headers, path_prefix }) {
+  open({ endpoints, ca, token_file, proxy, certificate, key, headers, path_prefix, request_timeout_ms }) {
     const gateway = { proxy, certificate, key, headers, pathPrefix: path_prefix };
-    client = new Client(endpoints, { ca, tokenFile: token_file, ...gateway });
+    client = new Client(endpoints, { ca, tokenFile: token_file, timeout: request_timeout_ms, ...gateway });
     firstEndpoint = endpoints?.split(",")[0] ?? "";
     return {};
   },
 
-  async lock({ name, ttl_ms, timeout_ms }) {
+  async lock({ name, and = [], one_of, ttl_ms, timeout_ms, owner, metadata, value }) {
     if (!client) throw new TypeError("open comes first");
     if (waiting || lock?.held) throw new TypeError("it has a lock, or waits for one");
     waiting = new AbortController();
@@ -85,7 +92,8 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
       // Release the previous lock. If it was lost, its lease may still exist.
       await lock?.release().catch(() => undefined);
       const options = { ttl: ttl_ms, timeout: timeout_ms, stopTime: ttl_ms / 8, signal: waiting.signal };
-      const taken = (lock = await client.lock(name, options));
+      const names = one_of ? { oneOf: one_of } : [name, ...and];
+      const taken = (lock = await client.lock(names, { ...options, owner, metadata, value: value ?? undefined }));
       const { token, signal } = taken;
       signal.addEventListener("abort", () => {
         write({ event: "lost", token, message: (signal.reason as Error).message });
@@ -105,6 +113,22 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     if (!lock) throw new TypeError("it never had a lock");
     await lock.release();
     return {};
+  },
+
+  async set_value({ value = null }) {
+    if (!lock) throw new TypeError("it never had a lock");
+    await lock.setValue(value);
+    return {};
+  },
+
+  async fence({ name, token }) {
+    if (!client) throw new TypeError("open comes first");
+    return { verdict: await client.fence(name, token) };
+  },
+
+  async holders({ name }) {
+    if (!client) throw new TypeError("open comes first");
+    return { tokens: (await client.holders(name)).map(({ token }) => token) };
   },
 
   cancel() {
@@ -154,6 +178,10 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     const locks = await Promise.all(names.map((name) => tally.count(user.lock(name, { ttl: ttl_ms }))));
     taken.push(...locks.filter((lock) => lock !== undefined));
     return tally.answer();
+  },
+
+  count_held() {
+    return { held: taken.filter((lock) => lock.held).length };
   },
 
   async give_back() {

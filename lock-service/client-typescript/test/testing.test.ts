@@ -135,6 +135,31 @@ onBoth("holders and fence follow the grants", async (_, client) => {
   for (const names of ["", ["a", "a"]]) await assert.rejects(client.lock(names), { code: "invalid_request" });
 });
 
+onBoth("setValue changes what holders shows", async (cluster, client) => {
+  const names = ["value/a", "value/b"];
+  const lock = await client.lock(names, { owner: "alice", value: "starting", metadata: { version: "2" } });
+  for (const value of ["ready", null]) {
+    await lock.setValue(value);
+    for (const name of names) {
+      const [holder] = await client.holders(name);
+      assert.deepEqual([holder?.owner, holder?.value], ["alice", value]);
+    }
+  }
+  await cluster.lose("value/a");
+  await assert.rejects(lock.setValue("late"), LockLostError);
+  assert.ok(lock.signal.aborted);
+});
+
+onBoth("minimumHold keeps others out until it is over", async (cluster, client) => {
+  await client.withLock("long", { minimumHold: 3_600_000 }, () => undefined);
+  await assert.rejects(client.lock("long", { timeout: 0 }), LockHeldError);
+  assert.equal(await cluster.isHeld("long"), false);
+  const begin = performance.now();
+  await client.withLock("short", { minimumHold: 500 }, () => undefined);
+  await client.withLock("short", () => undefined);
+  assert.ok(performance.now() - begin >= 450);
+});
+
 void test("FakeCluster keeps a wait that needs several requests", async () => {
   const cluster = new FakeCluster();
   cluster.hold("a");
@@ -149,7 +174,7 @@ void test("FakeCluster keeps a wait that needs several requests", async () => {
 
 void test("FakeCluster refuses what it does not imitate", async () => {
   const client = new FakeCluster().client({ pathPrefix: "locks" });
-  for (const options of [{ shared: true }, { limit: 2 }, { minimumHold: 1 }]) {
+  for (const options of [{ shared: true }, { limit: 2 }]) {
     await assert.rejects(client.lock("a", options), /TestNode/);
   }
   await assert.rejects(client.watch("a").next(), /`watch`.*TestNode/);

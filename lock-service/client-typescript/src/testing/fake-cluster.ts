@@ -4,9 +4,9 @@ import { FakeTransport } from "./fake-transport.js";
 import { Claim, Table } from "./table.js";
 
 /**
- * A cluster in memory, without a process or a socket. It imitates exclusive locks, waits, elections, `holders` and
- * `fence`. It refuses shared locks, permits, `minimumHold`, `watch` and `onLeader`: test those with a `TestNode`. Its
- * leases never expire.
+ * A cluster in memory, without a process or a socket. It imitates exclusive locks, waits, elections, values,
+ * `minimumHold`, `holders` and `fence`. It refuses shared locks, permits, `watch` and `onLeader`: test those with a
+ * `TestNode`. Its leases never expire.
  */
 export class FakeCluster {
   private readonly table = new Table();
@@ -34,7 +34,7 @@ export class FakeCluster {
 
   /**
    * Takes the lock away from your program, with all locks that were acquired together with it. When this returns, their
-   * signal is aborted, and they are free.
+   * signal is aborted, and they are free, unless their `minimumHold` lasts.
    */
   lose(name: string): void {
     const claim = this.table.holders.get(name);

@@ -18,7 +18,8 @@ interface Body {
   readonly locks?: readonly { readonly name: string; readonly mode?: string }[];
   readonly wait_ms: number;
   readonly owner?: string;
-  readonly value?: string;
+  readonly token?: number;
+  readonly value?: string | null;
   readonly minimum_hold_ms?: number;
 }
 
@@ -47,7 +48,8 @@ export class FakeTransport implements Transport {
 
   private answer({ pathname, searchParams }: URL, body: Body, signal: AbortSignal): Json | Promise<Json> {
     // Leave out the client's `pathPrefix`.
-    switch (pathname.replace(/^.*(?=\/v1\/|\/healthz$)/, "")) {
+    const route = pathname.replace(/^.*(?=\/v1\/|\/healthz$)/, "");
+    switch (route) {
       case "/healthz":
         return {};
       case "/v1/acquire":
@@ -59,8 +61,11 @@ export class FakeTransport implements Transport {
       case "/v1/leases/revoke": {
         const claim = this.table.find(body.lease);
         if (claim) this.table.remove(claim);
+        if (claim && route === "/v1/cancel") this.table.endMinimumHold(claim);
         return { lease_id: leaseId(body.lease), result: "cancelled", was_live: true };
       }
+      case "/v1/update":
+        return this.update(body);
       case "/v1/locks":
         return this.view(searchParams.get("name") ?? "");
       case "/v1/fence":
@@ -73,9 +78,8 @@ export class FakeTransport implements Transport {
   }
 
   private async acquire(body: Body, signal: AbortSignal): Promise<Json> {
-    const { lease, locks = [], one_of, wait_ms } = body;
+    const { lease, locks = [], one_of, wait_ms, owner, value, minimum_hold_ms } = body;
     const names = one_of ?? locks.map(({ name }) => name);
-    if (body.minimum_hold_ms) return notImitated("`minimumHold`");
     if (locks.some(({ mode = "exclusive" }) => mode !== "exclusive")) return notImitated("shared locks and permits");
     if (names.includes("") || new Set(names).size < names.length) {
       return { code: "invalid_request", detail: "the name of a lock is empty, or given twice" };
@@ -83,14 +87,23 @@ export class FakeTransport implements Transport {
     if (names.length > MAX_LOCKS) return { code: "invalid_request", detail: `expected 1 to ${MAX_LOCKS} locks` };
     const claim =
       this.table.find(lease) ??
-      this.table.add(new Claim(lease, names, body.owner, body.value, now() + wait_ms, one_of !== undefined));
+      this.table.add(new Claim(lease, names, owner, value, now() + wait_ms, one_of !== undefined, minimum_hold_ms));
     if (wait_ms > 0) await waitForGrant(claim, signal);
     if (claim.isGranted) {
       const grant = this.lease(lease);
       return { ...grant, granted: true, request_id: body.request_id, locks: grant["holds"] };
     }
     this.table.remove(claim);
-    return { code: wait_ms > 0 ? "wait_timeout" : "lock_held", detail: `${names.join(", ")} is held by somebody else` };
+    const detail = `${names.join(", ")} is held by somebody else, or within a minimum hold`;
+    return { code: wait_ms > 0 ? "wait_timeout" : "lock_held", detail };
+  }
+
+  private update({ lease, token, value = null }: Body): Json {
+    const claim = this.table.find(lease);
+    const [lock] = [...(claim?.tokens ?? [])].find(([, own]) => own === token) ?? [];
+    if (lock === undefined) return { code: "token_stale", detail: "the lease holds no lock with this fencing token" };
+    claim?.newValues.set(lock, value);
+    return { lock };
   }
 
   private lease(secret: string): Json {
@@ -101,8 +114,9 @@ export class FakeTransport implements Transport {
   private view(lock: string): Json {
     const claim = this.table.holders.get(lock);
     if (!claim) return { lock, holders: [] };
-    const { owner, value, tokens, secret = "" } = claim;
-    const times = { age_ms: 0, remaining_ms: TTL };
+    const { owner, newValues, tokens, secret = "" } = claim;
+    const value = newValues.has(lock) ? newValues.get(lock) : claim.value;
+    const times = { age_ms: 0, remaining_ms: TTL, ttl_ms: TTL };
     const holder = { owner, value, token: tokens.get(lock), mode: "exclusive", lease_id: leaseId(secret), ...times };
     return { lock, holders: [holder] };
   }

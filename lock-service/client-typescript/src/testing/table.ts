@@ -1,9 +1,16 @@
 /** The state of the fake cluster: who holds, and who waits. */
 
+import { inBackground } from "../clock.js";
+
+/** Node.js takes a longer delay of a timer for 1 ms. */
+const MAX_DELAY = 2 ** 31 - 1;
+
 /** A request for locks. The client has a lease of its own for each, so a claim also stands for its lease. */
 export class Claim {
   /** The fencing token of each name. It is empty until the grant. */
   readonly tokens = new Map<string, number>();
+  /** The value of each lock that has got a new one since the grant. */
+  readonly newValues = new Map<string, string | null>();
   onGrant: (() => void) | undefined;
   /** Tells the program of a loss. It is set when the program gets the locks. */
   lose: (() => void) | undefined;
@@ -18,6 +25,7 @@ export class Claim {
     readonly until = 0,
     /** Whether the claim wants only one of `names`. */
     readonly isOneOf = false,
+    readonly minimumHold = 0,
   ) {}
 
   get isGranted(): boolean {
@@ -31,6 +39,8 @@ export class Table {
   readonly newest = new Map<string, number>();
   /** The claims that hold or wait, the oldest first. */
   private readonly claims = new Set<Claim>();
+  /** The claim whose minimum hold keeps others from each lock. */
+  private readonly blockers = new Map<string, Claim>();
   private lastToken = 0;
 
   find(secret: string): Claim | undefined {
@@ -51,12 +61,24 @@ export class Table {
     this.grantWaiting();
   }
 
+  endMinimumHold(claim: Claim): void {
+    for (const name of claim.names) if (this.blockers.get(name) === claim) this.blockers.delete(name);
+    this.grantWaiting();
+  }
+
+  private startMinimumHold(claim: Claim): void {
+    for (const name of claim.tokens.keys()) this.blockers.set(name, claim);
+    inBackground(Math.min(claim.minimumHold, MAX_DELAY), this.endMinimumHold.bind(this, claim));
+  }
+
   /** Grants each claim whose locks are free, and not wanted by an earlier one. */
   private grantWaiting(): void {
     const wanted = new Set<string>();
     for (const claim of this.claims) {
       if (claim.isGranted) continue;
-      const free = claim.names.filter((name) => !this.holders.has(name) && !wanted.has(name));
+      const free = claim.names.filter(
+        (name) => !this.holders.has(name) && !this.blockers.has(name) && !wanted.has(name),
+      );
       const needed = claim.isOneOf ? 1 : claim.names.length;
       if (free.length < needed) {
         for (const name of claim.names) wanted.add(name);
@@ -68,6 +90,7 @@ export class Table {
         this.newest.set(name, this.lastToken);
         claim.tokens.set(name, this.lastToken);
       }
+      if (claim.minimumHold > 0) this.startMinimumHold(claim);
       claim.onGrant?.();
     }
   }
