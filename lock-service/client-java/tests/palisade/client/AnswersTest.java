@@ -9,9 +9,12 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.ScriptedNodes.GRANT;
 import static palisade.client.TestCluster.eventually;
 
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.Test;
@@ -126,6 +129,35 @@ class AnswersTest {
         })) {
             var error = assertThrows(UnavailableException.class, () -> nodes.client().build().lock("a").acquire());
             assertTrue(error.getMessage().contains("no longer holds"), error.getMessage());
+        }
+    }
+
+    @Test
+    void setValue_sends_no_value_while_an_older_one_is_under_way() throws Exception {
+        var answered = new CountDownLatch(1);
+        try (var nodes = new ScriptedNodes(1, request -> {
+            if ("old".equals(request.body().get("value"))) {
+                answered.await();
+            }
+            return grant(Map.of("lock", "a", "renew_after_ms", 200_000));
+        }); var lock = nodes.client().build().lock("a").acquire()) {
+            List<FutureTask<?>> calls = new ArrayList<>();
+            for (String value : List.of("old", "new")) {
+                var call = new FutureTask<>(() -> {
+                    lock.setValue(value);
+                    return null;
+                });
+                calls.add(call);
+                Thread caller = new Thread(call);
+                caller.start();
+                eventually("it waits", () -> !nodes.at("/v1/update").isEmpty()
+                        && (value.equals("old") || caller.getState() == Thread.State.WAITING));
+            }
+            assertTrue(nodes.at("/v1/update").stream().allMatch(request -> request.body().get("value").equals("old")));
+            answered.countDown();
+            for (FutureTask<?> call : calls) {
+                call.get();
+            }
         }
     }
 

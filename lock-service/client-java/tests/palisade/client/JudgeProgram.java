@@ -14,6 +14,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Queue;
 import java.util.Set;
@@ -118,6 +119,9 @@ final class JudgeProgram {
                 Json.object(request.get("headers"))
                         .forEach((name, value) -> options.headers(Map.of(name, (String) value)));
                 options.proxy(Json.text(request, "proxy")).pathPrefix(Json.text(request, "path_prefix"));
+                if (request.get("request_timeout_ms") != null) {
+                    options.timeout(Duration.ofMillis(Json.number(request, "request_timeout_ms")));
+                }
                 client = new BuggyClient(options);
                 return Map.of();
             }
@@ -126,6 +130,20 @@ final class JudgeProgram {
             }
             case "check" -> {
                 return Map.of("token", held().token());
+            }
+            case "set_value" -> {
+                held().setValue(Json.text(request, "value"));
+                return Map.of();
+            }
+            case "fence" -> {
+                Fence verdict = client.fence(Json.text(request, "name"), Json.number(request, "token"));
+                return Map.of("verdict", verdict.name().toLowerCase(Locale.ROOT));
+            }
+            case "holders" -> {
+                return Map.of("tokens", client.holders(Json.text(request, "name")).stream().map(Holder::token).toList());
+            }
+            case "count_held" -> {
+                return Map.of("held", kept.stream().filter(HeldLock::isHeld).count());
             }
             case "unlock" -> {
                 HeldLock released = held();
@@ -168,8 +186,19 @@ final class JudgeProgram {
             }
         }
         CompletableFuture<Long> token = new CompletableFuture<>();
-        LockRequest wanted = client.lock(Json.text(request, "name"))
-                .onLost(loss -> print(Map.of("event", "lost", "token", token.join(), "message", loss.getMessage())));
+        LockRequest wanted = request.get("one_of") != null
+                ? client.lockOneOf(texts(request.get("one_of"))) : client.lock(Json.text(request, "name"));
+        wanted.onLost(loss -> print(Map.of("event", "lost", "token", token.join(), "message", loss.getMessage())));
+        texts(request.get("and")).forEach(wanted::and);
+        if (request.get("owner") != null) {
+            wanted.owner(Json.text(request, "owner"));
+        }
+        if (request.get("value") != null) {
+            wanted.value(Json.text(request, "value"));
+        }
+        Map<String, String> metadata = new HashMap<>();
+        Json.object(request.get("metadata")).forEach((key, value) -> metadata.put(key, (String) value));
+        wanted.metadata(metadata);
         if (request.get("ttl_ms") != null) {
             long ttl = Json.number(request, "ttl_ms");
             // Very short TTLs need a stop time below the default.
@@ -182,6 +211,10 @@ final class JudgeProgram {
         set(taken);
         token.complete(taken.tokens().values().iterator().next());
         return Map.of("token", token.join());
+    }
+
+    private static List<String> texts(Object array) {
+        return array instanceof List<?> list ? list.stream().map(String.class::cast).toList() : List.of();
     }
 
     /** Acquires and releases a lock. */

@@ -19,6 +19,7 @@ import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.Callable;
@@ -146,12 +147,6 @@ class LocksTest {
             Holder holder = client.holders(name).get(0);
             assertEquals(List.of("tests", "10.0.0.1:80", lock.token()), List.of(holder.owner(), holder.value(), holder.token()));
         }
-    }
-
-    @Test
-    void a_minimum_hold_blocks_the_lock_after_its_release() throws Exception {
-        client.lock(name).minimumHold(ofSeconds(60)).acquire().close();
-        assertThrows(LockHeldException.class, () -> client.lock(name).timeout(ZERO).acquire());
     }
 
     @Test
@@ -384,6 +379,40 @@ class LocksTest {
         assertEquals("already_held", error.code());
         assertEquals("done", client.lock(name).call(() -> "done"));
         assertEquals(0, cluster.holders(name));
+    }
+
+    @Test
+    void a_reader_waits_for_itself_only_behind_a_writer() throws Exception {
+        Future<HeldLock> writer;
+        try (var other = THREADS.submit(() -> client.lock(name + "/other").acquire()).get()) {
+            writer = client.lock(name).shared().call(() -> {
+                LockRequest both = client.lock(name).shared().and(other.name()).timeout(ofSeconds(3));
+                assertEquals("wait_timeout", assertThrows(LockHeldException.class, both::acquire).code());
+                eventually("nobody waits", () -> cluster.waiters(name) == 0);
+
+                Future<HeldLock> queued = THREADS.submit(() -> client.lock(name).acquire());
+                eventually("the writer waits", () -> cluster.waiters(name) == 1);
+                LockRequest again = client.lock(name).shared().timeout(ofMillis(TEST_TIMEOUT));
+                assertEquals("already_held", assertThrows(LockHeldException.class, again::acquire).code());
+                return queued;
+            });
+        }
+        writer.get().close();
+    }
+
+    @Test
+    void metadata_is_in_the_lease_which_ends_if_it_gets_no_lock() throws Exception {
+        Callable<Long> described = () -> Json.objects(TestCluster.get(cluster.urls.get(0) + "/v1/leases?page_size=1000").get("leases"))
+                .stream().filter(lease -> Map.of("test", name).equals(lease.get("metadata"))).count();
+        LockRequest request = client.lock(name).metadata(Map.of("test", name)).ttl(ofHours(1)).timeout(ZERO);
+        try (var lock = request.acquire()) {
+            assertThrows(LockHeldException.class, request::acquire);
+            eventually("only the holder's lease is left", () -> described.call() == 1);
+            assertEquals("invalid_request", assertThrows(RefusedException.class, () -> lock.setValue("x".repeat(5_000))).code());
+            assertTrue(lock.isHeld());
+        }
+        assertEquals(0, described.call());
+        assertThrows(IllegalArgumentException.class, () -> request.metadata(Collections.singletonMap("zone", null)));
     }
 
     @Test

@@ -1,6 +1,7 @@
 package palisade.client;
 
 import static java.time.Duration.ZERO;
+import static java.time.Duration.ofHours;
 import static java.time.Duration.ofMillis;
 import static java.time.Duration.ofSeconds;
 import static org.junit.jupiter.api.Assertions.assertEquals;
@@ -97,10 +98,12 @@ class TestingTest {
 
     @TestFactory
     Stream<DynamicTest> the_fake_agrees_with_a_real_node() {
-        Map<String, Story> stories = Map.of("held", TestingTest::held, "wait", TestingTest::waitUntilFree,
+        Map<String, Story> stories = new HashMap<>(Map.of("held", TestingTest::held, "wait", TestingTest::waitUntilFree,
                 "loss", TestingTest::loss, "several", TestingTest::several, "tokens", TestingTest::tokens,
                 "interrupt", TestingTest::interrupt, "pool", TestingTest::pool,
-                "wrong names", TestingTest::wrongNames, "own pool", TestingTest::ownPool);
+                "wrong names", TestingTest::wrongNames, "own pool", TestingTest::ownPool));
+        stories.putAll(Map.of("values", TestingTest::values, "value after a loss", TestingTest::valueAfterLoss,
+                "minimum hold", TestingTest::minimumHold, "dispatcher", TestingTest::dispatcher));
         return stories.entrySet().stream().flatMap(story -> Stream.of(
                 DynamicTest.dynamicTest("real: " + story.getKey(), () -> story.getValue().play(real(), story.getKey())),
                 DynamicTest.dynamicTest("fake: " + story.getKey(), () -> {
@@ -139,6 +142,56 @@ class TestingTest {
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(pool).shared());
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(pool).lead(lock -> 0));
         assertThrows(IllegalArgumentException.class, () -> world.client.lockOneOf(List.of()));
+    }
+
+    private static void values(World world, String name) throws Exception {
+        List<String> names = List.of(name, name + "/other");
+        HeldLock lock = world.client.lock(name).and(names.get(1)).owner("alice").metadata(Map.of("zone", "a")).acquire();
+        for (String value : new String[] {"first", "", null}) {
+            lock.setValue(value);
+            for (String one : names) {
+                Holder holder = world.client.holders(one).get(0);
+                assertEquals("alice", holder.owner());
+                assertEquals(value, holder.value());
+            }
+        }
+        lock.close();
+        assertThrows(LockLostException.class, () -> lock.setValue("late"));
+    }
+
+    private static void valueAfterLoss(World world, String name) throws Exception {
+        var reported = new CountDownLatch(1);
+        HeldLock lock = world.client.lock(name).ttl(ofHours(1)).onLost(why -> reported.countDown()).acquire();
+        world.lose.on(name);
+        assertThrows(LockLostException.class, () -> lock.setValue("late"));
+        assertTrue(reported.await(TEST_TIMEOUT, TimeUnit.MILLISECONDS));
+        assertThrows(LockLostException.class, lock::close);
+    }
+
+    private static void minimumHold(World world, String name) throws Exception {
+        world.client.lock(name).minimumHold(ofHours(1)).acquire().close();
+        assertEquals(List.of(), world.client.holders(name));
+        assertThrows(LockHeldException.class, () -> world.client.lock(name).timeout(ZERO).acquire());
+
+        long began = BootClock.now();
+        world.client.lock(name + "/short").minimumHold(ofMillis(500)).acquire().close();
+        world.client.lock(name + "/short").timeout(ofMillis(TEST_TIMEOUT)).acquire().close();
+        assertTrue(BootClock.now() - began >= 450);
+    }
+
+    /** One thread acquires locks and passes them on, as a dispatcher or the reused thread of a pool does. */
+    private static void dispatcher(World world, String name) throws Exception {
+        for (LockRequest request : List.of(world.client.lock(name), world.client.lockOneOf(List.of(name)))) {
+            HeldLock passedOn = request.acquire();
+            var worker = new FutureTask<>(() -> {
+                eventually("the dispatcher waits", world.client.cluster.nodes.get(0)::hasWaits);
+                passedOn.close();
+                return null;
+            });
+            new Thread(worker).start();
+            request.acquire().close();
+            worker.get();
+        }
     }
 
     private static void wrongNames(World world, String name) {
@@ -246,8 +299,7 @@ class TestingTest {
         try (var fake = new FakeCluster()) {
             PalisadeClient client = fake.client();
             for (Step step : List.<Step>of(name -> client.lock(name).shared().acquire(),
-                    name -> client.watch(name).next(),
-                    name -> client.lock(name).minimumHold(ofSeconds(1)).acquire())) {
+                    name -> client.watch(name).next())) {
                 assertTrue(assertThrows(RefusedException.class, () -> step.on("a")).getMessage().contains("TestNode"));
             }
         }

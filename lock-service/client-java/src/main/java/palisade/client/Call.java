@@ -14,6 +14,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.function.Predicate;
 import java.util.stream.Collectors;
 import javax.net.ssl.SSLException;
 
@@ -148,9 +149,9 @@ class Call {
         return this;
     }
 
-    /** Sets a position, or null. A reply that is not newer belongs to an earlier request. */
-    Call after(String position) {
-        question.after = position;
+    /** Sets a further condition for a successful reply. A reply that does not meet it belongs to another request. */
+    Call expecting(Predicate<Map<String, Object>> condition) {
+        question.condition = condition;
         return this;
     }
 

@@ -2,11 +2,8 @@ package palisade.client;
 
 import static palisade.client.BootClock.now;
 
-import java.util.Comparator;
 import java.util.List;
-import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -35,9 +32,9 @@ final class Cluster {
     private static final int MAX_PARALLEL_REQUESTS = 64;
     /** How many rounds may follow a cut connection without a pause, in all calls together, until a node answers. */
     private static final int MAX_QUICK_RETRIES = 2 * MAX_PARALLEL_REQUESTS;
-    private static final int THREADS_PER_POOL = 16;
-    /** The longest time between two checks of the leases. Every lease lasts longer than a second. */
-    private static final long MAX_CHECK_INTERVAL = 250;
+    private static final int MAX_PARALLEL_RELEASES = 16;
+    /** While the program's logger hangs, warnings beyond this number are dropped. */
+    private static final int MAX_QUEUED_WARNINGS = 100_000;
 
     final List<Node> nodes;
     /** How long a call may take, in milliseconds. */
@@ -52,17 +49,15 @@ final class Cluster {
     volatile long servedAt = Long.MIN_VALUE;
     volatile long aliveAt = Long.MIN_VALUE;
     volatile boolean isClosed;
-    /** Runs only renewals, so that they never wait for other work. */
-    final ExecutorService renewals = pool("palisade-renewal");
+    final RenewalLoop renewals = new RenewalLoop(this);
+    /** Gives each task a thread at once, so that no task waits for another. */
     final ExecutorService background = Executors.newCachedThreadPool(daemon("palisade"));
 
-    private final ExecutorService releases = pool("palisade-release");
+    private final ExecutorService releases = pool("palisade-release", MAX_PARALLEL_RELEASES, Integer.MAX_VALUE);
+    private final ExecutorService warnings = pool("palisade-log", 1, MAX_QUEUED_WARNINGS);
     /** How many tasks of {@code releases} are queued or running. */
     private final AtomicInteger releasing = new AtomicInteger();
     private boolean hasShutdownHook;
-    /** The leases that have not ended. */
-    private final Set<Lease> leases = ConcurrentHashMap.newKeySet();
-    private boolean hasLeaseThread;
     /** The index of the node to ask first. Clients begin with different nodes, which spreads the load. */
     int first;
     private double retryBudget = MAX_RETRY_BUDGET;
@@ -88,9 +83,9 @@ final class Cluster {
     }
 
     /** Creates a pool whose idle threads end, so that an unused client leaves no thread behind. */
-    private static ExecutorService pool(String name) {
-        var pool = new ThreadPoolExecutor(THREADS_PER_POOL, THREADS_PER_POOL, 10, TimeUnit.SECONDS,
-                new LinkedBlockingQueue<>(), daemon(name));
+    private static ExecutorService pool(String name, int threads, int maxQueued) {
+        var pool = new ThreadPoolExecutor(threads, threads, 10, TimeUnit.SECONDS, new LinkedBlockingQueue<>(maxQueued),
+                daemon(name), new ThreadPoolExecutor.DiscardPolicy());
         pool.allowCoreThreadTimeOut(true);
         return pool;
     }
@@ -132,37 +127,15 @@ final class Cluster {
         quickRetries.set(MAX_QUICK_RETRIES);
     }
 
+    /** Logs a warning in the background, because the program's logger may block. */
+    void warn(String message) {
+        warnings.execute(() -> LOG.log(System.Logger.Level.WARNING, message));
+    }
+
     // Leases.
 
-    /** Registers the lease with the background thread that renews leases and notices their loss. */
-    void watch(Lease lease) {
-        leases.add(lease);
-        synchronized (this) {
-            if (!hasLeaseThread) {
-                hasLeaseThread = true;
-                daemon("palisade-leases").newThread(this::watchLeases).start();
-            }
-        }
-    }
-
     void forget(Lease lease) {
-        leases.remove(lease);
-    }
-
-    /** Renews the lease with this secret in the calling thread, if it belongs to this client. */
-    void renewNow(String secret) throws InterruptedException {
-        for (Lease lease : leases) {
-            if (lease.secret.equals(secret) && !isClosed) {
-                lease.renew();
-                lease.checkDeadlines();
-            }
-        }
-    }
-
-    /** Returns a lease with which this thread already holds this lock, or null. Prefers one that is bound to the thread. */
-    Lease ownLease(Map<String, Object> lock) {
-        return leases.stream().filter(lease -> lease.blocks(List.of(lock)))
-                .max(Comparator.comparing(lease -> lease.isBoundToThread)).orElse(null);
+        renewals.leases.remove(lease);
     }
 
     /** Runs a release in the background. When the process ends, a shutdown hook waits up to 3 s for such releases. */
@@ -202,46 +175,18 @@ final class Cluster {
         }
     }
 
-    private void watchLeases() {
-        long last = now();
-        while (true) {
-            long next = MAX_CHECK_INTERVAL;
-            try {
-                for (Lease lease : leases) {
-                    next = Math.min(next, lease.checkDeadlines());
-                    last = now();
-                }
-                // This starts the health checks that are due, for example of nodes at which requests wait.
-                nodes.forEach(node -> node.avoidUntil(this));
-            } catch (RuntimeException | OutOfMemoryError error) {
-                // For example, there are too many threads. All locks depend on this thread, so it must continue.
-                LOG.log(System.Logger.Level.ERROR, "cannot look after the locks", error);
-            }
-            synchronized (this) {
-                if (leases.isEmpty() && now() > last + 10_000) {
-                    hasLeaseThread = false;
-                    return;
-                }
-            }
-            try {
-                Thread.sleep(Math.max(next, 1));
-            } catch (InterruptedException nobodyDoesThis) {
-                // The next check only happens earlier.
-            }
-        }
-    }
-
     /**
      * Ends all waits, and reports all held locks as lost. Then waits up to 3 s until their holders have closed them.
      */
     void close() {
         isClosed = true;
-        leases.forEach(Lease::abandon);
+        // The program may still use what a lock protects, so the lock only becomes free after its TTL.
+        renewals.leases.forEach(lease -> lease.lose("the client was closed"));
         await(() -> {
             nodes.forEach(Node::closeWaits);
-            return leases.isEmpty();
+            return renewals.leases.isEmpty();
         });
-        leases.clear();
+        renewals.leases.clear();
         transport.close();
     }
 }

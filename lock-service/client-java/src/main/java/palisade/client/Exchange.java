@@ -17,6 +17,7 @@ import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.Map;
+import java.util.OptionalLong;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
@@ -32,7 +33,7 @@ import java.util.zip.GZIPInputStream;
  */
 final class Exchange {
     static final int MAX_BODY_BYTES = 16 * 1024 * 1024;
-    /** Up to this size, a body is parsed after each piece. */
+    /** Up to this size, a body of unknown length is parsed after each piece. */
     private static final int MAX_EARLY_CHECK_BYTES = 256 * 1024;
 
     /** {@code isExpected} is false if the body does not belong to the request. */
@@ -126,7 +127,7 @@ final class Exchange {
     /** Unpacks the body if a proxy has compressed it. */
     static InputStream unpacked(HttpHeaders headers, InputStream body) throws IOException {
         String encoding = headers.firstValue("content-encoding").orElse("");
-        return encoding.matches("(?i)(x-)?gzip") ? new GZIPInputStream(body) : body;
+        return encoding.equalsIgnoreCase("gzip") || encoding.equalsIgnoreCase("x-gzip") ? new GZIPInputStream(body) : body;
     }
 
     /** Publishes the request's body, unless {@link #send} has already reported that it was not sent. */
@@ -143,6 +144,8 @@ final class Exchange {
         private final ResponseInfo head;
         private final ByteArrayOutputStream bytes = new ByteArrayOutputStream();
         private Flow.Subscription subscription;
+        /** What the bytes so far mean, or null if they have not been parsed. */
+        private Reply parsed;
 
         Body(ResponseInfo head) {
             this.head = head;
@@ -161,20 +164,26 @@ final class Exchange {
                 piece.get(copy);
                 bytes.writeBytes(copy);
             }
+            parsed = null;
             if (bytes.size() > MAX_BODY_BYTES) {
                 onError(new IOException("the answer is too long"));
                 subscription.cancel();
-            } else if (bytes.size() <= MAX_EARLY_CHECK_BYTES) {
+            } else if (mayBeComplete()) {
                 closeIfForeign();
             }
+        }
+
+        private boolean mayBeComplete() {
+            OptionalLong length = head.headers().firstValueAsLong("content-length");
+            return length.isPresent() ? bytes.size() >= length.getAsLong() : bytes.size() <= MAX_EARLY_CHECK_BYTES;
         }
 
         /** This cannot wait for {@link #onComplete}, because the connection is back in the pool by then. */
         private void closeIfForeign() {
             try {
-                Reply soFar = parse();
-                if (!soFar.body().isEmpty() && !soFar.isExpected()) {
-                    reply.complete(soFar);
+                parsed = parse();
+                if (!parsed.body().isEmpty() && !parsed.isExpected()) {
+                    reply.complete(parsed);
                     subscription.cancel();
                 }
             } catch (IOException incomplete) {
@@ -190,7 +199,7 @@ final class Exchange {
         @Override
         public void onComplete() {
             try {
-                reply.complete(parse());
+                reply.complete(parsed != null ? parsed : parse());
             } catch (IOException error) {
                 onError(error);
             }

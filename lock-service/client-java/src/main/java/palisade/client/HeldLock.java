@@ -1,7 +1,9 @@
 package palisade.client;
 
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.locks.ReentrantLock;
 
 /**
  * One or several locks that the program holds until it closes this object or loses them. Threads may share the object.
@@ -9,10 +11,15 @@ import java.util.Map;
 public final class HeldLock implements AutoCloseable {
     final Lease lease;
     final Map<String, Long> tokens;
+    /** Lets calls of {@link #setValue} run in their order, so that an older value never replaces a newer one. */
+    private final ReentrantLock updating = new ReentrantLock(true);
+    /** The position of the grant or the last update. The answer to the next update must be later. */
+    private String position;
 
-    HeldLock(Lease lease, Map<String, Long> tokens) {
+    HeldLock(Lease lease, Map<String, Long> tokens, String position) {
         this.lease = lease;
         this.tokens = tokens;
+        this.position = position;
     }
 
     /** The name of the first lock that was acquired. With {@link PalisadeClient#lockOneOf}, this is the lock you got. */
@@ -56,6 +63,43 @@ public final class HeldLock implements AutoCloseable {
             return true;
         } catch (LockLostException error) {
             return false;
+        }
+    }
+
+    /**
+     * Changes the {@link LockRequest#value value} of each lock, one after the other. Null removes it.
+     *
+     * @throws LockLostException if the lock is no longer held
+     * @throws UnavailableException if no node answers. The value may have changed all the same.
+     * @throws RefusedException if the cluster rejects the value
+     */
+    public void setValue(String text) throws InterruptedException {
+        updating.lockInterruptibly();
+        try {
+            for (String name : tokens.keySet()) {
+                update(name, text);
+            }
+        } finally {
+            updating.unlock();
+        }
+    }
+
+    private void update(String name, String text) throws InterruptedException {
+        lease.check();
+        Map<String, Object> body = new HashMap<>(Map.of("lease", lease.secret, "token", tokens.get(name)));
+        body.put("value", text);
+        String earlier = position;
+        try {
+            Map<String, Object> answer = lease.call("/v1/update", body)
+                    .expecting(reply -> name.equals(reply.get("lock")) && Question.isLater(Json.text(reply, "position"), earlier))
+                    .answer();
+            position = Json.text(answer, "position");
+        } catch (RefusedException error) {
+            if (Lease.isLeaseGone(error) || error.code().equals("token_stale")) {
+                lease.lose("the cluster refused a new value (" + error.getMessage() + ")");
+                lease.check();
+            }
+            throw error;
         }
     }
 

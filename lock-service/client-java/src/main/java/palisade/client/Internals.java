@@ -25,7 +25,7 @@ public final class Internals {
     /** Renews the lease with this secret in the calling thread, if the client has it. */
     public static void renewNow(PalisadeClient client, String secret) {
         try {
-            client.cluster.renewNow(secret);
+            client.cluster.renewals.renewNow(secret);
         } catch (InterruptedException error) {
             Thread.currentThread().interrupt();
             throw new IllegalStateException("the thread was interrupted before the lock was lost", error);

@@ -3,6 +3,7 @@ package palisade.client;
 import static palisade.client.BootClock.now;
 
 import java.lang.ref.WeakReference;
+import java.nio.charset.StandardCharsets;
 import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
 import java.security.SecureRandom;
@@ -10,11 +11,13 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executor;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
 
 /**
- * The lease of one {@link HeldLock}. The client renews the lease in the background, and stops trusting it before it can
+ * The lease of one {@link HeldLock}. The {@link RenewalLoop} renews it, and the client stops trusting it before it can
  * expire in the cluster. All times are in milliseconds.
  */
 class Lease {
@@ -24,19 +27,25 @@ class Lease {
     private static final long FOREVER = Long.MAX_VALUE / 2;
     /** How long a caller waits for a release. After this time, the release continues in the background. */
     static final long MAX_RELEASE_WAIT = 3_000;
+    /** A renewal gives up this long before the deadline, so that the report of the loss can contain its error. */
+    private static final long RENEWAL_MARGIN = 50;
+    /** About how many bytes a lock takes in the answer to a renewal, besides its name. */
+    private static final long BYTES_PER_LOCK = 64;
 
     /** Whoever knows this secret can use and end the lease. */
     final String secret = newId();
+    /** The public id of the lease, which the cluster shows. */
+    final String id = idOf(secret);
+    final long ttl;
     private final Cluster cluster;
     /** The locks that were granted, or else those that were asked for. */
     private volatile List<Map<String, Object>> locks;
-    private final long ttl;
     private final long stopTime;
     private final long maximumHold;
     private final String traceparent;
     private final Consumer<LockLostException> lost;
     private final Thread acquiringThread = Thread.currentThread();
-    /** Whether only {@code acquiringThread} can release the locks, as in {@code call} and {@code lead}. */
+    /** Whether only {@code acquiringThread} can release the locks, as in {@code call} and {@code asLock}. */
     volatile boolean isBoundToThread;
     /** Is told when the hold ends. */
     volatile Reporter reporter;
@@ -63,8 +72,13 @@ class Lease {
     private long deadline;
     /** When the maximum hold ends. */
     private long holdUntil = FOREVER;
+    /** When the client releases the locks, after their maximum hold. */
+    private long freeAt = FOREVER;
+    /** When the next renewal is due, and from when the lease joins the renewal of other leases. */
     private long renewAt = FOREVER;
-    private boolean isRenewing;
+    private long joinAt = FOREVER;
+    /** The lease's entry in the request that is renewing it, or null. The results of other requests do not count. */
+    private Renewal.Entry renewal;
     private String failure = "";
 
     Lease(Cluster cluster, LockRequest options) {
@@ -75,18 +89,13 @@ class Lease {
         this.maximumHold = options.maximumHold;
         this.traceparent = options.currentTrace();
         this.lost = options.lost;
-        cluster.watch(this);
+        cluster.renewals.add(this);
     }
 
     static String newId() {
         byte[] id = new byte[16];
         RANDOM.nextBytes(id);
         return HexFormat.of().formatHex(id);
-    }
-
-    /** The public id of the lease, which the cluster shows. */
-    String id() {
-        return idOf(secret);
     }
 
     static String idOf(String secret) {
@@ -114,8 +123,8 @@ class Lease {
      * Sends an acquire with this request id. Its outcome counts as unknown until {@link #markNotGranted} or
      * {@link #hold}.
      */
-    Map<String, Object> acquire(Call call, String id) throws InterruptedException {
-        undecidedRequest = id;
+    Map<String, Object> acquire(Call call, String requestId) throws InterruptedException {
+        undecidedRequest = requestId;
         return create(call);
     }
 
@@ -126,19 +135,14 @@ class Lease {
         mayExist = position != null;
     }
 
-    /** Whether this thread holds one of these locks, so that it would wait for itself. */
-    synchronized boolean blocks(List<Map<String, Object>> wanted) {
-        return isHeld && !isReleased && loss == null && acquiringThread == Thread.currentThread() && wanted.stream().anyMatch(
-                other -> locks.stream().anyMatch(own -> own.get("name").equals(other.get("name")) && conflicts(own, other)));
-    }
-
-    /**
-     * Whether the held lock {@code own} blocks the request {@code other}. Permits block it only if too few would be
-     * left and no other thread can release them.
-     */
-    private boolean conflicts(Map<String, Object> own, Map<String, Object> other) {
-        return !own.containsKey("limit") || !other.containsKey("limit")
-                || isBoundToThread && (int) own.get("permits") + (int) other.get("permits") > (int) other.get("limit");
+    /** Returns the locks if the current thread has acquired them and they are still held. */
+    List<Map<String, Object>> locksOfCurrentThread() {
+        if (acquiringThread != Thread.currentThread()) {
+            return List.of();
+        }
+        synchronized (this) {
+            return isHeld && loss == null && now() < Math.min(deadline, holdUntil) ? locks : List.of();
+        }
     }
 
     // Holding locks.
@@ -148,18 +152,18 @@ class Lease {
      * may have ended.
      */
     HeldLock hold(long sent, Map<String, Object> grant, Map<String, Long> tokens) throws InterruptedException {
-        boolean isOld;
+        Renewal.Entry overdue;
         synchronized (this) {
             // Count only from the grant's own reply. The renewals during the wait may have reached another lease with the
             // same secret: a late copy of the request creates one, after the lease that got the grant has expired.
             granted = tokens;
             locks = locks.stream().filter(lock -> tokens.containsKey(lock.get("name"))).toList();
             confirm(sent, grant);
-            isOld = now() >= Math.min(renewAt, deadline);
-            renewAt = isOld ? FOREVER : renewAt;
+            renewal = null; // A renewal says nothing about a grant that came after it.
+            overdue = now() >= Math.min(renewAt, deadline) ? beginRenewal() : null;
         }
-        if (isOld) {
-            renew(); // Only a renewal shows that the lease still holds the locks.
+        if (overdue != null) {
+            new Renewal(cluster, List.of(overdue)).send(); // Only a renewal shows that the lease still holds the locks.
         }
         synchronized (this) {
             if (cluster.isClosed) {
@@ -172,7 +176,7 @@ class Lease {
             undecidedRequest = null;
             isHeld = true;
             holdUntil = maximumHold > 0 ? now() + maximumHold : FOREVER;
-            HeldLock lock = new HeldLock(this, tokens);
+            HeldLock lock = new HeldLock(this, tokens, position);
             heldLock = new WeakReference<>(lock);
             return lock;
         }
@@ -209,41 +213,40 @@ class Lease {
         loss = loss == null ? reason : loss;
     }
 
-    /**
-     * Reports a loss or starts a renewal if one is due. Does not block. Returns the milliseconds until the next check.
-     */
+    /** Reports the lock as lost, unless it has been released. */
+    synchronized void lose(String reason) {
+        if (isHeld && !isReleased) {
+            markLost(reason);
+            checkDeadlines();
+        }
+    }
+
+    /** Reports a loss, and ends a hold that has lasted too long. Does not block. Returns when to call it again. */
     synchronized long checkDeadlines() {
-        if (isReleased || loss != null && !isHeld) {
+        if (!isHeld || isReleased) {
             return FOREVER;
         }
-        if (isHeld) {
+        if (!isReported) {
             try {
                 check();
+                warnIfForgotten();
+                return Math.min(deadline, holdUntil);
             } catch (LockLostException error) {
                 reportLoss(error);
-                return FOREVER;
-            }
-            if (heldLock != null && heldLock.get() == null) {
-                heldLock = null;
-                LOG.log(System.Logger.Level.WARNING, names()
-                        + ": the lock was forgotten, and stays held until the process ends; close it when the work is done");
             }
         }
-        if (!isRenewing && now() >= renewAt) {
-            isRenewing = true;
-            cluster.renewals.execute(() -> {
-                try {
-                    renew();
-                } catch (InterruptedException | IllegalStateException clientIsClosed) {
-                    // A closed client needs no renewal.
-                } finally {
-                    synchronized (this) {
-                        isRenewing = false;
-                    }
-                }
-            });
+        if (now() >= freeAt) {
+            freeAt = FOREVER;
+            cluster.releaseLater(this::free);
         }
-        return Math.min(isRenewing ? FOREVER : renewAt, isHeld ? Math.min(deadline, holdUntil) : FOREVER) - now();
+        return freeAt;
+    }
+
+    private void warnIfForgotten() {
+        if (heldLock != null && heldLock.refersTo(null)) {
+            heldLock = null;
+            cluster.warn(names() + ": the lock was forgotten, and stays held until the process ends; close it when the work is done");
+        }
     }
 
     private void reportLoss(LockLostException error) {
@@ -251,57 +254,85 @@ class Lease {
             return;
         }
         isReported = true;
-        LOG.log(System.Logger.Level.WARNING, error.getMessage());
-        // The listener gets its own thread, so that it may block and use the client.
-        Thread listener = lost == null ? null : Cluster.daemon("palisade-lost").newThread(() -> lost.accept(error));
-        if (listener != null) {
-            listener.start();
-        }
         long lostAt = now();
-        Cluster.daemon("palisade-observer").newThread(() -> reporter.reportLossAfter(listener, lostAt, error)).start();
         // After the maximum hold, the holder gets the stop time, and then the client releases the lock. After other
         // losses, the lease has usually ended already.
-        boolean isOverdue = now() >= holdUntil;
-        if (!cluster.isClosed) { // Cluster.close waits until the holder has closed the lock.
+        if (lostAt >= holdUntil) {
+            freeAt = lostAt + stopTime;
+        } else if (!cluster.isClosed) { // Cluster.close waits until the holder has closed the lock.
             cluster.forget(this);
         }
-        if (isOverdue) {
-            Cluster.daemon("palisade-hold").newThread(() -> {
-                sleep(stopTime);
-                free();
-            }).start();
+        // The listener and the observer each get a thread, so that they may block and use the client.
+        CountDownLatch listener = new CountDownLatch(lost == null ? 0 : 1);
+        if (lost != null) {
+            cluster.background.execute(() -> {
+                try {
+                    lost.accept(error);
+                } finally {
+                    listener.countDown();
+                }
+            });
+        }
+        cluster.background.execute(() -> reporter.reportLossAfter(listener, lostAt, error));
+        cluster.warn(error.getMessage());
+    }
+
+    /** Prepares a request that belongs to the trace of the lock. */
+    Call call(String path, Map<String, Object> body) {
+        return new Call(cluster, path, body).trace(traceparent);
+    }
+
+    // Renewing.
+
+    /** When the next renewal is due. */
+    synchronized long renewAt() {
+        return isRenewable() ? renewAt : FOREVER;
+    }
+
+    private boolean isRenewable() {
+        return renewal == null && !isReleased && loss == null && (!isHeld || now() < deadline - 2 * RENEWAL_MARGIN);
+    }
+
+    /** Begins a renewal if the lease is at least half-way to its next one. Otherwise returns null. */
+    synchronized Renewal.Entry joinRenewal() {
+        return isRenewable() && now() >= joinAt ? beginRenewal() : null;
+    }
+
+    synchronized Renewal.Entry beginRenewal() {
+        long until = isHeld ? deadline - RENEWAL_MARGIN : now() + cluster.timeout;
+        // The locks that the lease waits for count too, because it can get them at any moment.
+        long bytes = 0;
+        for (Map<String, Object> lock : locks) {
+            bytes += Json.text(lock, "name").getBytes(StandardCharsets.UTF_8).length + BYTES_PER_LOCK;
+        }
+        renewal = new Renewal.Entry(this, until, granted == null ? null : position, bytes);
+        return renewal;
+    }
+
+    /** Takes the result of a renewal that was sent at {@code sent}. */
+    synchronized void endRenewal(Renewal.Entry entry, long sent, Map<String, Object> result, String newPosition) {
+        if (entry != renewal) {
+            return;
+        }
+        renewal = null;
+        if (isGrantIn(result.get("holds"))) {
+            confirm(sent, result, newPosition);
+        } else {
+            failure = " (its lease no longer holds it)";
+            markLost("its lease no longer holds it");
         }
     }
 
-    void renew() throws InterruptedException {
-        Call call = new Call(cluster, "/v1/renew", Map.of("lease", secret)).renewal(ttl / 6);
-        Map<String, Long> grantedBefore;
-        synchronized (this) {
-            grantedBefore = granted;
-            // The call gives up shortly before the deadline, so that the report of the loss can contain its error.
-            call.until(isHeld ? deadline - 50 : now() + cluster.timeout).after(granted == null ? null : position);
+    synchronized void failRenewal(Renewal.Entry entry, String reason, boolean isGone, long retryAt) {
+        if (entry != renewal) {
+            return;
         }
-        try {
-            Map<String, Object> answer = call.answer();
-            synchronized (this) {
-                if (grantedBefore != granted) {
-                    return; // A renewal says nothing about a grant that came after it.
-                }
-                if (isGrantIn(answer.get("holds"))) {
-                    confirm(call.sent(), answer);
-                } else {
-                    failure = " (its lease no longer holds it)";
-                    markLost("its lease no longer holds it");
-                }
-            }
-        } catch (PalisadeException error) {
-            synchronized (this) {
-                failure = " (" + error.getMessage() + ")";
-                renewAt = now() + 500;
-                if (isLeaseGone(error)) {
-                    markLost("the cluster ended its lease" + failure);
-                }
-            }
+        renewal = null;
+        failure = " (" + reason + ")";
+        renewAt = retryAt;
+        joinAt = retryAt;
+        if (isGone) {
+            markLost("the cluster ended its lease" + failure);
         }
     }
 
@@ -312,10 +343,14 @@ class Lease {
 
     /** Moves the local deadline according to the reply to a request that was sent at {@code sent}. */
     synchronized void confirm(long sent, Map<String, Object> reply) {
+        confirm(sent, reply, Json.text(reply, "position"));
+    }
+
+    private void confirm(long sent, Map<String, Object> reply, String newPosition) {
         long confirmedTtl = Json.number(reply, "ttl_ms");
         // A repeated request does not renew the lease, so a part of the TTL may be over.
         long began = sent - Math.max(confirmedTtl - Json.number(reply, "remaining_ms"), 0);
-        position = Json.text(reply, "position");
+        position = newPosition;
         confirm(began, confirmedTtl, Json.number(reply, "renew_after_ms"));
     }
 
@@ -330,10 +365,11 @@ class Lease {
         }
         deadline = sent + confirmedTtl * 99 / 100 - 250 - stopTime;
         renewAt = sent + Math.min(renewAfter, confirmedTtl / 3);
+        joinAt = sent + (renewAt - sent) / 2;
         failure = "";
     }
 
-    private static boolean isLeaseGone(PalisadeException error) {
+    static boolean isLeaseGone(PalisadeException error) {
         return error instanceof RefusedException refused && LEASE_GONE_CODES.contains(refused.code());
     }
 
@@ -366,22 +402,13 @@ class Lease {
         }
     }
 
-    /** Reports a held lock as lost, because the client is being closed. */
-    synchronized void abandon() {
-        if (isHeld && !isReleased) {
-            // The program may still use what the lock protects, so the lock only becomes free after its TTL.
-            markLost("the client was closed");
-            checkDeadlines();
-        }
-    }
-
-    /** Cleans up after a failed acquire: ends the lease if it may exist. */
-    void giveUp() {
+    /** Cleans up after a failed acquire: ends the lease if it may exist, with {@code executor}. */
+    void giveUp(Executor executor) {
         synchronized (this) {
             isReleased = true;
         }
         if (mayExist) {
-            free();
+            executor.execute(this::free);
         } else {
             cluster.forget(this);
         }
@@ -431,9 +458,9 @@ class Lease {
                 // The request may have been granted, or may still arrive. Cancelling it frees the lock even before its
                 // minimum hold is over.
                 Map<String, Object> cancel = Map.of("lease", secret, "request_id", undecidedRequest);
-                new Call(cluster, "/v1/cancel", cancel).until(until).release().trace(traceparent).answer();
+                call("/v1/cancel", cancel).until(until).release().answer();
             }
-            new Call(cluster, "/v1/leases/revoke", Map.of("lease", secret)).until(until).release().trace(traceparent).answer();
+            call("/v1/leases/revoke", Map.of("lease", secret)).until(until).release().answer();
         } catch (RefusedException error) {
             if (!isLeaseGone(error)) {
                 throw error;
@@ -444,13 +471,5 @@ class Lease {
     private void warnNotReleased(Exception error) {
         LOG.log(System.Logger.Level.WARNING, names() + ": the lock could not be released and becomes free after its TTL of "
                 + ttl + " ms: " + error.getMessage());
-    }
-
-    private static void sleep(long time) {
-        try {
-            Thread.sleep(time);
-        } catch (InterruptedException nobodyDoesThis) {
-            // The thread only continues earlier.
-        }
     }
 }

@@ -11,7 +11,7 @@ public final class LockHeldException extends RefusedException {
         super("lock_held", detail);
     }
 
-    LockHeldException(Map<String, Object> problem, String detail) {
-        super(problem, detail, false);
+    LockHeldException(Map<String, Object> problem, String detail, boolean maybeApplied) {
+        super(problem, detail, maybeApplied);
     }
 }

@@ -10,7 +10,6 @@ import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
@@ -22,7 +21,7 @@ import java.util.function.Consumer;
  *
  * <p>Each acquire uses a lease of its own. If the lock is free, one request acquires the lock and creates the lease. If
  * the lock is held, the client first creates the lease, and renews it while it waits. So a program that is killed
- * leaves the queue within its TTL.
+ * leaves the queue within its TTL. A request with metadata always creates its lease first.
  */
 public final class LockRequest {
     private static final System.Logger LOG = System.getLogger("palisade.client");
@@ -44,6 +43,8 @@ public final class LockRequest {
     /** Whether only one of the locks is wanted. */
     private final boolean isOneOf;
     private final Map<String, Object> options = new HashMap<>();
+    private String owner;
+    private Map<String, String> metadata = Map.of();
     private long timeout = FOREVER;
     private boolean throughOutages;
     long ttl = 15_000;
@@ -56,7 +57,25 @@ public final class LockRequest {
     LockRequest(PalisadeClient client, Collection<String> names, boolean isOneOf) {
         this.client = client;
         this.isOneOf = isOneOf;
+        this.owner = client.owner;
         names.forEach(this::add);
+    }
+
+    /** Copies a request. */
+    LockRequest(LockRequest other) {
+        this(other.client, List.of(), other.isOneOf);
+        other.locks.forEach(lock -> locks.add(new HashMap<>(lock)));
+        options.putAll(other.options);
+        owner = other.owner;
+        metadata = other.metadata;
+        timeout = other.timeout;
+        throughOutages = other.throughOutages;
+        ttl = other.ttl;
+        stopTime = other.stopTime;
+        maximumHold = other.maximumHold;
+        traceparent = other.traceparent;
+        lost = other.lost;
+        leaderListener = other.leaderListener;
     }
 
     /** Adds another lock. The client acquires all locks together, or none. */
@@ -161,6 +180,27 @@ public final class LockRequest {
         return this;
     }
 
+    /** A name that shows people who holds the lock. By default, it is the client's owner. */
+    public LockRequest owner(String name) {
+        if (name == null) {
+            throw new IllegalArgumentException("the owner cannot be null");
+        }
+        owner = name;
+        return this;
+    }
+
+    /**
+     * Texts that describe the holder to people and tools, which read them from its lease. They cost one more request
+     * for each acquire.
+     */
+    public LockRequest metadata(Map<String, String> values) {
+        if (values == null || values.entrySet().stream().anyMatch(entry -> entry.getKey() == null || entry.getValue() == null)) {
+            throw new IllegalArgumentException("the metadata, its keys and its values cannot be null");
+        }
+        metadata = Map.copyOf(values);
+        return this;
+    }
+
     /** Sets a listener that is called if the lock is lost. The listener runs in a thread of its own. */
     public LockRequest onLost(Consumer<LockLostException> listener) {
         lost = listener;
@@ -210,6 +250,20 @@ public final class LockRequest {
         return acquire(null);
     }
 
+    /**
+     * Returns the lock as a reentrant {@link java.util.concurrent.locks.Lock}, with the options that are set now. It
+     * must be one exclusive lock.
+     */
+    public FencedLock asLock() {
+        if (isOneOf || locks.size() > 1 || locks.get(0).containsKey("mode")) {
+            throw new IllegalArgumentException("asLock() does not work with lockOneOf, and(...), shared() or permits(...)");
+        }
+        if (timeout != FOREVER) {
+            throw new IllegalArgumentException("asLock() does not work with timeout(...): pass the time to tryLock");
+        }
+        return new FencedLock(names(), new LockRequest(this), client.fencedHolds);
+    }
+
     /** In an election, adds the id of each new lease to {@code ownLeaseIds}. Otherwise, {@code ownLeaseIds} is null. */
     private HeldLock acquire(Set<String> ownLeaseIds) throws InterruptedException {
         // A renewal is due after a third of the TTL. The rest must cover the margins of Lease.confirm (1% and 250 ms),
@@ -239,7 +293,7 @@ public final class LockRequest {
             Lease lease = client.newLease(this);
             lease.reporter = reporter;
             if (ownLeaseIds != null) {
-                ownLeaseIds.add(lease.id());
+                ownLeaseIds.add(lease.id);
             }
             try {
                 return requestLocks(lease, wait, until);
@@ -247,18 +301,19 @@ public final class LockRequest {
                 if (!error.maybeApplied()) {
                     lease.markNotGranted();
                 }
-                client.cluster.releaseLater(lease::giveUp);
+                lease.giveUp(client.cluster::releaseLater);
                 if (!mayQueueAgain(error, wait, until, throughOutages || ownLeaseIds != null)) {
                     throw error instanceof RefusedException refused ? toClientError(refused) : error;
                 }
+                if (wait == 0) {
+                    checkNotHeldByThisThread(error instanceof RefusedException refused ? refused.problem : Map.of());
+                }
             } catch (InterruptedException | RuntimeException error) {
-                lease.giveUp();
+                lease.giveUp(Runnable::run);
                 throw error;
             }
             if (wait > 0) {
                 Thread.sleep(ThreadLocalRandom.current().nextLong(1_000));
-            } else {
-                checkNotHeldByThisThread();
             }
             wait = Math.min(Math.max(until - now(), 1), MAX_WAIT);
         }
@@ -267,25 +322,30 @@ public final class LockRequest {
     /**
      * Throws if this thread would wait for a lock that only it can release. Warns if another thread could release it.
      */
-    private void checkNotHeldByThisThread() {
-        List<Lease> own = locks.stream().map(client.cluster::ownLease).filter(Objects::nonNull).toList();
-        int needed = isOneOf ? locks.size() : 1; // So many own locks block the request.
-        if (own.stream().filter(lease -> lease.isBoundToThread).count() >= needed) {
+    private void checkNotHeldByThisThread(Map<String, Object> refusal) {
+        OwnLocks own = new OwnLocks(client.cluster, refusal);
+        if (isOneOf ? locks.stream().allMatch(own::isBlocking) : locks.stream().anyMatch(own::isBlocking)) {
             String detail = names() + ": this thread already holds the lock";
-            throw new LockHeldException(Map.of("code", "already_held"), detail);
+            throw new LockHeldException(Map.of("code", "already_held"), detail, false);
         }
-        if (own.size() >= needed) {
-            LOG.log(System.Logger.Level.WARNING, names() + ": this thread already holds the lock, and now waits until another"
+        // It is normal for a dispatcher to have acquired all locks of its list.
+        if (!isOneOf && locks.stream().anyMatch(own::isMaybeBlocking)) {
+            LOG.log(System.Logger.Level.WARNING, names() + ": this thread acquired the lock earlier, and now waits until another"
                     + " thread closes it");
         }
     }
 
     /** Requests the locks. A long wait is a series of HTTP requests, which all carry the same lease and request id. */
     private HeldLock requestLocks(Lease lease, long wait, long until) throws InterruptedException {
-        Map<String, Object> fields = Map.of("lease", lease.secret, "ttl_ms", ttl, "owner", client.owner);
+        Map<String, Object> fields = Map.of("lease", lease.secret, "ttl_ms", ttl, "owner", owner);
         long latest = Math.max(until, now()) + client.cluster.timeout;
-        if (wait > 0) {
-            Call create = client.call("/v1/leases", fields).patientUntil(latest);
+        long patientUntil = timeout == 0 ? 0 : latest;
+        if (wait > 0 || !metadata.isEmpty()) {
+            Map<String, Object> described = new HashMap<>(fields);
+            if (!metadata.isEmpty()) {
+                described.put("metadata", metadata);
+            }
+            Call create = client.call("/v1/leases", described).patientUntil(patientUntil);
             Map<String, Object> created = lease.create(create);
             lease.confirm(create.sent(), created);
         }
@@ -297,7 +357,7 @@ public final class LockRequest {
         Map<String, Object> reply;
         Call acquire;
         do {
-            acquire = client.call("/v1/acquire", body).patientUntil(timeout == 0 ? 0 : latest);
+            acquire = client.call("/v1/acquire", body).patientUntil(patientUntil);
             if (wait > 0) {
                 // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
                 acquire.until(latest).waiting(Math.min(wait, Math.min(ttl / 2, MAX_POLL)));
@@ -324,9 +384,8 @@ public final class LockRequest {
         if (error instanceof RefusedException refused) {
             long left = until - now();
             // If an administrator revoked the lease, the client must not join the queue again.
-            boolean isEnded = "lease_revoked_by_id".equals(refused.problem.get("lease_end"));
             return LOCK_HELD_CODES.contains(refused.code()) && wait == 0 && left > 0
-                    || WAIT_ENDED_CODES.contains(refused.code()) && !isEnded && left >= 1_000;
+                    || WAIT_ENDED_CODES.contains(refused.code()) && !refused.isRevoked() && left >= 1_000;
         }
         // A rejected certificate does not count as an outage if no node has ever answered this client.
         boolean isUntrusted = ((UnavailableException) error).isUntrusted && !client.cluster.hasAnswered;
@@ -351,7 +410,8 @@ public final class LockRequest {
         } else if (!LOCK_HELD_CODES.contains(error.code())) {
             return error;
         }
-        return new LockHeldException(problem, reason + "; try again later, or wait longer with timeout(...)");
+        return new LockHeldException(problem, reason + "; try again later, or wait longer with timeout(...)",
+                error.maybeApplied());
     }
 
     /**

@@ -32,6 +32,7 @@ public class PalisadeClient implements AutoCloseable {
     final String owner;
     final Consumer<Observation> observer;
     final Traces traces = new Traces();
+    final ThreadLocal<Map<String, FencedLock.Hold>> fencedHolds = new ThreadLocal<>();
 
     PalisadeClient(Builder options) {
         cluster = new Cluster(options);

@@ -7,6 +7,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.function.Predicate;
 import java.util.stream.Collectors;
 
 /**
@@ -18,7 +19,8 @@ final class Question {
     private static final Map<String, List<String>> FIELDS = Map.of(
             "/v1/acquire", List.of("lease_id", "request_id", "granted", "locks"),
             "/v1/leases", List.of("lease_id", "lease"),
-            "/v1/renew", List.of("lease_id", "holds"),
+            "/v1/renew", List.of("position"),
+            "/v1/update", List.of("lock"),
             "/v1/leases/revoke", List.of("lease_id", "was_live"),
             "/v1/cancel", List.of("result"),
             "/v1/locks", List.of("lock", "holders"),
@@ -26,8 +28,8 @@ final class Question {
 
     private final String route;
     private final Map<String, Object> asked;
-    /** The position of an earlier reply, or null. Nothing else tells one renewal of a lease from the next. */
-    String after;
+    /** What a successful reply must meet, if the request alone does not say it. */
+    Predicate<Map<String, Object>> condition = reply -> true;
 
     Question(String path, Map<String, Object> body) {
         String[] parts = path.split("\\?", 2);
@@ -41,7 +43,8 @@ final class Question {
     boolean isAnsweredBy(Map<String, Object> reply) {
         String secret = Json.text(asked, "lease");
         if (differs(reply.get("lease"), secret) || differs(reply.get("request_id"), asked.get("request_id"))
-                || differs(reply.get("lease_id"), secret == null ? null : Lease.idOf(secret))) {
+                || differs(reply.get("lease_id"), secret == null ? null : Lease.idOf(secret))
+                || route.equals("/v1/update") && differs(reply.get("token"), asked.get("token"))) {
             return false;
         }
         if (Boolean.FALSE.equals(reply.get("granted"))) {
@@ -50,12 +53,14 @@ final class Question {
         if (reply.containsKey("code")) {
             return true;
         }
-        return reply.keySet().containsAll(FIELDS.get(route)) && switch (route) {
+        return reply.keySet().containsAll(FIELDS.get(route)) && condition.test(reply) && switch (route) {
             case "/v1/acquire" -> isGrantedBy(tokensOf(reply.get("locks")).keySet());
             case "/v1/locks" -> asked.get("name").equals(reply.get("lock"));
             case "/v1/fence" -> asked.get("lock").equals(reply.get("lock"))
                     && asked.get("token").equals(String.valueOf(reply.get("token")));
-            default -> after == null || Arrays.compare(numbers(Json.text(reply, "position")), numbers(after)) > 0;
+            // The answers to reads name a lock too.
+            case "/v1/update" -> !reply.containsKey("holders") && !reply.containsKey("verdict");
+            default -> true;
         };
     }
 
@@ -75,8 +80,13 @@ final class Question {
         return tokens;
     }
 
-    private static boolean differs(Object named, Object own) {
+    static boolean differs(Object named, Object own) {
         return named != null && !named.equals(own);
+    }
+
+    /** Whether {@code position} is later than {@code earlier}, which may be null. */
+    static boolean isLater(String position, String earlier) {
+        return earlier == null || position != null && Arrays.compare(numbers(position), numbers(earlier)) > 0;
     }
 
     private static long[] numbers(String position) {

@@ -25,4 +25,9 @@ public class RefusedException extends PalisadeException {
     public String code() {
         return code;
     }
+
+    /** Whether an administrator has ended the lease. */
+    boolean isRevoked() {
+        return "lease_revoked_by_id".equals(problem.get("lease_end"));
+    }
 }

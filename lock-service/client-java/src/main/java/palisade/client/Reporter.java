@@ -5,13 +5,15 @@ import static palisade.client.BootClock.now;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import palisade.client.Observation.Kind;
 
 /**
  * Tells the observer and OpenTelemetry about one wait, and about the hold that follows it. Its methods can block, so
- * the threads that renew leases must not call them.
+ * the renewal loop must not call them.
  */
 final class Reporter {
     private static final System.Logger LOG = System.getLogger("palisade.client");
@@ -66,12 +68,10 @@ final class Reporter {
         }
     }
 
-    /** Reports a loss, but lets the thread of the program's listener go first. {@code listener} may be null. */
-    void reportLossAfter(Thread listener, long time, LockLostException loss) {
+    /** Reports a loss, but lets the program's listener go first. The latch opens when the listener has returned. */
+    void reportLossAfter(CountDownLatch listener, long time, LockLostException loss) {
         try {
-            if (listener != null) {
-                listener.join(LISTENER_HEAD_START);
-            }
+            listener.await(LISTENER_HEAD_START, TimeUnit.MILLISECONDS);
         } catch (InterruptedException nobodyDoesThis) {
             // The report only comes earlier.
         }

@@ -9,8 +9,9 @@ import palisade.client.PalisadeClient;
 /**
  * A cluster in memory, for unit tests. Its clients are real clients, but they use no sockets.
  *
- * <p>It imitates exclusive locks, waits, elections, {@code holders} and {@code fence}. Its leases never expire. It
- * refuses shared locks, permits, a minimum hold and watches: test those with a {@link TestNode}.
+ * <p>It imitates exclusive locks, waits, elections, values, {@code holders} and {@code fence}. Its leases never expire,
+ * but a minimum hold ends in real time. It refuses shared locks, permits and watches: test those with a
+ * {@link TestNode}.
  */
 public final class FakeCluster implements AutoCloseable {
     private final FakeLocks locks = new FakeLocks();
@@ -36,7 +37,7 @@ public final class FakeCluster implements AutoCloseable {
     /**
      * Lets somebody else hold the lock, until {@link #free}.
      *
-     * @throws IllegalStateException if the lock is held already
+     * @throws IllegalStateException if the lock is held already, or its minimum hold is not over
      */
     public void hold(String name) {
         locks.hold(name);

@@ -15,6 +15,8 @@ final class FakeLocks {
     /** The secret of the lease of {@link FakeCluster#hold}. */
     private static final String SOMEBODY_ELSE = "0".repeat(32);
     private static final int MAX_LOCKS = 1024;
+    /** How often a waiter looks at its locks, in milliseconds. */
+    private static final long CHECK_INTERVAL = 50;
 
     /** A request for locks. */
     private static final class Claim {
@@ -25,6 +27,8 @@ final class FakeLocks {
         final long since = now();
         /** The fencing token of each lock, after the grant. */
         final Map<String, Long> tokens = new LinkedHashMap<>();
+        final Map<String, Object> valueByName = new HashMap<>();
+        long minimumHoldUntil;
 
         Claim(String lease, List<String> names, Map<String, Object> request) {
             this.lease = lease;
@@ -37,7 +41,8 @@ final class FakeLocks {
     private final Set<String> endedLeases = new HashSet<>();
     private final Map<String, Claim> claimByLease = new HashMap<>();
     private final Map<String, Claim> holderByName = new HashMap<>();
-    private final Map<String, Long> newestTokenByName = new HashMap<>();
+    /** The newest grant of each lock, even if it has ended. */
+    private final Map<String, Claim> newestByName = new HashMap<>();
     private final List<Claim> queue = new ArrayList<>();
     private long lastToken;
     private long position;
@@ -46,9 +51,18 @@ final class FakeLocks {
         return holderByName.containsKey(name);
     }
 
+    /** How many milliseconds of the lock's minimum hold are left. */
+    private long minimumHoldLeft(String name) {
+        return newestByName.containsKey(name) ? Math.max(newestByName.get(name).minimumHoldUntil - now(), 0) : 0;
+    }
+
+    private boolean isBlocked(String name) {
+        return isHeld(name) || minimumHoldLeft(name) > 0;
+    }
+
     synchronized void hold(String name) {
-        if (isHeld(name)) {
-            throw new IllegalStateException(name + " is held already");
+        if (isBlocked(name)) {
+            throw new IllegalStateException(name + (isHeld(name) ? " is held already" : " is within its minimum hold"));
         }
         grant(new Claim(SOMEBODY_ELSE, List.of(name), Map.of("owner", "somebody else", "ttl_ms", 15_000L)));
     }
@@ -84,8 +98,16 @@ final class FakeLocks {
                 ttlByLease.put(lease, (Long) request.get("ttl_ms"));
                 yield leaseReply(lease, Map.of());
             }
-            case "/v1/renew" -> leaseReply(lease, Map.of("holds", holdsOf(lease)));
-            case "/v1/cancel", "/v1/leases/revoke" -> end(lease);
+            case "/v1/renew" -> request.get("leases") instanceof List<?> leases
+                    ? reply(Map.of("leases", leases.stream().map(one -> resultInBatch((String) one)).toList())) : renew(lease);
+            case "/v1/update" -> update(lease, (Long) request.get("token"), request.get("value"));
+            case "/v1/cancel" -> {
+                if (claimByLease.containsKey(lease)) {
+                    claimByLease.get(lease).minimumHoldUntil = now();
+                }
+                yield end(lease);
+            }
+            case "/v1/leases/revoke" -> end(lease);
             case "/v1/locks" -> view((String) request.get("name"));
             case "/v1/fence" -> fence((String) request.get("lock"), Long.parseLong((String) request.get("token")));
             default -> notImitated(path.equals("/v1/events") ? "watches" : path);
@@ -97,8 +119,8 @@ final class FakeLocks {
         List<Map<?, ?>> locks = request.get("one_of") instanceof List<?> oneOf
                 ? oneOf.stream().<Map<?, ?>>map(name -> Map.of("name", name)).toList()
                 : ((List<?>) request.get("locks")).stream().<Map<?, ?>>map(Map.class::cast).toList();
-        if (request.containsKey("minimum_hold_ms") || locks.stream().anyMatch(lock -> lock.containsKey("mode"))) {
-            return notImitated("shared locks, permits and a minimum hold");
+        if (locks.stream().anyMatch(lock -> lock.containsKey("mode"))) {
+            return notImitated("shared locks and permits");
         }
         List<String> names = locks.stream().map(lock -> (String) lock.get("name")).toList();
         if (names.contains("") || new HashSet<>(names).size() < names.size()) {
@@ -118,9 +140,9 @@ final class FakeLocks {
         long wait = (Long) request.get("wait_ms");
         while (queue.contains(claim)) {
             if (now() >= claim.since + wait) {
-                String name = claim.names.stream().filter(this::isHeld).findFirst().orElse(claim.names.get(0));
-                String reason = isHeld(name)
-                        ? " is held by " + holderByName.get(name).request.get("owner") : " has waiters";
+                String name = claim.names.stream().filter(this::isBlocked).findFirst().orElse(claim.names.get(0));
+                String reason = isHeld(name) ? " is held by " + holderByName.get(name).request.get("owner")
+                        : isBlocked(name) ? " is within its minimum hold" : " has waiters";
                 queue.remove(claim);
                 claimByLease.remove(lease);
                 grantToWaiters();
@@ -129,7 +151,11 @@ final class FakeLocks {
             if (now() >= until) {
                 return Map.of("granted", false);
             }
-            TimeUnit.MILLISECONDS.timedWait(this, Math.min(claim.since + wait, until) - now());
+            // Nobody announces the end of a minimum hold.
+            TimeUnit.MILLISECONDS.timedWait(this, Math.min(Math.min(claim.since + wait, until) - now(), CHECK_INTERVAL));
+            if (claim.names.stream().anyMatch(name -> !isBlocked(name))) {
+                grantToWaiters();
+            }
         }
         if (claim == null || holdsOf(lease).size() < claim.names.size()) {
             return problem("grant_ended", "the request has ended");
@@ -142,24 +168,45 @@ final class FakeLocks {
     private void grantToWaiters() {
         Set<String> reserved = new HashSet<>();
         for (Claim claim : List.copyOf(queue)) {
-            List<String> free = claim.names.stream().filter(name -> !isHeld(name) && !reserved.contains(name)).toList();
+            List<String> free = claim.names.stream().filter(name -> !isBlocked(name) && !reserved.contains(name)).toList();
             int needed = claim.request.containsKey("one_of") ? 1 : claim.names.size();
             if (free.size() >= needed) {
                 claim.names = free.subList(0, needed);
                 queue.remove(claim);
                 grant(claim);
+                notifyAll();
             }
             reserved.addAll(claim.names);
         }
-        notifyAll();
     }
 
     private void grant(Claim claim) {
         for (String name : claim.names) {
             holderByName.put(name, claim);
             claim.tokens.put(name, ++lastToken);
-            newestTokenByName.put(name, lastToken);
+            claim.valueByName.put(name, claim.request.get("value"));
+            newestByName.put(name, claim);
         }
+        claim.minimumHoldUntil = now() + (Long) claim.request.getOrDefault("minimum_hold_ms", 0L);
+    }
+
+    private Map<String, Object> renew(String lease) {
+        return leaseReply(lease, Map.of("holds", holdsOf(lease)));
+    }
+
+    private Map<String, Object> resultInBatch(String lease) {
+        Map<String, Object> result = renew(lease);
+        return Map.of("lease_id", Internals.leaseId(lease), result.containsKey("code") ? "problem" : "renewal", result);
+    }
+
+    private Map<String, Object> update(String lease, Long token, Object value) {
+        for (Map<String, Object> hold : holdsOf(lease)) {
+            if (hold.get("token").equals(token)) {
+                claimByLease.get(lease).valueByName.put((String) hold.get("lock"), value);
+                return reply(Map.of("lock", hold.get("lock")));
+            }
+        }
+        return problem("token_stale", "the lease holds no lock with this fencing token");
     }
 
     private List<Map<String, Object>> holdsOf(String lease) {
@@ -174,8 +221,11 @@ final class FakeLocks {
         Claim claim = claimByLease.remove(lease);
         endedLeases.add(lease);
         queue.remove(claim);
-        holderByName.values().removeIf(holder -> holder == claim);
+        if (claim != null) {
+            claim.names.forEach(name -> holderByName.remove(name, claim));
+        }
         grantToWaiters();
+        notifyAll();
         return reply(Map.of("lease_id", Internals.leaseId(lease), "was_live", ttlByLease.remove(lease) != null,
                 "result", "cancelled"));
     }
@@ -188,12 +238,12 @@ final class FakeLocks {
         Map<String, Object> fields = new HashMap<>(Map.of("lease_id", Internals.leaseId(holder.lease),
                 "mode", "exclusive", "token", holder.tokens.get(name), "owner", holder.request.get("owner"),
                 "remaining_ms", holder.request.get("ttl_ms")));
-        fields.put("value", holder.request.get("value"));
+        fields.put("value", holder.valueByName.get(name));
         return reply(Map.of("lock", name, "holders", List.of(fields)));
     }
 
     private Map<String, Object> fence(String name, long token) {
-        long newest = newestTokenByName.getOrDefault(name, 0L);
+        long newest = newestByName.containsKey(name) ? newestByName.get(name).tokens.get(name) : 0;
         String verdict = token < newest ? "superseded" : token == newest && token > 0 ? "current" : "unknown";
         return reply(Map.of("lock", name, "token", token, "verdict", verdict));
     }

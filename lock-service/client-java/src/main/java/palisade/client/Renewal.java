@@ -1,0 +1,126 @@
+package palisade.client;
+
+import static palisade.client.BootClock.now;
+
+import java.util.ArrayList;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Map;
+import java.util.stream.IntStream;
+
+/** One request that renews leases. All times are in milliseconds. */
+final class Renewal {
+    /** A node refuses more leases in one request, and leases that together hold more bytes of names. */
+    private static final int MAX_LEASES = 1_024;
+    private static final long MAX_BYTES = 1 << 20;
+    private static final long PAUSE_AFTER_FAILURE = 500;
+
+    /**
+     * A lease, as it was when it joined the request.
+     *
+     * @param until when to give up
+     * @param after a position that the answer must be later than, or null. Nothing else tells one renewal of a lease
+     *     from the next.
+     * @param bytes how much room its locks can take in the answer
+     */
+    record Entry(Lease lease, long until, String after, long bytes) {}
+
+    private final Cluster cluster;
+    private final List<Entry> entries;
+    private final long until;
+
+    Renewal(Cluster cluster, List<Entry> entries) {
+        this.cluster = cluster;
+        this.entries = entries;
+        this.until = entries.stream().mapToLong(Entry::until).min().orElseThrow();
+    }
+
+    /**
+     * Divides the leases among requests, the most urgent first. A request gives up with its most urgent lease, so no
+     * lease joins a request that would leave it less than half of its own time.
+     */
+    static List<Renewal> of(Cluster cluster, List<Entry> entries) {
+        long now = now();
+        List<List<Entry>> batches = new ArrayList<>();
+        List<Entry> batch = List.of();
+        long bytes = 0;
+        for (Entry entry : entries.stream().sorted(Comparator.comparingLong(Entry::until)).toList()) {
+            if (batch.isEmpty() || batch.size() == MAX_LEASES || bytes + entry.bytes > MAX_BYTES
+                    || (entry.until - now) / 2 > batch.get(0).until - now) {
+                batch = new ArrayList<>();
+                batches.add(batch);
+                bytes = 0;
+            }
+            batch.add(entry);
+            bytes += entry.bytes;
+        }
+        return batches.stream().map(some -> new Renewal(cluster, some)).toList();
+    }
+
+    /** Sends the request, with retries, and tells each lease its result. */
+    void send() throws InterruptedException {
+        List<String> secrets = entries.stream().map(entry -> entry.lease.secret).toList();
+        long shortestTtl = entries.stream().mapToLong(entry -> entry.lease.ttl).min().orElseThrow();
+        Map<String, Object> body = secrets.size() == 1 ? Map.of("lease", secrets.get(0)) : Map.of("leases", secrets);
+        Call call = new Call(cluster, "/v1/renew", body).renewal(shortestTtl / 6).until(until).expecting(this::isAnsweredBy);
+        try {
+            Map<String, Object> answer = call.answer();
+            List<Map<String, Object>> results = resultsOf(answer);
+            for (int at = 0; at < entries.size(); at++) {
+                Entry entry = entries.get(at);
+                Map<String, Object> result = results.get(at);
+                if (result.get("renewal") == null) {
+                    fail(entry, Call.refused(Json.object(result.get("problem")), false));
+                } else {
+                    entry.lease.endRenewal(entry, call.sent(), Json.object(result.get("renewal")), Json.text(answer, "position"));
+                }
+            }
+        } catch (PalisadeException error) {
+            if (entries.size() == 1) {
+                fail(entries.get(0), error);
+            } else {
+                fail(error.getMessage()); // The error of a batch is about no single lease.
+            }
+        } catch (InterruptedException | RuntimeException | Error error) {
+            fail(error.toString());
+            throw error;
+        }
+    }
+
+    /** Lets all leases join another request. */
+    void fail(String reason) {
+        entries.forEach(entry -> entry.lease.failRenewal(entry, reason, false, retryAt()));
+    }
+
+    private void fail(Entry entry, PalisadeException error) {
+        entry.lease.failRenewal(entry, error.getMessage(), Lease.isLeaseGone(error), retryAt());
+    }
+
+    /** If the request has used up its time, the leases that have more time are due again at once. */
+    private long retryAt() {
+        return Math.min(now() + PAUSE_AFTER_FAILURE, until);
+    }
+
+    /** Returns a result for each lease, with its {@code lease_id}, and a {@code renewal} or a {@code problem}. */
+    private List<Map<String, Object>> resultsOf(Map<String, Object> answer) {
+        return entries.size() == 1 ? List.of(Map.of("lease_id", String.valueOf(answer.get("lease_id")), "renewal", answer))
+                : Json.objects(answer.get("leases"));
+    }
+
+    private boolean isAnsweredBy(Map<String, Object> answer) {
+        List<Map<String, Object>> results = resultsOf(answer);
+        return results.size() == entries.size() && IntStream.range(0, results.size())
+                .allMatch(at -> isResultOf(entries.get(at), results.get(at), Json.text(answer, "position")));
+    }
+
+    private static boolean isResultOf(Entry entry, Map<String, Object> result, String position) {
+        if (!entry.lease.id.equals(result.get("lease_id"))) {
+            return false;
+        }
+        if (result.get("renewal") == null) {
+            Map<String, Object> problem = Json.object(result.get("problem"));
+            return Json.text(problem, "code") != null && !Question.differs(problem.get("lease_id"), entry.lease.id);
+        }
+        return Json.object(result.get("renewal")).containsKey("holds") && Question.isLater(position, entry.after);
+    }
+}

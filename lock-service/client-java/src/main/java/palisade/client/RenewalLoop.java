@@ -1,0 +1,110 @@
+package palisade.client;
+
+import static palisade.client.BootClock.now;
+
+import java.util.List;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * The one thread that looks after all leases of a client: it notices passed deadlines, and starts the renewals that are
+ * due. It neither waits for a request nor runs the program's code. All times are in milliseconds.
+ */
+final class RenewalLoop {
+    /** Each round looks at all leases. The longest pause limits how late a new lease or a suspension is noticed. */
+    private static final long MIN_PAUSE = 10;
+    private static final long MAX_PAUSE = 250;
+    /** How long the thread stays without leases, so that a series of short holds does not start one thread each. */
+    private static final long MAX_IDLE_TIME = 10_000;
+
+    /** The leases that have not ended. */
+    final Set<Lease> leases = ConcurrentHashMap.newKeySet();
+    private final Cluster cluster;
+    private final Semaphore endedRenewals = new Semaphore(0);
+    private boolean isRunning;
+    private long neededAt;
+
+    RenewalLoop(Cluster cluster) {
+        this.cluster = cluster;
+    }
+
+    synchronized void add(Lease lease) {
+        if (!isRunning) {
+            Cluster.daemon("palisade-leases").newThread(this::run).start();
+            isRunning = true;
+        }
+        leases.add(lease);
+        neededAt = now();
+    }
+
+    private synchronized boolean isNeeded() {
+        neededAt = leases.isEmpty() ? neededAt : now();
+        isRunning = now() < neededAt + MAX_IDLE_TIME;
+        return isRunning;
+    }
+
+    private void run() {
+        while (isNeeded()) {
+            long next = now() + MAX_PAUSE;
+            try {
+                next = Math.min(next, lookAfterLeases());
+                // This starts the health checks that are due, for example of nodes at which requests wait.
+                cluster.nodes.forEach(node -> node.avoidUntil(cluster));
+            } catch (RuntimeException | OutOfMemoryError error) {
+                // For example, there are too many threads. All locks depend on this thread, so it must continue.
+                cluster.warn("cannot look after the locks: " + error);
+            }
+            try {
+                Thread.sleep(MIN_PAUSE);
+                endedRenewals.tryAcquire(next - now(), TimeUnit.MILLISECONDS);
+                endedRenewals.drainPermits();
+            } catch (InterruptedException nobodyDoesThis) {
+                // The next round only begins earlier.
+            }
+        }
+    }
+
+    /** Returns when there is something to do again. */
+    private long lookAfterLeases() {
+        long nextDeadline = Long.MAX_VALUE;
+        long nextRenewal = Long.MAX_VALUE;
+        for (Lease lease : leases) {
+            nextDeadline = Math.min(nextDeadline, lease.checkDeadlines());
+            nextRenewal = Math.min(nextRenewal, lease.renewAt());
+        }
+        if (now() >= nextRenewal && !cluster.isClosed) {
+            List<Renewal.Entry> entries = leases.stream().map(Lease::joinRenewal).filter(Objects::nonNull).toList();
+            Renewal.of(cluster, entries).forEach(this::start);
+        }
+        return Math.min(nextDeadline, nextRenewal);
+    }
+
+    private void start(Renewal renewal) {
+        try {
+            cluster.background.execute(() -> {
+                try {
+                    renewal.send();
+                } catch (InterruptedException | IllegalStateException clientIsClosed) {
+                    // A closed client needs no renewal.
+                } finally {
+                    endedRenewals.release();
+                }
+            });
+        } catch (OutOfMemoryError noThread) {
+            renewal.fail(noThread.toString());
+        }
+    }
+
+    /** Renews the lease with this secret in the calling thread, if it belongs to this client. */
+    void renewNow(String secret) throws InterruptedException {
+        for (Lease lease : leases) {
+            if (lease.secret.equals(secret) && !cluster.isClosed) {
+                new Renewal(cluster, List.of(lease.beginRenewal())).send();
+                lease.checkDeadlines();
+            }
+        }
+    }
+}

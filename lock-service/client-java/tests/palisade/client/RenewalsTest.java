@@ -1,0 +1,150 @@
+package palisade.client;
+
+import static java.time.Duration.ofHours;
+import static java.time.Duration.ofMillis;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertNotNull;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static palisade.client.BootClock.now;
+import static palisade.client.TestCluster.TEST_TIMEOUT;
+import static palisade.client.TestCluster.eventually;
+
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.logging.Logger;
+import org.junit.jupiter.api.Test;
+import palisade.client.ScriptedNodes.Answer;
+import palisade.client.testing.FakeCluster;
+import palisade.client.testing.TestNode;
+
+/** Tests how leases gather in renewals, and that nothing stalls the loop. */
+class RenewalsTest {
+    private static final long HOUR = 3_600_000;
+
+    /** Puts the locks into as few renewals as possible, and sends them. Returns how many there were. */
+    private static int renewTogether(PalisadeClient client, List<HeldLock> locks) throws InterruptedException {
+        List<Renewal> renewals = Renewal.of(client.cluster, locks.stream().map(lock -> lock.lease.beginRenewal()).toList());
+        for (Renewal renewal : renewals) {
+            renewal.send();
+        }
+        return renewals.size();
+    }
+
+    private static int countRequests(List<Renewal.Entry> entries) {
+        return Renewal.of(null, entries).size();
+    }
+
+    @Test
+    void a_request_has_at_most_1024_leases_and_none_with_much_more_time_than_the_others() {
+        var entry = new Renewal.Entry(null, now() + HOUR, null, 100);
+        assertEquals(1, countRequests(Collections.nCopies(1_024, entry)));
+        assertEquals(2, countRequests(Collections.nCopies(1_025, entry)));
+        assertEquals(1, countRequests(List.of(entry, new Renewal.Entry(null, now() + HOUR * 2 / 3, null, 100))));
+        assertEquals(2, countRequests(List.of(entry, new Renewal.Entry(null, now() + HOUR / 3, null, 100))));
+    }
+
+    @Test
+    void a_node_accepts_the_renewals_of_leases_that_hold_more_than_a_mebibyte_of_names() throws Exception {
+        try (var node = TestNode.start()) {
+            PalisadeClient client = node.client(options -> options.timeout(ofMillis(TEST_TIMEOUT)));
+            List<HeldLock> locks = new ArrayList<>();
+            for (int lease = 0; lease < 70; lease++) {
+                LockRequest request = client.lock("first of " + lease).ttl(ofHours(1));
+                for (int lock = 0; lock < 63; lock++) {
+                    request.and("\u20ac".repeat(80) + lease + "/" + lock);
+                }
+                locks.add(request.acquire());
+            }
+            long before = now() + locks.get(0).check().toMillis();
+            assertEquals(2, renewTogether(client, locks));
+            assertTrue(now() + locks.get(0).check().toMillis() > before + 20);
+            locks.forEach(HeldLock::close);
+        }
+    }
+
+    @Test
+    void the_fake_answers_a_batch_for_each_lease() throws Exception {
+        try (var fake = new FakeCluster()) {
+            PalisadeClient client = fake.client();
+            try (var kept = client.lock("kept").ttl(ofHours(1)).acquire()) {
+                HeldLock ended = client.lock("ended").ttl(ofHours(1)).acquire();
+                ended.lease.free();
+                assertEquals(1, renewTogether(client, List.of(kept, ended)));
+                assertTrue(kept.isHeld());
+                assertFalse(ended.isHeld());
+            }
+        }
+    }
+
+    @Test
+    void a_lease_joins_a_renewal_from_half_way_on_and_only_one_and_not_after_its_release() throws Exception {
+        try (var fake = new FakeCluster()) {
+            HeldLock lock = fake.client().lock("a").ttl(ofHours(1)).acquire();
+            lock.lease.confirm(now() - HOUR / 7, HOUR, HOUR / 3);
+            assertNull(lock.lease.joinRenewal());
+            lock.lease.confirm(now() - HOUR / 5, HOUR, HOUR / 3);
+            Renewal.Entry entry = lock.lease.joinRenewal();
+            assertNotNull(entry);
+            assertNull(lock.lease.joinRenewal());
+            lock.close();
+            lock.lease.failRenewal(entry, "no answer", false, 0);
+            assertNull(lock.lease.joinRenewal());
+        }
+    }
+
+    @Test
+    void a_renewal_that_hangs_delays_neither_other_renewals_nor_a_loss() throws Exception {
+        var end = new CountDownLatch(1);
+        var losses = new AtomicInteger();
+        try (var nodes = new ScriptedNodes(1, request -> {
+            if (request.path().equals("/v1/renew")) {
+                end.await();
+            }
+            return Answer.of(200, Map.of("granted", true, "ttl_ms", HOUR, "renew_after_ms", 3_000));
+        })) {
+            PalisadeClient client = nodes.client().build();
+            for (int round = 0; round < 2; round++) {
+                Map<String, Object> renewal = Map.of("lease", client.lock("a").acquire().lease.secret);
+                eventually("it is renewed", () -> nodes.at("/v1/renew").stream().anyMatch(sent -> sent.body().equals(renewal)));
+            }
+            client.lock("a").maximumHold(ofMillis(100)).onLost(why -> losses.incrementAndGet()).acquire();
+            eventually("the loss is reported", () -> losses.get() == 1);
+            end.countDown();
+        }
+    }
+
+    @Test
+    void a_logger_that_blocks_delays_no_loss() throws Exception {
+        Logger logger = Logger.getLogger("palisade.client");
+        var end = new CountDownLatch(1);
+        var isBlocked = new AtomicBoolean();
+        logger.setFilter(warning -> {
+            try {
+                if (warning.getMessage().startsWith("logged:")) {
+                    isBlocked.set(true);
+                    end.await();
+                }
+            } catch (InterruptedException error) {
+                Thread.currentThread().interrupt();
+            }
+            return true;
+        });
+        try (var fake = new FakeCluster()) {
+            PalisadeClient client = fake.client();
+            client.lock("logged").maximumHold(ofMillis(50)).acquire();
+            eventually("the logger blocks", isBlocked::get);
+            client.lock("later").maximumHold(ofMillis(50)).acquire();
+            eventually("both locks are released", () -> !fake.isHeld("logged") && !fake.isHeld("later"));
+        } finally {
+            end.countDown();
+            logger.setFilter(null);
+        }
+    }
+}
