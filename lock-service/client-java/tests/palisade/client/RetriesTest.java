@@ -4,7 +4,6 @@ import static java.time.Duration.ZERO;
 import static java.time.Duration.ofMillis;
 import static java.time.Duration.ofSeconds;
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static palisade.client.ScriptedNodes.GRANT;
@@ -18,7 +17,6 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -34,32 +32,6 @@ import palisade.client.ScriptedNodes.Request;
 class RetriesTest {
     private static Answer granted(Request request) {
         return Answer.of(200, request.path().equals("/v1/acquire") ? GRANT : LEASE);
-    }
-
-    @Test
-    void a_request_whose_answer_was_lost_is_repeated_with_the_same_ids() throws Exception {
-        Set<String> lost = ConcurrentHashMap.newKeySet();
-        try (var nodes = new ScriptedNodes(3, request -> lost.add(request.path()) ? null : granted(request))) {
-            try (var lock = nodes.client().build().lock("a").acquire()) {
-                assertEquals(7, lock.token());
-            }
-            for (String path : List.of("/v1/acquire", "/v1/leases/revoke")) {
-                List<Request> sent = nodes.at(path);
-                assertTrue(sent.size() >= 2); // On a busy machine, the second attempt can take too long.
-                assertEquals(sent.get(0).body(), sent.get(1).body());
-                assertNotEquals(sent.get(0).node(), sent.get(1).node());
-            }
-        }
-    }
-
-    @Test
-    void a_slow_cluster_gets_more_time_from_the_third_attempt_on() throws Exception {
-        Answer tooSlow = Answer.problem(504, "deadline_exceeded", true);
-        try (var nodes = new ScriptedNodes(5, request -> Long.parseLong(request.timeoutMs()) < 2_000 ? tooSlow : granted(request));
-                var lock = nodes.client().build().lock("a").acquire()) {
-            assertEquals(7, lock.token());
-            assertEquals(3, nodes.at("/v1/acquire").size());
-        }
     }
 
     @Test

@@ -33,8 +33,9 @@ class Call {
     private static final long MAX_ATTEMPT_TIMEOUT = 8_000;
     /**
      * If this many attempts of a call had at least {@link #ATTEMPT_TIMEOUT} and still ended with
-     * {@code deadline_exceeded}, the cluster is slow, rather than one node dead. Each further attempt of the call then
-     * gets at least {@link #SLOW_ATTEMPT_TIMEOUT}.
+     * {@code deadline_exceeded}, the cluster is slow, rather than one node dead. The call then asks the last of these
+     * nodes again, because the next one may be silent. Each further attempt gets at least
+     * {@link #SLOW_ATTEMPT_TIMEOUT}.
      */
     private static final int SLOW_ANSWERS = 2;
     private static final long SLOW_ATTEMPT_TIMEOUT = 3_000;
@@ -170,6 +171,7 @@ class Call {
      */
     Map<String, Object> answer() throws InterruptedException {
         long longestPause = FIRST_PAUSE;
+        Node slowNode = null;
         for (int rounds = 0; ; ) {
             // One address may hide a frozen node and working ones. So there, every second attempt stays short.
             boolean staysShort = cluster.nodes.size() == 1 && rounds % 2 == 1;
@@ -177,7 +179,7 @@ class Call {
             Set<Node> asked = new HashSet<>();
             long round = now();
             long pause = 0;
-            while (pause == 0 && asked.size() < cluster.nodes.size()) {
+            while (pause == 0 && (slowNode != null || asked.size() < cluster.nodes.size())) {
                 boolean needsTurn = wait == 0 && !isRenewal;
                 if (needsTurn) {
                     long queued = now();
@@ -185,7 +187,8 @@ class Call {
                     until += until == 0 ? 0 : now() - queued;
                 }
                 try {
-                    Node node = cluster.chooseNode(asked);
+                    Node node = slowNode != null ? slowNode : cluster.chooseNode(asked);
+                    slowNode = null;
                     asked.add(node);
                     long limit = beginAttempt();
                     Exchange.Reply reply = send(node, limit);
@@ -199,7 +202,7 @@ class Call {
                         return answer;
                     }
                     if ("deadline_exceeded".equals(answer.get("code")) && limit >= ATTEMPT_TIMEOUT) {
-                        slowAnswers++;
+                        slowNode = ++slowAnswers == SLOW_ANSWERS ? node : null;
                     }
                     pause = reply == null ? 0 : handleError(node, reply.status(), answer);
                 } finally {

@@ -66,13 +66,16 @@ final class Renewal {
         try {
             Map<String, Object> answer = call.answer();
             List<Map<String, Object>> results = resultsOf(answer);
+            String position = Json.text(answer, "position");
             for (int at = 0; at < entries.size(); at++) {
                 Entry entry = entries.get(at);
                 Map<String, Object> result = results.get(at);
                 if (result.get("renewal") == null) {
                     fail(entry, Call.refused(Json.object(result.get("problem")), false));
+                } else if (Question.isLater(position, entry.after)) {
+                    entry.lease.endRenewal(entry, call.sent(), Json.object(result.get("renewal")), position);
                 } else {
-                    entry.lease.endRenewal(entry, call.sent(), Json.object(result.get("renewal")), Json.text(answer, "position"));
+                    entry.lease.failRenewal(entry, "the answer is older than the last one", false, retryAt());
                 }
             }
         } catch (PalisadeException error) {
@@ -107,13 +110,16 @@ final class Renewal {
                 : Json.objects(answer.get("leases"));
     }
 
+    /** An answer that is too old for only some leases is not foreign: they can be from before a restore. */
     private boolean isAnsweredBy(Map<String, Object> answer) {
         List<Map<String, Object>> results = resultsOf(answer);
-        return results.size() == entries.size() && IntStream.range(0, results.size())
-                .allMatch(at -> isResultOf(entries.get(at), results.get(at), Json.text(answer, "position")));
+        return results.size() == entries.size()
+                && IntStream.range(0, results.size()).allMatch(at -> isResultOf(entries.get(at), results.get(at)))
+                && IntStream.range(0, results.size()).anyMatch(at -> results.get(at).get("renewal") == null
+                        || Question.isLater(Json.text(answer, "position"), entries.get(at).after));
     }
 
-    private static boolean isResultOf(Entry entry, Map<String, Object> result, String position) {
+    private static boolean isResultOf(Entry entry, Map<String, Object> result) {
         if (!entry.lease.id.equals(result.get("lease_id"))) {
             return false;
         }
@@ -121,6 +127,6 @@ final class Renewal {
             Map<String, Object> problem = Json.object(result.get("problem"));
             return Json.text(problem, "code") != null && !Question.differs(problem.get("lease_id"), entry.lease.id);
         }
-        return Json.object(result.get("renewal")).containsKey("holds") && Question.isLater(position, entry.after);
+        return Json.object(result.get("renewal")).containsKey("holds");
     }
 }
