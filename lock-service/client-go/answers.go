@@ -23,8 +23,58 @@ type subject struct {
 	// The lock and the fencing token of a read or an update.
 	lock  string
 	token int64
-	// The position of an earlier reply. Nothing else tells one renewal or update from the next.
+	// The position of an earlier reply. Nothing else tells one update from the next.
 	after string
+	// The leases of a renewal, in order.
+	renewed []renewedLease
+}
+
+// renewedLease is a lease in a renewal, with the position of its last reply. Nothing else tells one renewal from the
+// next.
+type renewedLease struct{ id, after string }
+
+// leaseResult is what the reply to a renewal says about one lease. It has either a Renewal or a Problem.
+type leaseResult struct {
+	LeaseID          string `json:"lease_id"`
+	Renewal, Problem *reply
+}
+
+// leaseResults returns the results of a renewal. The reply to a request with one lease becomes a list of one.
+func (a *reply) leaseResults() []leaseResult {
+	switch {
+	case a.Code != "":
+		return []leaseResult{{LeaseID: a.LeaseID, Problem: a}}
+	case a.Leases == nil:
+		return []leaseResult{{LeaseID: a.LeaseID, Renewal: a}}
+	}
+	for _, result := range a.Leases {
+		if result.Renewal != nil {
+			result.Renewal.Position, result.Renewal.sent = a.Position, a.sent
+		}
+	}
+	return a.Leases
+}
+
+// isRenewedBy reports whether the reply has a result for each lease of the request and no others, and is not old for all
+// of them. It can seem old for some, whose last position is from before a restore of the cluster.
+func (s *subject) isRenewedBy(a *reply) bool {
+	results := a.leaseResults()
+	if len(results) != len(s.renewed) {
+		return false
+	}
+	isNew := false
+	for i, result := range results {
+		own := s.renewed[i]
+		isValid := result.Renewal != nil && result.Renewal.Holds != nil
+		if result.Problem != nil {
+			isValid = result.Problem.LeaseID == "" || result.Problem.LeaseID == own.id
+		}
+		if !isValid || result.LeaseID != own.id {
+			return false
+		}
+		isNew = isNew || result.Problem != nil || isLater(a.Position, own.after)
+	}
+	return isNew
 }
 
 // isAnsweredBy reports whether the reply belongs to the request. An error belongs to it unless the error names other ids.
@@ -50,7 +100,7 @@ func (r *request) isAnsweredBy(a *reply) bool {
 	case "/v1/leases":
 		return a.LeaseID != "" && a.Lease != ""
 	case "/v1/renew":
-		return a.LeaseID != "" && a.Holds != nil && isLater(a.Position, s.after)
+		return s.isRenewedBy(a)
 	case "/v1/update":
 		// Grants and reads also name a lock.
 		return a.Lock == s.lock && a.Granted == nil && a.Holders == nil && a.Verdict == "" && isLater(a.Position, s.after)

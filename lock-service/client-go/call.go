@@ -39,10 +39,9 @@ const (
 	// together do not multiply the load on a cluster in trouble.
 	maxRetryBurst    = 30
 	retriesPerSecond = 10
-	// How many requests and renewals may run at the same time, each on its own connection. Further requests wait in the
-	// client. Requests that wait at a node for a lock do not count.
+	// How many requests may run at the same time, each on its own connection. Further requests wait in the client.
+	// Renewals, and requests that wait at a node for a lock, do not count.
 	maxRequests = 64
-	maxRenewals = 16
 )
 
 // request describes what Client.call sends. Client.call retries it on the cluster's nodes until there is an answer or
@@ -121,7 +120,8 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 			return nil, a.giveUp(nil)
 		}
 		if now() > warnAt {
-			c.log("still trying: " + describeFailures(c.nodes, a.failures))
+			// Log in another goroutine, because a slow logger must not delay a renewal.
+			go c.log("still trying: " + describeFailures(c.nodes, a.failures))
 			warnAt = forever
 		}
 		// Leave at least half of the remaining time for the next round.
@@ -154,19 +154,16 @@ func (a *call) askAll(ctx context.Context) (pause time.Duration, isOver bool) {
 // askNextNode asks one of the nodes that have not been asked in this round.
 func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Duration, isOver bool) {
 	c := a.client
-	if a.wait == 0 {
-		queue, queued := c.requests, now()
-		if a.isRenewal {
-			queue = c.renewals
-		}
+	if a.wait == 0 && !a.isRenewal {
+		queued := now()
 		select {
-		case queue <- struct{}{}:
-			defer func() { <-queue }()
+		case c.requests <- struct{}{}:
+			defer func() { <-c.requests }()
 		case <-ctx.Done():
 			a.err = a.giveUp(ctx.Err())
 			return 0, true
 		}
-		if !a.isRenewal && a.until != 0 {
+		if a.until != 0 {
 			a.until += now() - queued
 		}
 	}

@@ -101,9 +101,9 @@ type Client struct {
 	// The number of the node to ask first. Clients begin with different nodes, which spreads the load.
 	first  int
 	budget budget
-	// Semaphores that limit how many requests and renewals run at the same time. Requests that wait for a lock do not
-	// count.
-	requests, renewals chan struct{}
+	// A semaphore with room for maxRequests.
+	requests chan struct{}
+	renewer  *renewer
 	// Whether any node has ever served a request.
 	accepted atomic.Bool
 
@@ -167,10 +167,10 @@ func New(config Config) (*Client, error) {
 		first:       int(random() * float64(len(nodes))),
 		budget:      budget{left: maxRetryBurst, refilledAt: now()},
 		requests:    make(chan struct{}, maxRequests),
-		renewals:    make(chan struct{}, maxRenewals),
 		freeing:     make(map[string]int),
 	}
 	c.cleaned = sync.NewCond(&c.mutex)
+	c.renewer = newRenewer(c)
 	if config.HTTPClient != nil {
 		c.fake, _ = config.HTTPClient.Transport.(fakelink.Cluster)
 	}
@@ -205,10 +205,11 @@ func (c *Client) Close() {
 	for c.cleanUps > 0 && now() < until {
 		c.cleaned.Wait()
 	}
-	if c.cleanUps > 0 {
-		c.log("closed while locks are still given back; those that are not become free after their TTL: ", c.cleanUps)
-	}
+	left := c.cleanUps
 	c.mutex.Unlock()
+	if left > 0 {
+		c.log("closed while locks are still given back; those that are not become free after their TTL: ", left)
+	}
 	c.closeIdle()
 }
 

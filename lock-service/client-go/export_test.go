@@ -21,5 +21,12 @@ func Eventually(t testing.TB, promise string, isTrue func() bool) {
 // BeginWith makes the client ask this node first, instead of a random one.
 func (c *Client) BeginWith(node int) { c.first = node }
 
+// HasRenewerWork reports whether the renewer has a lease, or its timer is set.
+func (c *Client) HasRenewerWork() bool {
+	c.renewer.mutex.Lock()
+	defer c.renewer.mutex.Unlock()
+	return len(c.renewer.leases) > 0 || c.renewer.timer.Stop()
+}
+
 // SpendRetryBudget makes each call fail that needs the retry budget within the next hour.
 func (c *Client) SpendRetryBudget() { c.budget.left = -3600 * retriesPerSecond }

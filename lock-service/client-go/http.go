@@ -30,6 +30,7 @@ type reply struct {
 	Granted      *bool
 	Locks        []hold
 	Holds        []hold
+	Leases       []leaseResult
 	TTLMS        int64 `json:"ttl_ms"`
 	RemainingMS  int64 `json:"remaining_ms"`
 	RenewAfterMS int64 `json:"renew_after_ms"`

@@ -23,19 +23,20 @@ func safeTime(ttl, stopTime time.Duration) time.Duration {
 	return ttl - ttl/100 - schedulingMargin - stopTime
 }
 
-// lease holds the locks of one Lock. The client renews the lease in the background until the locks are released or
-// lost.
+// lease holds the locks of one Lock, and knows how long they are safe to use. The client's renewer renews it until the
+// locks are released or lost.
 type lease struct {
-	client *Client
-	secret string
-	order  *order
+	client     *Client
+	secret, id string
+	order      *order
+	// The result of heldBytes.
+	bytes int
 
 	mutex sync.Mutex
-	timer *time.Timer
-	// Cancels the running renewal. It is nil while no renewal runs.
-	cancelRenewal context.CancelFunc
-	// When the next renewal is due.
-	renewAt time.Duration
+	// The request that renews the lease now, or nil.
+	renewal *renewal
+	// When the next renewal is due, and from when the lease is renewed together with another one that is due.
+	renewAt, mayRenewAt time.Duration
 	// Why the last renewal failed, as a suffix for error messages.
 	lastFailure string
 	// The local deadline: the locks are safe to use until this time.
@@ -60,7 +61,8 @@ type lease struct {
 }
 
 func (c *Client) newLease(o *order) *lease {
-	return &lease{client: c, secret: newID(), order: o, holdUntil: forever}
+	secret := newID()
+	return &lease{client: c, secret: secret, id: leaseID(secret), order: o, bytes: heldBytes(o), holdUntil: forever}
 }
 
 // wasGranted reports whether markHeld has succeeded. After that, the locks are lost as soon as the deadline passes.
@@ -101,122 +103,93 @@ func (l *lease) markLost(why string) {
 	go l.client.log(l.loss)
 }
 
-// stopRenewals stops the timer and cancels the running renewal.
 func (l *lease) stopRenewals() {
-	if l.timer != nil {
-		l.timer.Stop()
-	}
-	if l.cancelRenewal != nil {
-		l.cancelRenewal()
+	l.leaveRenewal()
+	l.client.renewer.remove(l)
+}
+
+// leaveRenewal makes the lease ignore the answer of the running renewal. The caller must hold l.mutex.
+func (l *lease) leaveRenewal() {
+	if l.renewal != nil {
+		l.renewal.leave()
+		l.renewal = nil
 	}
 }
 
-// times returns until when the lease is safe to use according to answer, and when to renew it.
-func (l *lease) times(answer *reply) (deadline, renewAt time.Duration) {
-	ttl := time.Duration(answer.TTLMS) * time.Millisecond
-	// A repeated request does not renew the lease, so a part of the TTL may be over.
-	began := answer.sent - maxTime(ttl-time.Duration(answer.RemainingMS)*time.Millisecond, 0)
-	period := time.Duration(answer.RenewAfterMS) * time.Millisecond
-	return began + safeTime(ttl, l.order.stopTime), began + maxTime(minTime(period, ttl/3), ttl/20)
-}
-
-// extendDeadline sets the deadline and the time of the next renewal. answer is a reply that names the locks. The caller
-// must hold l.mutex.
-func (l *lease) extendDeadline(answer *reply) {
+// confirm sets the deadline and the time of the next renewal. answer is a reply that names the granted locks, if there
+// are any yet. The caller must hold l.mutex.
+func (l *lease) confirm(answer *reply) {
 	if l.wasGranted() && now() >= l.deadline {
 		return // The answer is too late: the program may already have seen that the locks are lost.
 	}
-	l.deadline, l.renewAt = l.times(answer)
-	l.position, l.lastFailure = answer.Position, ""
+	ttl := time.Duration(answer.TTLMS) * time.Millisecond
+	// A repeated request does not renew the lease, so a part of the TTL may be over.
+	began := answer.sent - maxTime(ttl-time.Duration(answer.RemainingMS)*time.Millisecond, 0)
+	period := maxTime(minTime(time.Duration(answer.RenewAfterMS)*time.Millisecond, ttl/3), ttl/20)
+	l.renewAt, l.mayRenewAt = began+period, began+period/2
+	if l.granted != nil {
+		l.deadline, l.position, l.lastFailure = began+safeTime(ttl, l.order.stopTime), answer.Position, ""
+	}
 }
 
 // startRenewals starts to renew the lease in the background. created is the reply to the request that created it.
 func (l *lease) startRenewals(created *reply) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	_, l.renewAt = l.times(created)
-	l.setTimer()
+	l.confirm(created)
+	l.schedule()
 }
 
-// setTimer schedules handleTimer for the next renewal, the deadline or the end of the maximum hold, whichever comes
-// first. The timer is set to at most one second, because timers do not run while the machine is suspended.
-func (l *lease) setTimer() {
+// schedule tells the renewer of the next renewal, the deadline or the end of the maximum hold, whichever comes first.
+// The caller must hold l.mutex.
+func (l *lease) schedule() {
 	if l.loss != nil {
 		return
 	}
 	next := forever
-	if l.cancelRenewal == nil {
+	if l.mayRenew() {
 		next = l.renewAt
 	}
 	if l.wasGranted() {
 		next = minTime(next, minTime(l.deadline, l.holdUntil))
 	}
-	pause := minTime(maxTime(next-now(), 0), time.Second)
-	if l.timer == nil {
-		l.timer = time.AfterFunc(pause, l.handleTimer)
-	} else {
-		l.timer.Reset(pause)
-	}
+	l.client.renewer.schedule(l, next)
 }
 
-// handleTimer checks whether the locks are lost, starts a renewal if one is due, and sets the timer again.
-func (l *lease) handleTimer() {
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
-	if l.loss != nil || (l.wasGranted() && l.checkLocked() != nil) {
-		return
-	}
-	if l.cancelRenewal == nil && now() >= l.renewAt {
-		ctx, cancel := context.WithCancel(context.Background())
-		l.cancelRenewal = cancel
-		go func() {
-			defer cancel()
-			l.renew(ctx)
-			l.mutex.Lock()
-			defer l.mutex.Unlock()
-			l.cancelRenewal = nil
-			l.setTimer()
-		}()
-	}
-	l.setTimer()
-}
+// mayRenew reports whether the lease may go into a new renewal. The caller must hold l.mutex.
+func (l *lease) mayRenew() bool { return l.loss == nil && l.renewal == nil }
 
-// renew renews the lease once. If that fails, the next renewal is due 500 ms later.
-func (l *lease) renew(ctx context.Context) {
-	l.mutex.Lock()
-	until := now() + l.client.timeout
+// renewalTimeLimit returns when to give up a renewal that begins now. The caller must hold l.mutex.
+func (l *lease) renewalTimeLimit() time.Duration {
 	if l.wasGranted() {
-		until = l.deadline
+		return l.deadline
 	}
-	granted, position := l.granted, l.position
-	l.mutex.Unlock()
-	answer, err := l.client.call(ctx, request{
-		path:      "/v1/renew",
-		body:      map[string]string{"lease": l.secret},
-		about:     subject{lease: l.secret, after: position},
-		until:     until,
-		attempt:   minTime(attemptTime, l.order.ttl/6),
-		isRenewal: true,
-	})
-	l.mutex.Lock()
-	defer l.mutex.Unlock()
+	return now() + l.client.timeout
+}
+
+// noteResult takes what a renewal says about this lease. The caller must hold l.mutex.
+func (l *lease) noteResult(result leaseResult, retryAt time.Duration) {
 	switch {
-	case granted == nil && l.granted != nil:
-		// The renewal says nothing about a grant that came after it.
-	case err != nil:
-		l.lastFailure = fmt.Sprintf(" (%v)", err)
-		l.renewAt = now() + 500*time.Millisecond
-		if granted != nil && isLeaseGone(err) {
+	case result.Problem != nil:
+		err := refused(result.Problem, false)
+		l.noteFailure(err, retryAt)
+		if l.granted != nil && isLeaseGone(err) {
 			l.endGrant("the cluster ended its lease" + l.lastFailure)
 		}
-	case granted == nil:
-		_, l.renewAt = l.times(answer)
-	case hasAll(answer.Holds, granted):
-		l.extendDeadline(answer)
+	case !isLater(result.Renewal.Position, l.position):
+		l.noteFailure(errors.New("the reply is older than the last one"), retryAt)
+	case hasAll(result.Renewal.Holds, l.granted):
+		l.confirm(result.Renewal)
 	default:
-		l.lastFailure = " (its lease no longer holds it)"
+		l.noteFailure(errors.New("its lease no longer holds it"), retryAt)
 		l.endGrant("its lease no longer holds it")
 	}
+}
+
+// noteFailure records why a renewal has failed, and when to try again. The caller must hold l.mutex.
+func (l *lease) noteFailure(err error, retryAt time.Duration) {
+	l.lastFailure = fmt.Sprintf(" (%v)", err)
+	l.renewAt, l.mayRenewAt = retryAt, retryAt
 }
 
 // endGrant records that a reply has shown the end of the grant. The caller must hold l.mutex.
@@ -242,12 +215,14 @@ func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(erro
 	// Count only from the grant's own reply. The renewals during the wait may have reached another lease with the same
 	// secret: a late copy of the request creates one, after the lease that got the grant has expired.
 	l.granted = tokensOf(grant.Locks)
-	l.extendDeadline(grant)
+	l.leaveRenewal()
+	l.confirm(grant)
 	if now() >= minTime(l.renewAt, l.deadline) {
 		// The reply may be old. Only a renewal shows that the lease still holds the locks.
-		l.renewAt = forever
+		renewal := newRenewal(ctx, l.client)
+		renewal.add(l)
 		l.mutex.Unlock()
-		l.renew(ctx)
+		renewal.send()
 		l.mutex.Lock()
 	}
 	if l.hasGrantEnded || now() >= l.deadline {
@@ -258,7 +233,7 @@ func (l *lease) markHeld(ctx context.Context, grant *reply, endContext func(erro
 	if l.order.maximumHold > 0 {
 		l.holdUntil = now() + l.order.maximumHold
 	}
-	l.setTimer()
+	l.schedule()
 	return nil
 }
 

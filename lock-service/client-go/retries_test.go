@@ -90,6 +90,14 @@ var positions atomic.Int64
 
 // complete adds to an answer with a TTL the fields that a node derives from the request, unless the script has set them.
 func complete(got received, text string) string {
+	if secrets, isBatch := got.body["leases"].([]any); isBatch && strings.Contains(text, "ttl_ms") {
+		var results []string
+		for _, secret := range secrets {
+			renewal := complete(received{path: got.path, body: map[string]any{"lease": secret}}, text)
+			results = append(results, with(renewal, `"renewal":`+renewal))
+		}
+		return fmt.Sprintf(`{"leases":[%s],"position":"%d.0"}`, strings.Join(results, ","), positions.Add(1))
+	}
 	var answer map[string]any
 	secret, _ := got.body["lease"].(string)
 	if json.Unmarshal([]byte(text), &answer) != nil || answer["ttl_ms"] == nil || secret == "" {

@@ -85,7 +85,7 @@ type follower struct {
 func (f *follower) add(l *lease) {
 	f.mutex.Lock()
 	defer f.mutex.Unlock()
-	f.own[leaseID(l.secret)] = true
+	f.own[l.id] = true
 }
 
 func (f *follower) isOwn(leader *Holder) bool {

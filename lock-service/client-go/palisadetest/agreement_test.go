@@ -2,6 +2,7 @@ package palisadetest_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -264,6 +265,35 @@ func TestMinimumHoldKeepsOthersOutUntilItIsOver(t *testing.T) {
 		expect(t, take(t, client, "short").Unlock(ctx), nil)
 		if took := time.Since(begin); took < 450*time.Millisecond {
 			t.Error("it was free after", took)
+		}
+	})
+}
+
+// A client renews the leases of a fake only after hours, so this test sends the request itself.
+func TestRenewalOfSeveralLeasesHasAResultForEach(t *testing.T) {
+	onBoth(t, func(_ context.Context, t *testing.T, c cluster, _ *palisade.Client) {
+		config := c.Config()
+		if config.HTTPClient == nil {
+			config.HTTPClient = http.DefaultClient
+		}
+		post := func(path, body string, answer any) {
+			response, err := config.HTTPClient.Post(config.Endpoints[0]+path, "application/json", strings.NewReader(body))
+			expect(t, err, nil)
+			defer response.Body.Close()
+			expect(t, json.NewDecoder(response.Body).Decode(answer), nil)
+		}
+		for _, name := range []string{"a", "b"} {
+			const format = `{"lease":%q,"ttl_ms":600000,"locks":[{"name":%q}]}`
+			post("/v1/acquire", fmt.Sprintf(format, strings.Repeat(name, 32), name), &struct{}{})
+		}
+		var answer struct {
+			Leases []struct {
+				Renewal struct{ Holds []struct{ Lock string } }
+			}
+		}
+		post("/v1/renew", fmt.Sprintf(`{"leases":[%q,%q]}`, strings.Repeat("a", 32), strings.Repeat("b", 32)), &answer)
+		if got := fmt.Sprint(answer.Leases); got != "[{{[{a}]}} {{[{b}]}}]" {
+			t.Error(got)
 		}
 	})
 }

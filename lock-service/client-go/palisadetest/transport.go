@@ -28,6 +28,7 @@ type transport struct{ table *table }
 // request has the fields of all request bodies that the fake reads.
 type request struct {
 	Lease         string
+	Leases        []string
 	Token         int64
 	RequestID     string `json:"request_id"`
 	Locks         []struct{ Name, Mode string }
@@ -80,8 +81,10 @@ func (t transport) answer(r *http.Request, body request) (object, error) {
 		return object{}, nil
 	case "/v1/acquire":
 		return t.acquire(r, body)
-	case "/v1/leases", "/v1/renew":
+	case "/v1/leases":
 		return t.lease(body.Lease), nil
+	case "/v1/renew":
+		return t.renew(body), nil
 	case "/v1/cancel", "/v1/leases/revoke":
 		if c := t.table.find(body.Lease); c != nil {
 			t.table.remove(c)
@@ -154,6 +157,17 @@ func (t transport) acquire(r *http.Request, body request) (object, error) {
 		code = "lock_held"
 	}
 	return object{"code": code, "detail": strings.Join(names, ", ") + " is held by somebody else, or within a minimum hold"}, nil
+}
+
+func (t transport) renew(body request) object {
+	if body.Leases == nil {
+		return t.lease(body.Lease)
+	}
+	var results []object
+	for _, secret := range body.Leases {
+		results = append(results, object{"lease_id": leaseID(secret), "renewal": t.lease(secret)})
+	}
+	return object{"leases": results}
 }
 
 func (t transport) lease(secret string) object {

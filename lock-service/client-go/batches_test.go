@@ -1,0 +1,34 @@
+package palisade
+
+import (
+	"reflect"
+	"testing"
+	"time"
+)
+
+func TestSplitIntoBatches(t *testing.T) {
+	leases := func(count, bytes int, timeLeft time.Duration) (ready []readyLease) {
+		for len(ready) < count {
+			ready = append(ready, readyLease{&lease{bytes: bytes}, timeLeft})
+		}
+		return ready
+	}
+	for name, test := range map[string]struct {
+		ready []readyLease
+		sizes []int
+	}{
+		"many leases":       {leases(2050, 70, time.Minute), []int{1024, 1024, 2}},
+		"long names":        {leases(5, maxBatchBytes/2, time.Minute), []int{2, 2, 1}},
+		"too long for one":  {leases(2, 2*maxBatchBytes, time.Minute), []int{1, 1}},
+		"similar deadlines": {append(leases(3, 70, 9*time.Second), leases(1, 70, 5*time.Second)...), []int{4}},
+		"one is almost out": {append(leases(3, 70, time.Second), leases(1, 70, time.Millisecond)...), []int{1, 3}},
+	} {
+		var sizes []int
+		for _, batch := range splitIntoBatches(test.ready) {
+			sizes = append(sizes, len(batch))
+		}
+		if !reflect.DeepEqual(sizes, test.sizes) {
+			t.Error(name, sizes)
+		}
+	}
+}

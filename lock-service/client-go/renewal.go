@@ -1,0 +1,91 @@
+package palisade
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+)
+
+// How long a lease waits after a renewal has failed early.
+const renewalPause = 500 * time.Millisecond
+
+// renewal is one request that renews one or several leases.
+type renewal struct {
+	client  *Client
+	ctx     context.Context
+	cancel  context.CancelFunc
+	request request
+	leases  []*lease
+	// How many leases still want the answer. Until send, it is one more, so that the request is not cancelled early.
+	users atomic.Int32
+}
+
+func newRenewal(ctx context.Context, c *Client) *renewal {
+	r := &renewal{client: c, request: request{path: "/v1/renew", until: forever, attempt: attemptTime, isRenewal: true}}
+	r.ctx, r.cancel = context.WithCancel(ctx)
+	r.users.Store(1)
+	return r
+}
+
+// add puts the lease into the request. The caller must hold l.mutex.
+func (r *renewal) add(l *lease) {
+	l.renewal = r
+	r.users.Add(1)
+	r.leases = append(r.leases, l)
+	r.request.about.renewed = append(r.request.about.renewed, renewedLease{id: l.id, after: l.position})
+	r.request.until = minTime(r.request.until, l.renewalTimeLimit())
+	r.request.attempt = minTime(r.request.attempt, l.order.ttl/6)
+}
+
+// leave cancels the request if nobody wants its answer any more.
+func (r *renewal) leave() {
+	if r.users.Add(-1) == 0 {
+		r.cancel()
+	}
+}
+
+// send sends the request, with retries, and gives each lease its result.
+func (r *renewal) send() {
+	if r.leave(); len(r.leases) == 0 {
+		return
+	}
+	results, err := r.call()
+	// If the request ran until the deadline of one lease, the others are due again at once.
+	retryAt := minTime(now()+renewalPause, r.request.until)
+	for i, l := range r.leases {
+		l.mutex.Lock()
+		// A lease has left if it was released or lost, or got its grant. A renewal says nothing about a later grant.
+		if l.renewal == r {
+			l.leaveRenewal()
+			if err != nil {
+				l.noteFailure(err, retryAt)
+			} else {
+				l.noteResult(results[i], retryAt)
+			}
+			l.schedule()
+		}
+		l.mutex.Unlock()
+	}
+}
+
+// call returns a result for each lease, or an error that says nothing about any of them.
+func (r *renewal) call() ([]leaseResult, error) {
+	secrets := make([]string, len(r.leases))
+	for i, l := range r.leases {
+		secrets[i] = l.secret
+	}
+	r.request.body = map[string][]string{"leases": secrets}
+	if len(secrets) == 1 {
+		r.request.body, r.request.about.lease = map[string]string{"lease": secrets[0]}, secrets[0]
+	}
+	answer, err := r.client.call(r.ctx, r.request)
+	var refusal *Error
+	if len(secrets) == 1 && errors.As(err, &refusal) && refusal.problem != nil {
+		answer, err = refusal.problem, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return answer.leaseResults(), nil
+}

@@ -1,0 +1,169 @@
+package palisade_test
+
+import (
+	"fmt"
+	"net/http"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	palisade "example.invalid/palisade/lock-service/client-go"
+)
+
+// A grant that lasts, and whose renewals are due every 3 s.
+const oftenJSON = `{"ttl_ms":60000,"renew_after_ms":1,"granted":true}`
+
+// secrets returns the leases of a renewal.
+func (r received) secrets() []any {
+	if leases, isBatch := r.body["leases"].([]any); isBatch {
+		return leases
+	}
+	return []any{r.body["lease"]}
+}
+
+func takeMany(t *testing.T, c *palisade.Client, count int, options ...palisade.Option) (locks []*palisade.Lock) {
+	for len(locks) < count {
+		locks = append(locks, take(t, c, "a", options...))
+	}
+	return locks
+}
+
+// timesRenewed counts the requests that named each lease.
+func (s *script) timesRenewed() map[any]int {
+	times := make(map[any]int)
+	for _, got := range s.to("/v1/renew") {
+		for _, secret := range got.secrets() {
+			times[secret]++
+		}
+	}
+	return times
+}
+
+func TestManyLeasesAreRenewedInFewRequests(t *testing.T) {
+	t.Parallel()
+	s := inTurn(t, oftenJSON)
+	locks := takeMany(t, patientClient(t, s), 1500)
+	eventually(t, "all are renewed", func() bool { return len(s.timesRenewed()) == len(locks) })
+	renewed, sent := 0, s.to("/v1/renew")
+	for _, got := range sent {
+		renewed += len(got.secrets())
+	}
+	if renewed < 20*len(sent) {
+		t.Errorf("%d requests for %d renewals", len(sent), renewed)
+	}
+	unlock(t, locks...)
+}
+
+func TestLeasesWithManyLongNamesAreRenewed(t *testing.T) {
+	c, name := client(t)
+	var locks []*palisade.Lock
+	for lease := 0; lease < 24; lease++ {
+		options := []palisade.Option{palisade.TTL(shortTTL)}
+		for lock := 0; lock < 100; lock++ {
+			options = append(options, palisade.And(fmt.Sprintf("%s/%d/%0450d", name, lease, lock)))
+		}
+		locks = append(locks, take(t, c, fmt.Sprint(name, lease), options...))
+	}
+	select {
+	case <-time.After(shortTTL):
+	case <-locks[0].Context().Done():
+	}
+	unlock(t, locks...)
+}
+
+func TestALossInAHangingRequestDoesNotHarmTheOtherLeases(t *testing.T) {
+	t.Parallel()
+	var isBack atomic.Bool
+	s := nodes(t, 1, func(got received) (int, string) {
+		if got.path == "/v1/renew" && !isBack.Load() {
+			return http.StatusServiceUnavailable, `{"code":"no_leader","retryable":true}`
+		}
+		return http.StatusOK, `{"ttl_ms":30000,"renew_after_ms":1,"granted":true}`
+	})
+	c := patientClient(t, s)
+	early, released, late := take(t, c, "a", palisade.TTL(time.Minute), palisade.StopTime(12*time.Second)), take(t, c, "a"), take(t, c, "a")
+	eventually(t, "all are tried", func() bool { return len(s.timesRenewed()) == 3 })
+	unlock(t, released)
+	<-early.Context().Done()
+	isBack.Store(true)
+	before := len(s.to("/v1/renew"))
+	eventually(t, "it is renewed twice", func() bool { return len(s.to("/v1/renew")) >= before+2 })
+	if last := s.to("/v1/renew")[before+1]; last.body["lease"] != s.to("/v1/acquire")[2].body["lease"] {
+		t.Error(last)
+	}
+	unlock(t, late)
+}
+
+func TestAHangingRenewalDelaysNeitherOtherRenewalsNorLosses(t *testing.T) {
+	t.Parallel()
+	s := inTurn(t, oftenJSON)
+	var isHanging atomic.Bool
+	end := make(chan struct{})
+	defer close(end)
+	c := newClient(t, palisade.Config{
+		Endpoints: s.urls, Timeout: patience, Log: func(...any) { <-end },
+		Transport: func(base http.RoundTripper) http.RoundTripper {
+			return transport(func(r *http.Request) (*http.Response, error) {
+				if r.URL.Path == "/v1/renew" && isHanging.CompareAndSwap(false, true) {
+					<-end
+				}
+				return base.RoundTrip(r)
+			})
+		},
+	})
+	hanging := take(t, c, "a", palisade.TTL(time.Hour), palisade.StopTime(50*time.Second))
+	eventually(t, "its renewal hangs", isHanging.Load)
+	other := take(t, c, "a")
+	if why := loss(t, hanging); !strings.Contains(why, "no node confirmed") {
+		t.Error(why)
+	}
+	before := len(s.to("/v1/renew"))
+	eventually(t, "the other lease is renewed", func() bool { return len(s.to("/v1/renew")) > before })
+	unlock(t, other)
+}
+
+func TestALoggerThatHangsStopsNoRenewal(t *testing.T) {
+	t.Parallel()
+	var isLogging atomic.Bool
+	var confirmed atomic.Int64
+	s := nodes(t, 1, func(got received) (int, string) {
+		if got.path == "/v1/renew" && !isLogging.Load() {
+			return http.StatusServiceUnavailable, `{"code":"no_leader","retryable":true}`
+		} else if got.path == "/v1/renew" {
+			confirmed.Add(1)
+		}
+		return http.StatusOK, oftenJSON
+	})
+	end := make(chan struct{})
+	defer close(end)
+	lock := take(t, newClient(t, palisade.Config{Endpoints: s.urls, Log: func(...any) {
+		isLogging.Store(true)
+		<-end
+	}}), "a")
+	eventually(t, "it is renewed", func() bool { return confirmed.Load() > 0 })
+	unlock(t, lock)
+}
+
+func TestNoRenewalRunsAfterTheLastUnlock(t *testing.T) {
+	s := nodes(t, 1, func(got received) (int, string) {
+		if got.path == "/v1/renew" {
+			return http.StatusServiceUnavailable, `{"code":"no_leader","retryable":true}`
+		}
+		return http.StatusOK, `{"ttl_ms":90000,"renew_after_ms":1,"granted":true}`
+	})
+	c := patientClient(t, s)
+	locks := takeMany(t, c, 2)
+	eventually(t, "both are tried", func() bool { return len(s.timesRenewed()) == 2 })
+	unlock(t, locks...)
+	c.Close()
+	if c.HasRenewerWork() {
+		t.Error("the loop has a lease or a timer")
+	}
+	// Locks that earlier tests have left behind can be renewed too, but only for a while.
+	stacks := make([]byte, 1<<22)
+	eventually(t, "the request has ended", func() bool {
+		return !strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "(*renewal).send")
+	})
+}
