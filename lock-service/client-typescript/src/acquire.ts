@@ -17,7 +17,8 @@ import type { Json } from "./json.js";
 import { Lease, LEASE_GONE_CODES, type LeaseOptions } from "./lease.js";
 import { Lock } from "./lock.js";
 import { log } from "./log.js";
-import { leaseId, tokensOf } from "./question.js";
+import { tokensOf } from "./question.js";
+import type { Renewer } from "./renewer.js";
 
 /** The longest time for which the cluster lets a request wait. After this time, the client joins the queue again. */
 const MAX_WAIT = 24 * 3600 * 1000;
@@ -32,8 +33,6 @@ export interface AcquireOptions extends LeaseOptions {
   readonly request: Json;
   readonly leaseRequest: Json;
   readonly metadata: Json | undefined;
-  /** Whether only one of the locks is wanted. */
-  readonly isOneOf: boolean;
   readonly timeout: number;
   readonly throughOutages: boolean;
   readonly signal: AbortSignal | undefined;
@@ -46,17 +45,17 @@ export interface AcquireOptions extends LeaseOptions {
 export const heldByCaller = new AsyncLocalStorage<readonly Lock[]>();
 
 /** Waits for the locks. If `signal` is aborted, any lock that was already granted is released in the background. */
-export function acquire(cluster: Cluster, wanted: AcquireOptions): Promise<Lock> {
+export function acquire(renewer: Renewer, wanted: AcquireOptions): Promise<Lock> {
   const { signal } = wanted;
-  if (!signal) return acquireWithRetries(cluster, wanted, undefined);
+  if (!signal) return acquireWithRetries(renewer, wanted, undefined);
   // Programs share one signal among hundreds of waits. Node.js would warn of a leak above ten listeners.
   setMaxListeners(0, signal);
   const stopping = new AbortController();
-  const taking = acquireWithRetries(cluster, wanted, stopping.signal);
+  const taking = acquireWithRetries(renewer, wanted, stopping.signal);
   return new Promise((resolve, reject) => {
     const stop = (): void => {
       const freed = taking.then((lock) => lock.release()).catch(() => undefined);
-      cluster.freeInBackground(wanted.names, freed);
+      renewer.cluster.freeInBackground(wanted.names, freed);
       stopping.abort();
       reject(signal.reason as Error);
     };
@@ -71,18 +70,19 @@ export function acquire(cluster: Cluster, wanted: AcquireOptions): Promise<Lock>
 }
 
 async function acquireWithRetries(
-  cluster: Cluster,
+  renewer: Renewer,
   wanted: AcquireOptions,
   signal: AbortSignal | undefined,
 ): Promise<Lock> {
+  const { cluster } = renewer;
   // An aborted wait may still hold these locks. Let its release finish first.
   await cluster.waitForReleases(wanted.names);
   const until = now() + wanted.timeout;
   let wait = 0;
   for (;;) {
     signal?.throwIfAborted();
-    const lease = new Lease(cluster, wanted);
-    wanted.ownLeaseIds?.add(leaseId(lease.secret));
+    const lease = new Lease(renewer, wanted);
+    wanted.ownLeaseIds?.add(lease.id);
     const requestId = randomUUID();
     try {
       return await requestLocks(cluster, wanted, lease, requestId, wait, until, signal);

@@ -11,6 +11,7 @@ import type { ConnectionOptions, Holder, LockEvent, Observer } from "./types.js"
 import { smallestTtl } from "./lease.js";
 import type { Lock } from "./lock.js";
 import { findCluster } from "./login.js";
+import { Renewer } from "./renewer.js";
 import { Report } from "./report.js";
 import { Credentials, parseEndpoints, readCertificates } from "./settings.js";
 import { watch } from "./watch.js";
@@ -121,6 +122,7 @@ function checkMetadata(metadata: unknown = {}): Json | undefined {
 /** A client of one cluster. Make one for the whole process. */
 export class Client {
   private readonly cluster: Cluster;
+  private readonly renewer: Renewer;
   private readonly owner: string;
   private readonly observer: Observer | undefined;
 
@@ -144,6 +146,7 @@ export class Client {
     const credentials = new Credentials(found.token, found.tokenFile);
     const nodes = createNodes(parseEndpoints(found.endpoints), options, found.ca, credentials.read() !== undefined);
     this.cluster = new Cluster(nodes, credentials, checkDuration("timeout", timeout));
+    this.renewer = new Renewer(this.cluster);
     this.observer = observer;
     this.owner = owner ?? `${os.hostname()}:${process.pid}`;
   }
@@ -232,7 +235,7 @@ export class Client {
       timeout: timeout === Infinity ? timeout : checkDuration("timeout", timeout),
     };
     const report = new Report(this.observer, wanted.names);
-    return report.observeWait(traceparent, (traceparent) => acquire(this.cluster, { ...wanted, traceparent }));
+    return report.observeWait(traceparent, (traceparent) => acquire(this.renewer, { ...wanted, traceparent }));
   }
 
   /**

@@ -42,7 +42,7 @@ const SHORT_AVOID_TIME = 250;
 const MAX_BACKGROUND_WAIT = 3000;
 /**
  * How many short requests a client sends at the same time. Further requests wait for their turn, so that hundreds of
- * tasks need few connections. Requests that wait for a lock do not count: each has its own connection.
+ * tasks need few connections. Renewals and waits for a lock do not count: each has its own connection.
  */
 const PARALLEL_REQUESTS = 32;
 /**
@@ -64,12 +64,10 @@ export interface CallOptions {
   /** When to give up, on the clock of `now`. Default: after the client's timeout. */
   readonly until?: number | undefined;
   readonly attempt?: number;
-  /** How long the request may wait for a lock at a node. `signal` aborts this wait. */
+  /** How long the request may wait for a lock at a node. */
   readonly wait?: number;
   readonly signal?: AbortSignal | undefined;
-  /**
-   * Renewals keep locks held. So they need no retry budget, and are sent before other requests that wait for a turn.
-   */
+  /** Renewals keep locks held. So they need no retry budget, and do not wait for a turn. */
   readonly isRenewal?: boolean;
   readonly expected?: Expected;
   readonly traceparent?: string | undefined;
@@ -112,12 +110,13 @@ export class Cluster {
     let round = 0;
     let asked: Node[] = [];
     let wasSlow = false;
+    const needsTurn = wait === 0 && !isRenewal;
     for (;;) {
       // Slow attempts cause little load. And a proxy may cut hundreds of waits at once, the next holder's too.
       const isFree = isRenewal || wasSlow || round <= (wait > 0 ? 1 : 0);
       if (!isFree) await this.takeRetry(until);
       const queued = now();
-      if (wait === 0) await this.takeTurn(isRenewal);
+      if (needsTurn) await this.takeTurn();
       const sent = now();
       if (options.until === undefined) {
         // The wait for a turn does not count towards the timeout. But if that wait alone was longer than the timeout,
@@ -154,7 +153,7 @@ export class Cluster {
         // A busy machine can pause this process. Time beyond the attempt's limit does not count towards the timeout.
         if (options.until === undefined) until += Math.max(now() - sent - limit, 0);
       } finally {
-        if (wait === 0) this.endTurn();
+        if (needsTurn) this.endTurn();
       }
 
       wasSlow = now() - sent >= ATTEMPT_TIMEOUT;
@@ -177,7 +176,7 @@ export class Cluster {
       if (isRejected || isHopeless || pause >= until - now()) {
         throw failure.refusal && !maybeApplied ? failure.refusal : this.unavailableError(failures, maybeApplied);
       }
-      if (pause > 0) await sleep(pause);
+      if (pause > 0) await sleep(pause, signal);
     }
   }
 
@@ -269,9 +268,9 @@ export class Cluster {
     this.nodes = [...this.nodes.filter((each) => each !== node), node];
   }
 
-  private async takeTurn(isUrgent: boolean): Promise<void> {
+  private async takeTurn(): Promise<void> {
     if (this.runningRequests < PARALLEL_REQUESTS) this.runningRequests += 1;
-    else await new Promise<void>((resolve) => this.waitingForTurn[isUrgent ? "unshift" : "push"](resolve));
+    else await new Promise<void>((resolve) => this.waitingForTurn.push(resolve));
   }
 
   private endTurn(): void {

@@ -1,11 +1,13 @@
 import { randomBytes } from "node:crypto";
 
 import { inBackground, now, timers } from "./clock.js";
-import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
-import { LockLostError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
+import type { Cluster } from "./cluster.js";
+import { LockLostError, RefusedError, UnavailableError } from "./errors.js";
 import type { Json } from "./json.js";
 import { log, warn } from "./log.js";
-import { tokensOf } from "./question.js";
+import { isLater, leaseId, tokensOf, type LeaseResult } from "./question.js";
+import { heldBytes, Renewal } from "./renewal.js";
+import type { Renewer } from "./renewer.js";
 
 export const LEASE_GONE_CODES: readonly string[] = ["lease_ended", "lease_not_found"];
 
@@ -18,8 +20,6 @@ const RATE_DIFFERENCE = 0.01;
 const SCHEDULING_MARGIN = 250;
 /** How long a caller waits for a release. After this time, the release continues in the background. */
 const MAX_RELEASE_WAIT = 2000;
-/** The longest time between two checks of a lease. Timers stop while the machine is suspended. */
-const MAX_CHECK_INTERVAL = 250;
 
 /**
  * Returns the smallest TTL that works. A renewal is due after a third of the TTL. The rest must cover the safety
@@ -40,6 +40,8 @@ export interface RequestedLock {
 export interface LeaseOptions {
   readonly locks: readonly RequestedLock[];
   readonly names: readonly string[];
+  /** Whether only one of the locks is wanted. */
+  readonly isOneOf: boolean;
   readonly ttl: number;
   readonly stopTime: number;
   readonly maximumHold: number;
@@ -48,9 +50,18 @@ export interface LeaseOptions {
 /** Learns when a hold has ended, and the loss if it was one. */
 export type EndListener = (time: number, loss: LockLostError | undefined) => void;
 
-/** The lease of one `Lock` object. It renews itself, and knows how long its locks are safe to use. */
+/** The lease of one `Lock` object. It knows how long its locks are safe to use. The client's `Renewer` renews it. */
 export class Lease {
   readonly secret = randomBytes(16).toString("hex");
+  readonly id = leaseId(this.secret);
+  readonly cluster: Cluster;
+  /** The result of `heldBytes`. */
+  readonly bytes: number;
+  /** The request that renews the lease now. */
+  renewal: Renewal | undefined;
+  /** When the next renewal is due, and from when the lease is renewed together with another one that is due. */
+  renewAt = Infinity;
+  mayRenewAt = Infinity;
   /** Why the lock is not safe to use any more. */
   loss: LockLostError | undefined;
   /** Called once, when the lock is lost. */
@@ -62,21 +73,22 @@ export class Lease {
   private granted: ReadonlyMap<string, number> | undefined;
   /** Whether a reply has shown that the lease no longer holds the locks. */
   private hasGrantEnded = false;
-  /** The position of the last reply that confirmed the lease. */
+  /** The position of the last reply that confirmed the grant. */
   position: string | undefined;
   private lostAt = Infinity;
   private endedAt = Infinity;
   private onEnd: EndListener | undefined;
-  private timer: NodeJS.Timeout | undefined;
   private deadline = -Infinity;
   private holdUntil = Infinity;
-  private renewAt = Infinity;
   private failure = "";
 
   constructor(
-    readonly cluster: Cluster,
-    private readonly options: LeaseOptions,
-  ) {}
+    private readonly renewer: Renewer,
+    readonly options: LeaseOptions,
+  ) {
+    this.cluster = renewer.cluster;
+    this.bytes = heldBytes(options.names, options.isOneOf);
+  }
 
   /**
    * Returns how many permits of the lock this lease asked for: `Infinity` if the lock is exclusive or shared, and 0 if
@@ -108,6 +120,17 @@ export class Lease {
     return this.isEnded || this.loss !== undefined;
   }
 
+  /** The time of the next renewal, the deadline or the end of the maximum hold, whichever comes first. */
+  get nextCheckAt(): number {
+    const end = this.isHolding ? Math.min(this.deadline, this.holdUntil) : Infinity;
+    return this.renewal ? end : Math.min(this.renewAt, end);
+  }
+
+  /** When to give up a renewal that begins now. */
+  get renewalTimeLimit(): number {
+    return this.isHolding ? this.deadline : now() + this.cluster.timeout;
+  }
+
   /** The locks that were granted, or else those that were asked for. */
   private get names(): readonly string[] {
     return this.options.names.filter((name) => this.granted?.has(name) ?? true);
@@ -118,13 +141,15 @@ export class Lease {
     // Count only from the grant's own reply. The renewals during the wait may have reached another lease with the same
     // secret: a late copy of the request creates one, after the lease that got the grant has expired.
     this.granted = tokensOf(grant["locks"]);
+    this.renewal?.leave(this);
     this.confirm(sent, grant);
     // The reply may be old. Then only a renewal shows that the lease still holds the locks.
-    if (now() >= Math.min(this.renewAt, this.deadline)) await this.renew();
+    if (now() >= Math.min(this.renewAt, this.deadline)) await new Renewal(this.cluster, [this]).send();
     this.isHolding = !this.hasGrantEnded && this.remainingMs() > 0;
     if (!this.isHolding)
       throw new UnavailableError(`the lock was granted, but could not be renewed${this.failure}`, true);
     this.holdUntil = now() + this.options.maximumHold;
+    this.renewer.schedule(this);
     this.cluster.noteHeld(this.secret, this.endGrant.bind(this, "the cluster ended its lease"));
   }
 
@@ -146,14 +171,38 @@ export class Lease {
    */
   confirm(sent: number, reply: Json): void {
     // A confirmation after the deadline is too late: the program may have seen the loss already.
-    if (this.isEnded || (this.isHolding && this.remainingMs() <= 0)) return;
+    if (this.isOver || (this.isHolding && this.remainingMs() <= 0)) return;
     const ttl = reply["ttl_ms"] as number;
     // A repeated request does not renew the lease, so a part of the TTL may be over.
     const began = sent - Math.max(ttl - (reply["remaining_ms"] as number), 0);
     this.deadline = began + ttl * (1 - RATE_DIFFERENCE) - SCHEDULING_MARGIN - this.options.stopTime;
-    this.renewAt = began + Math.min(reply["renew_after_ms"] as number, ttl / 3);
-    this.position = reply["position"] as string;
-    if (!this.timer) this.scheduleCheck(MAX_CHECK_INTERVAL);
+    const period = Math.min(reply["renew_after_ms"] as number, ttl / 3);
+    this.renewAt = began + period;
+    this.mayRenewAt = began + period / 2;
+    if (this.granted) this.position = reply["position"] as string;
+    this.renewer.schedule(this);
+  }
+
+  /** Takes what a renewal that was sent at `sent` says about this lease. */
+  noteResult(result: LeaseResult, sent: number, retryAt: number): void {
+    if (result.problem) {
+      const error = new RefusedError(result.problem);
+      this.noteFailure(error.message, retryAt);
+      if (this.granted && isLeaseGone(error)) this.endGrant(`the cluster ended its lease${this.failure}`);
+    } else if (!isLater(result.renewal["position"], this.position)) {
+      this.noteFailure("the reply is older than the last one", retryAt);
+    } else if (this.isGrantIn(result.renewal["holds"])) {
+      this.confirm(sent, result.renewal);
+    } else {
+      this.endGrant("its lease no longer holds it");
+    }
+  }
+
+  /** Records why a renewal has failed, and when to try again. */
+  noteFailure(reason: string, retryAt: number): void {
+    this.failure = ` (${reason})`;
+    this.renewAt = this.mayRenewAt = retryAt;
+    this.renewer.schedule(this);
   }
 
   /**
@@ -165,7 +214,7 @@ export class Lease {
     this.isEnded = true;
     this.isHolding = false;
     this.endedAt = now();
-    timers().clearTimeout(this.timer);
+    this.stopRenewals();
     if (await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) return;
     const rest = this.releaseOnCluster(undecidedRequest, now() + this.options.ttl).then((isFree) => {
       const names = this.names.join(", ");
@@ -184,28 +233,9 @@ export class Lease {
     warn(`the lock ${names} was forgotten without a release, and stays taken until this process ends`);
   }
 
-  private scheduleCheck(delay: number): void {
-    this.timer = inBackground(delay, () => {
-      const next = this.checkDeadlines();
-      if (next === undefined || this.isEnded) return;
-      this.scheduleCheck(Math.min(Math.max(next - now(), 1), MAX_CHECK_INTERVAL));
-    });
-  }
-
-  /** Reports a loss, renews the lease or ends it, whichever is due. Returns the time of the next check, if any. */
-  private checkDeadlines(): number | undefined {
-    this.remainingMs();
-    const time = now();
-    if (this.loss) {
-      // After the maximum hold, the program gets `stopTime` to stop. Then the client releases the lock.
-      // Count from the report of the loss, which is late if the event loop was blocked.
-      const endAt = this.lostAt >= this.holdUntil ? this.lostAt + this.options.stopTime : -Infinity;
-      if (time < endAt) return endAt;
-      if (endAt > 0) this.cluster.freeInBackground([], this.end());
-      return undefined;
-    }
-    if (time >= this.renewAt) void this.renew();
-    return Math.min(this.renewAt, this.isHolding ? Math.min(this.deadline, this.holdUntil) : Infinity);
+  private stopRenewals(): void {
+    this.renewal?.leave(this);
+    this.renewer.remove(this);
   }
 
   private async releaseOnCluster(undecidedRequest: string | undefined, until: number): Promise<boolean> {
@@ -219,29 +249,6 @@ export class Lease {
     } catch (error) {
       this.failure = ` (${(error as Error).message})`;
       return isLeaseGone(error);
-    }
-  }
-
-  private async renew(): Promise<void> {
-    const sent = now();
-    // The last attempt ends shortly before the deadline, so that the message of a loss can contain its error.
-    const until = this.isHolding ? this.deadline - 50 : sent + this.cluster.timeout;
-    const attempt = Math.min(ATTEMPT_TIMEOUT, this.options.ttl / 6);
-    this.renewAt = Infinity;
-    const { granted } = this;
-    try {
-      const options = { until, attempt, isRenewal: true, expected: { after: granted && this.position } };
-      const reply = await this.cluster.call("/v1/renew", { lease: this.secret }, options);
-      // A renewal says nothing about a grant that came after it.
-      if (granted !== this.granted) return;
-      if (this.isGrantIn(reply["holds"])) this.confirm(sent, reply);
-      else this.endGrant("its lease no longer holds it");
-    } catch (error) {
-      if (!(error instanceof PalisadeError)) throw error;
-      if (granted !== this.granted) return;
-      this.failure = ` (${error.message})`;
-      this.renewAt = now() + 500;
-      if (granted && isLeaseGone(error)) this.endGrant(`the cluster ended its lease${this.failure}`);
     }
   }
 
@@ -266,6 +273,13 @@ export class Lease {
     if (this.loss) return;
     this.loss = this.lostError(reason);
     this.lostAt = now();
+    this.stopRenewals();
+    if (this.lostAt >= this.holdUntil) {
+      // After the maximum hold, the program gets `stopTime` to stop. Then the client releases the lock.
+      inBackground(this.options.stopTime, () => {
+        this.cluster.freeInBackground([], this.end());
+      });
+    }
     log("%s", this.loss.message);
     this.onLoss?.(this.loss);
     // Not at once: other locks may be lost at the same moment, and the observer may be slow.

@@ -1,12 +1,13 @@
 import { createHash } from "node:crypto";
 
+import type { Problem } from "./errors.js";
 import type { Json } from "./json.js";
 
 /** The fields that a successful reply of each route has. */
 const FIELDS: Record<string, readonly string[]> = {
   "/v1/acquire": ["lease_id", "request_id", "granted", "locks"],
   "/v1/leases": ["lease_id", "lease"],
-  "/v1/renew": ["lease_id", "holds"],
+  "/v1/renew": ["position"],
   "/v1/update": ["lock", "position"],
   "/v1/leases/revoke": ["lease_id", "was_live"],
   "/v1/cancel": ["result"],
@@ -28,8 +29,28 @@ export function tokensOf(holds: unknown): Map<string, number> {
 export interface Expected {
   /** The lock of an update. */
   readonly lock?: string;
-  /** The position of an earlier reply. Nothing else tells one renewal or update from the next. */
+  /** The position of an earlier reply. Nothing else tells one update from the next. */
   readonly after?: string | undefined;
+  /** The leases of a renewal in order, each with the position of its last reply. */
+  readonly renewed?: readonly { readonly id: string; readonly after: string | undefined }[];
+}
+
+/** What the reply to a renewal says about one lease. */
+export type LeaseResult =
+  | { readonly lease_id: unknown; readonly renewal: Json; readonly problem?: undefined }
+  | { readonly lease_id: unknown; readonly problem: Problem };
+
+/** Returns the results of a renewal. The reply to a request with one lease becomes a list of one. */
+export function leaseResults(reply: Json): LeaseResult[] {
+  const { lease_id, leases, position } = reply;
+  if ("code" in reply) return [{ lease_id, problem: reply as Problem }];
+  if (!Array.isArray(leases)) return [{ lease_id, renewal: reply }];
+  return leases.map((result: Json | null) => {
+    const { lease_id, renewal, problem } = result ?? {};
+    return problem
+      ? { lease_id, problem: problem as Problem }
+      : { lease_id, renewal: { ...(renewal as Json), position } };
+  });
 }
 
 /**
@@ -75,13 +96,30 @@ export class Question {
         // Grants and reads also name a lock.
         if (["granted", "holders", "verdict"].some((name) => name in reply)) return false;
         return reply["lock"] === expected.lock && isLater(reply["position"], expected.after);
+      case "/v1/renew":
+        return areResultsFor(leaseResults(reply), expected);
       default:
-        return isLater(reply["position"], expected.after);
+        return true;
     }
   }
 }
 
-function isLater(position: unknown, other: string | undefined): boolean {
+/**
+ * Whether there is a result for each lease of a renewal and no other, and they are not all old. Some can seem old,
+ * because the last position of their lease is from before a restore of the cluster.
+ */
+function areResultsFor(results: readonly LeaseResult[], { renewed = [] }: Expected): boolean {
+  const isOwn = (result: LeaseResult, number: number): boolean => {
+    const id = renewed[number]?.id;
+    if (result.lease_id !== id) return false;
+    return result.problem ? (result.problem["lease_id"] ?? id) === id : Array.isArray(result.renewal["holds"]);
+  };
+  const isNew = (result: LeaseResult, number: number): boolean =>
+    result.problem !== undefined || isLater(result.renewal["position"], renewed[number]?.after);
+  return results.length === renewed.length && results.every(isOwn) && results.some(isNew);
+}
+
+export function isLater(position: unknown, other: string | undefined): boolean {
   if (other === undefined) return true;
   const [index = 0, ordinal = 0] = String(position).split(".").map(Number);
   const [otherIndex = 0, otherOrdinal = 0] = other.split(".").map(Number);

@@ -25,7 +25,7 @@ const LOAD = 'const { Client } = await import("palisade-client");';
 for (const [name, fake] of Object.entries(FAKES)) {
   for (const [when, setUp] of Object.entries({ before: LOAD + fake, after: fake + LOAD })) {
     void test(`lock is renewed with the fake timers of ${name}, if the client is loaded ${when} them`, async (t) => {
-      const nodes = await ScriptedNodes.start(t, 1, ({ body }) => [200, "lease" in body ? ANSWER : VIEW]);
+      const nodes = await ScriptedNodes.start(t, 1, ({ path }) => [200, path.includes("?") ? VIEW : ANSWER]);
       const program = `${setUp}
         const client = new Client(process.argv[1], { timeout: ${TEST_TIMEOUT} });
         const first = await client.lock("a");

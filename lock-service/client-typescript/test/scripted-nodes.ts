@@ -18,7 +18,12 @@ export const GRANT = { ...LEASE, granted: true };
 let positions = 0;
 
 /** Adds to an answer with a TTL the fields that a node derives from the request, unless the script has set them. */
-function complete({ path, body }: Received, answer: Json): Json {
+function complete({ path, body }: Pick<Received, "path" | "body">, answer: Json): Json {
+  if ("ttl_ms" in answer && "leases" in body) {
+    const renewals = (body["leases"] as string[]).map((lease) => complete({ path, body: { lease } }, answer));
+    const leases = renewals.map((renewal) => ({ lease_id: renewal["lease_id"], renewal }));
+    return { leases, position: renewals[0]?.["position"] };
+  }
   const lease = body["lease"] as string | undefined;
   if (!("ttl_ms" in answer) || lease === undefined) return answer;
   const locks = (body["locks"] ?? [{ name: "a" }]) as { name: string }[];

@@ -13,6 +13,7 @@ const MAX_LOCKS = 1024;
 /** The fields of all request bodies that the fake reads. */
 interface Body {
   readonly lease: string;
+  readonly leases?: readonly string[];
   readonly request_id: string;
   readonly one_of?: readonly string[];
   readonly locks?: readonly { readonly name: string; readonly mode?: string }[];
@@ -55,8 +56,10 @@ export class FakeTransport implements Transport {
       case "/v1/acquire":
         return this.acquire(body, signal);
       case "/v1/leases":
-      case "/v1/renew":
         return this.lease(body.lease);
+      case "/v1/renew":
+        if (!body.leases) return this.lease(body.lease);
+        return { leases: body.leases.map((secret) => ({ lease_id: leaseId(secret), renewal: this.lease(secret) })) };
       case "/v1/cancel":
       case "/v1/leases/revoke": {
         const claim = this.table.find(body.lease);

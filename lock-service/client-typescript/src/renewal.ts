@@ -1,0 +1,106 @@
+/** The requests that renew leases, and which leases share one. */
+
+import { now } from "./clock.js";
+import { ATTEMPT_TIMEOUT, type Cluster } from "./cluster.js";
+import { PalisadeError, RefusedError } from "./errors.js";
+import type { Json } from "./json.js";
+import type { Lease } from "./lease.js";
+import { leaseResults, type LeaseResult } from "./question.js";
+
+/** A node refuses a renewal with more leases, or whose leases hold locks with more bytes in their names. */
+const MAX_BATCH_LEASES = 1024;
+const MAX_BATCH_BYTES = 1 << 20;
+/** How long a lease waits after a renewal has failed early. */
+const PAUSE = 500;
+/** The last attempt ends this long before the deadline, so that the message of a loss can contain its error. */
+const LAST_ATTEMPT_MARGIN = 50;
+
+/** How much of a batch a lease needs. Each lock counts more than its name, so that the reply stays small too. */
+export function heldBytes(names: readonly string[], isOneOf: boolean): number {
+  const sizes = names.map((name) => Buffer.byteLength(name) + 64);
+  return sizes.reduce((total, size) => (isOneOf ? Math.max(total, size) : total + size), 0);
+}
+
+/**
+ * Distributes leases among requests. A request gives up when the first of its leases has no time left. So it takes no
+ * lease with more than twice that time. Otherwise, while deadlines pass one after the other, no request would last long
+ * enough to save the remaining leases.
+ */
+export function splitIntoBatches<T extends { bytes: number; timeLeft: number }>(leases: readonly T[]): T[][] {
+  const batches: T[][] = [];
+  let batch: T[] = [];
+  let bytes = 0;
+  for (const lease of [...leases].sort((a, b) => a.timeLeft - b.timeLeft)) {
+    const [first] = batch;
+    bytes += lease.bytes;
+    if (!first || batch.length === MAX_BATCH_LEASES || bytes > MAX_BATCH_BYTES || lease.timeLeft > 2 * first.timeLeft) {
+      batches.push((batch = []));
+      bytes = lease.bytes;
+    }
+    batch.push(lease);
+  }
+  return batches;
+}
+
+/** One request that renews one or several leases. */
+export class Renewal {
+  private readonly aborting = new AbortController();
+  /** How many leases still want the answer. */
+  private users: number;
+
+  constructor(
+    private readonly cluster: Cluster,
+    private readonly leases: readonly Lease[],
+  ) {
+    for (const lease of leases) lease.renewal = this;
+    this.users = leases.length;
+  }
+
+  /** Lets the lease ignore the answer. Aborts the request if no lease wants it any more. */
+  leave(lease: Lease): void {
+    lease.renewal = undefined;
+    this.users -= 1;
+    if (this.users === 0) this.aborting.abort();
+  }
+
+  /** Sends the request, with retries, and gives each lease its result. */
+  async send(): Promise<void> {
+    const sent = now();
+    const limit = Math.min(...this.leases.map((lease) => lease.renewalTimeLimit));
+    let results: readonly LeaseResult[] = [];
+    let failure = "";
+    try {
+      results = leaseResults(await this.call(limit - LAST_ATTEMPT_MARGIN));
+    } catch (error) {
+      if (this.users === 0) return;
+      if (!(error instanceof PalisadeError)) throw error;
+      failure = error.message;
+    }
+    // If the request ran until the deadline of one lease, the others are due again then.
+    const retryAt = Math.min(now() + PAUSE, limit);
+    for (const [number, lease] of this.leases.entries()) {
+      // A lease has left if it was released or lost, or got its grant. A renewal says nothing about a later grant.
+      if (lease.renewal !== this) continue;
+      lease.renewal = undefined;
+      const result = results[number];
+      if (result) lease.noteResult(result, sent, retryAt);
+      else lease.noteFailure(failure, retryAt);
+    }
+  }
+
+  /** Returns the reply. It is an error only if the request has one lease. */
+  private async call(until: number): Promise<Json> {
+    const { leases } = this;
+    const secrets = leases.map(({ secret }) => secret);
+    const body = leases.length === 1 ? { lease: secrets[0] } : { leases: secrets };
+    const attempt = Math.min(ATTEMPT_TIMEOUT, ...leases.map(({ options }) => options.ttl / 6));
+    const expected = { renewed: leases.map(({ id, position }) => ({ id, after: position })) };
+    const { signal } = this.aborting;
+    try {
+      return await this.cluster.call("/v1/renew", body, { until, attempt, isRenewal: true, expected, signal });
+    } catch (error) {
+      if (error instanceof RefusedError && leases.length === 1) return error.problem;
+      throw error;
+    }
+  }
+}

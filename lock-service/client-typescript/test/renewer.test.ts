@@ -1,0 +1,124 @@
+/** Tests the loop that renews all leases of a client. */
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { Readable } from "node:stream";
+import { json } from "node:stream/consumers";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { Client, type Lock } from "../src/index.js";
+import { leaseId, Question } from "../src/question.js";
+import { splitIntoBatches } from "../src/renewal.js";
+import { TestNode } from "../src/testing.js";
+import { FakeTransport } from "../src/testing/fake-transport.js";
+import { Claim, Table } from "../src/testing/table.js";
+import { eventually, SHORT_TTL, TEST_TIMEOUT } from "./cluster.js";
+import { GRANT, ScriptedNodes, type Json, type Received } from "./scripted-nodes.js";
+
+const PATIENT = { timeout: TEST_TIMEOUT };
+const NO_LEADER = { code: "no_leader", retryable: true };
+
+const secretsOf = ({ body }: Received): unknown[] => (body["leases"] as unknown[] | undefined) ?? [body["lease"]];
+const renewedBy = (nodes: ScriptedNodes): unknown[] => nodes.to("/v1/renew").flatMap(secretsOf);
+const releaseAll = (locks: Lock[]): Promise<unknown> => Promise.all(locks.map((lock) => lock.release()));
+
+void test("splitIntoBatches keeps the limits of a request", () => {
+  const leases = (length: number, bytes: number, timeLeft: number) =>
+    Array.from({ length }, () => ({ bytes, timeLeft }));
+  const sizes = (...all: { bytes: number; timeLeft: number }[][]) =>
+    splitIntoBatches(all.flat()).map(({ length }) => length);
+  assert.deepEqual(sizes(leases(2050, 70, 9000)), [1024, 1024, 2]);
+  assert.deepEqual(sizes(leases(5, 1 << 19, 9000)), [2, 2, 1]);
+  assert.deepEqual(sizes(leases(2, 1 << 21, 9000)), [1, 1]);
+  assert.deepEqual(sizes(leases(3, 70, 9000), leases(1, 70, 5000)), [4]);
+  assert.deepEqual(sizes(leases(3, 70, 1000), leases(1, 70, 1)), [1, 3]);
+});
+
+void test("many leases are renewed in few requests", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, () => [200, { ...GRANT, ttl_ms: 600_000, renew_after_ms: 3000 }]);
+  const client = new Client(nodes.urls, PATIENT);
+  const locks: Lock[] = [];
+  while (locks.length < 1100) locks.push(await client.lock("a"));
+  await eventually("all are renewed", () => new Set(renewedBy(nodes)).size === locks.length);
+  assert.ok(renewedBy(nodes).length >= 10 * nodes.to("/v1/renew").length);
+  await releaseAll(locks);
+});
+
+void test("leases with many long names are renewed", async () => {
+  await using node = await TestNode.start();
+  const client = node.client(PATIENT);
+  const locks: Lock[] = [];
+  while (locks.length < 24) {
+    const names = Array.from({ length: 100 }, (_, number) => `${locks.length}/${number}/${"ä".repeat(230)}`);
+    locks.push(await client.lock(names, { ttl: SHORT_TTL }));
+  }
+  await sleep(SHORT_TTL);
+  await releaseAll(locks);
+});
+
+void test("a loss or a release during a renewal does not harm the other leases", async (t) => {
+  let isBack = false;
+  const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
+    path === "/v1/renew" && !isBack ? [503, NO_LEADER] : [200, { ...GRANT, ttl_ms: 30_000, renew_after_ms: 1500 }],
+  );
+  const client = new Client(nodes.urls, PATIENT);
+  const early = await client.lock("a", { ttl: 60_000, stopTime: 12_000 });
+  const [released, late] = [await client.lock("a"), await client.lock("a")];
+  await eventually("all are tried", () => new Set(renewedBy(nodes)).size === 3);
+  await released.release();
+  await eventually("the first is lost", () => !early.held);
+  isBack = true;
+  await eventually("the last is renewed", () => late.check() > 20_000);
+  assert.equal(nodes.to("/v1/renew").at(-1)?.body["lease"], nodes.to("/v1/acquire").at(-1)?.body["lease"]);
+  await late.release();
+});
+
+void test("a hanging renewal delays neither other renewals nor losses", PATIENT, async (t) => {
+  const nodes: ScriptedNodes = await ScriptedNodes.start(t, 1, (request) => {
+    const isHanging = secretsOf(request).includes(nodes.requests[0]?.body["lease"]) && request.path === "/v1/renew";
+    return isHanging ? new Promise(() => undefined) : [200, { ...GRANT, ttl_ms: 600_000, renew_after_ms: 500 }];
+  });
+  const client = new Client(nodes.urls, PATIENT);
+  const hanging = await client.lock("a", { ttl: 3_600_000, maximumHold: 8000 });
+  const lost = once(hanging.signal, "abort");
+  await eventually("its renewal hangs", () => nodes.to("/v1/renew").length);
+  await client.withLock("a", async () => {
+    await eventually("the other is renewed", () => new Set(renewedBy(nodes)).size === 2);
+    await lost;
+  });
+  await assert.rejects(hanging.release(), /maximum hold/);
+});
+
+void test("a renewal ends when all its locks are released", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
+    path === "/v1/renew" ? [503, NO_LEADER] : [200, { ...GRANT, ttl_ms: 600_000, renew_after_ms: 5000 }],
+  );
+  const program = `
+    import { once } from "node:events";
+    import { Client } from "palisade-client";
+    const client = new Client(process.argv[1], { timeout: ${TEST_TIMEOUT} });
+    await client.withLock("a", () => client.withLock("a", () => once(process.stdin.resume(), "end")));`;
+  const child = spawn(process.execPath, ["--input-type=module", "--eval", program, nodes.urls.join()]);
+  t.after(() => child.kill());
+  await eventually("both are tried", () => new Set(renewedBy(nodes)).size === 2);
+  child.stdin.end();
+  await eventually("the process has ended", () => child.exitCode === 0);
+});
+
+// A client renews the leases of a fake only after hours, so this test sends the request itself.
+void test("the fake has a result for each lease of a renewal", async () => {
+  const table = new Table();
+  const leases = ["a", "b"].map((name) => table.add(new Claim(name.repeat(32), [name], undefined)).secret);
+  const request = {
+    path: "/v1/renew",
+    headers: {},
+    signal: new AbortController().signal,
+    onConnected: () => undefined,
+  };
+  const { body } = await new FakeTransport(table).send({ ...request, body: JSON.stringify({ leases }) });
+  const reply = (await json(Readable.from(body))) as Json;
+  const renewed = leases.map((secret = "") => ({ id: leaseId(secret), after: undefined }));
+  assert.ok(new Question("/v1/renew", { leases }, { renewed }).isAnsweredBy(reply));
+});
