@@ -23,7 +23,8 @@ const (
 	firstPause     = 50 * time.Millisecond
 	longestPause   = time.Second
 	// If slowAnswers attempts of a call had at least attemptTime and still ended with deadline_exceeded, the cluster is
-	// slow, rather than one node dead. Each further attempt of the call then gets at least slowAttempt.
+	// slow, rather than one node dead. Each further attempt of the call then gets at least slowAttempt. The first goes
+	// to the node that has just answered, because another one may be silent.
 	slowAnswers = 2
 	slowAttempt = 3 * time.Second
 	// The client does not retry if less time is left. The retry would most likely time out, and hide why the earlier
@@ -78,6 +79,9 @@ type call struct {
 	wasReused bool
 	// How many attempts count towards slowAnswers.
 	tooSlow int
+	// The number of the node that was asked last, and whether it also gets the next attempt.
+	lastNode  int
+	asksAgain bool
 	// Whether any node has replied.
 	replied bool
 	// Whether the connection to a node is set up wrongly, so that this node will never reply.
@@ -140,9 +144,12 @@ func (c *Client) call(ctx context.Context, r request) (*reply, error) {
 // another round after the returned pause.
 func (a *call) askAll(ctx context.Context) (pause time.Duration, isOver bool) {
 	asked := make([]bool, len(a.client.nodes))
-	for range asked {
+	for left := len(asked); left > 0; {
 		if pause, isOver = a.askNextNode(ctx, asked); isOver || pause > 0 {
 			return pause, isOver
+		}
+		if !a.asksAgain {
+			left--
 		}
 	}
 	if a.misconfigured && !a.replied && !a.uncertain {
@@ -179,8 +186,11 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		a.err = a.giveUp(nil)
 		return 0, true
 	}
-	number := c.nextNode(asked)
-	asked[number] = true
+	if !a.asksAgain {
+		a.lastNode = c.nextNode(asked)
+	}
+	number := a.lastNode
+	asked[number], a.asksAgain = true, false
 	n, bearer := c.nodes[number], c.bearer.current()
 	attempt := a.attempt
 	if a.tooSlow >= slowAnswers {
@@ -234,6 +244,7 @@ func (a *call) askNextNode(ctx context.Context, asked []bool) (pause time.Durati
 		case "deadline_exceeded":
 			if limit >= attemptTime {
 				a.tooSlow++
+				a.asksAgain = a.tooSlow == slowAnswers
 			}
 		}
 		// If this node knows no leader or was too slow, ask the next node at once. After other errors, pause: if one

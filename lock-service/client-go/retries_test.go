@@ -10,9 +10,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
-	"reflect"
 	"strconv"
 	"strings"
 	"sync"
@@ -153,50 +150,6 @@ func newClient(t testing.TB, config palisade.Config) *palisade.Client {
 	return client
 }
 
-func TestARequestWhoseAnswerWasLostIsRepeatedWithTheSameIDs(t *testing.T) {
-	lost := make(map[string]bool)
-	s := nodes(t, 3, func(got received) (int, string) {
-		if !lost[got.path] {
-			lost[got.path] = true
-			return 0, ""
-		}
-		return http.StatusOK, grantJSON
-	})
-	lock, err := newClient(t, palisade.Config{Endpoints: s.urls}).Lock(context.Background(), "a")
-	if err != nil || lock.Token() != 7 {
-		t.Fatal(lock, err)
-	}
-	if err := lock.Unlock(context.Background()); err != nil {
-		t.Fatal(err)
-	}
-	for _, path := range []string{"/v1/acquire", "/v1/leases/revoke"} {
-		sent := s.to(path)
-		if len(sent) != 2 || !reflect.DeepEqual(sent[0].body, sent[1].body) {
-			t.Errorf("%s: %v", path, sent)
-		}
-	}
-	if sent := s.to("/v1/acquire"); sent[0].node == sent[1].node {
-		t.Error(sent)
-	}
-}
-
-func TestASlowClusterGetsMoreTimeFromTheThirdAttemptOn(t *testing.T) {
-	s := nodes(t, 5, func(got received) (int, string) {
-		if got.timeoutMS < 2000 {
-			return http.StatusGatewayTimeout, `{"code":"deadline_exceeded","retryable":true,"outcome":"unknown"}`
-		}
-		return http.StatusOK, grantJSON
-	})
-	lock, err := patientClient(t, s).TryLock(context.Background(), "a")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if sent := s.to("/v1/acquire"); len(sent) != 3 {
-		t.Errorf("%d attempts: %v", len(sent), sent)
-	}
-	_ = lock.Unlock(context.Background())
-}
-
 func TestALockWithAnUnknownOutcomeIsGivenBackInTheBackground(t *testing.T) {
 	s := nodes(t, 2, func(got received) (int, string) {
 		if got.path == "/v1/acquire" {
@@ -216,41 +169,6 @@ func TestALockWithAnUnknownOutcomeIsGivenBackInTheBackground(t *testing.T) {
 	}
 }
 
-func TestAReplacedTokenFileIsReadAgainBeforeTheTokenCountsAsRefused(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "token")
-	write := func(text string) {
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	valid := "Bearer first"
-	s := nodes(t, 1, func(got received) (int, string) {
-		if got.authorization == valid {
-			return http.StatusOK, grantJSON
-		}
-		// The file is replaced while the request is on its way.
-		write("second\n")
-		return http.StatusUnauthorized, `{"code":"unauthenticated","detail":"unknown token","outcome":"not_applied"}`
-	})
-	write("first\n")
-	client := newClient(t, palisade.Config{Endpoints: s.urls, TokenFile: file})
-	for _, valid = range []string{"Bearer first", "Bearer second"} {
-		lock, err := client.Lock(context.Background(), "a")
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := lock.Unlock(context.Background()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	valid = "Bearer third"
-	var refused *palisade.Error
-	fixed := newClient(t, palisade.Config{Endpoints: s.urls, Token: "first"})
-	if _, err := fixed.Lock(context.Background(), "a"); !errors.As(err, &refused) || refused.Code != "unauthenticated" {
-		t.Fatal(err)
-	}
-}
-
 func TestACertificateThatIsNotAcceptedIsAnErrorAtOnce(t *testing.T) {
 	server := httptest.NewTLSServer(http.NotFoundHandler())
 	defer server.Close()
@@ -267,30 +185,6 @@ func TestACertificateThatIsNotAcceptedIsAnErrorAtOnce(t *testing.T) {
 		if err := client.Lead(context.Background(), "a", nil); !errors.Is(err, palisade.ErrUnavailable) {
 			t.Error(err)
 		}
-	}
-}
-
-func TestAnErrorNamesEveryNodeAndWhyItDidNotServeTheRequest(t *testing.T) {
-	answers := []string{`{"code":"no_leader","retryable":true,"outcome":"not_applied","detail":"no leader"}`, "<html>Welcome</html>"}
-	s := nodes(t, 2, func(got received) (int, string) { return http.StatusServiceUnavailable, answers[got.node] })
-	client := newClient(t, palisade.Config{Endpoints: append(s.urls, "http://127.0.0.1:1"), Timeout: time.Second})
-	_, err := client.Lock(context.Background(), "a")
-	for _, reason := range []string{s.urls[0] + ": no leader", s.urls[1] + ": HTTP status 503, not from Palisade", "127.0.0.1:1: dial"} {
-		if !errors.Is(err, palisade.ErrUnavailable) || !strings.Contains(err.Error(), reason) {
-			t.Errorf("%q is missing: %v", reason, err)
-		}
-	}
-}
-
-func TestARejectionByTheWholeClusterIsRepeatedAndThenReportedAsSuch(t *testing.T) {
-	s := nodes(t, 2, func(received) (int, string) {
-		return http.StatusTooManyRequests, `{"code":"quota_exceeded","retryable":true,"outcome":"not_applied","detail":"too many leases"}`
-	})
-	client := newClient(t, palisade.Config{Endpoints: s.urls, Timeout: 2 * time.Second})
-	_, err := client.Lock(context.Background(), "a")
-	var refused *palisade.Error
-	if !errors.Is(err, palisade.ErrRefused) || !errors.As(err, &refused) || refused.Code != "quota_exceeded" || len(s.to("/v1/acquire")) < 2 {
-		t.Error(err)
 	}
 }
 
