@@ -303,6 +303,18 @@ def all_leases_gather_in_one_renewal(user: User) -> None:
     assert user.count_held() == 40
 
 
+@case()
+def leases_with_very_different_ttls_share_no_request(user: User) -> None:
+    """Leases share a request only if their TTLs in milliseconds have the same bit length. On a slow cluster, the time
+    limits of short TTLs would otherwise cut off every renewal of a long one."""
+    user.open(healthy)
+    user.take(3, 4 * SHORT_TTL_MS)
+    user.hold(ttl_ms=SHORT_TTL_MS)
+    short = user.nodes.to(ACQUIRE)[-1].body["lease"]
+    eventually("the long TTLs are renewed", lambda: sum(len(leases_of(it)) >= 3 for it in user.nodes.to(RENEW)) >= 3)
+    assert all(leases_of(it) == [short] for it in user.nodes.to(RENEW) if short in leases_of(it))
+
+
 def spoil_batches(user: User, spoil: Callable[[Json], None]) -> None:
     """Single renewals fail, too, so that only the spoiled answers could keep the locks."""
 
