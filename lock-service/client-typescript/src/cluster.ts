@@ -23,7 +23,7 @@ const MAX_ATTEMPT_TIMEOUT = 8000;
 /**
  * If `SLOW_ANSWERS` attempts of a call had at least `ATTEMPT_TIMEOUT` and still ended with `deadline_exceeded`, the
  * cluster is slow, rather than one node dead. Each further attempt of the call then gets at least
- * `SLOW_ATTEMPT_TIMEOUT`.
+ * `SLOW_ATTEMPT_TIMEOUT`. The first goes to the node that has just answered, because another one may be silent.
  */
 const SLOW_ANSWERS = 2;
 const SLOW_ATTEMPT_TIMEOUT = 3000;
@@ -107,6 +107,7 @@ export class Cluster {
     let maybeApplied = false;
     let rejections = 0;
     let slowAnswers = 0;
+    let askAgain: Node | undefined;
     let round = 0;
     let asked: Node[] = [];
     let wasSlow = false;
@@ -129,7 +130,8 @@ export class Cluster {
       const usual = Math.min((options.attempt ?? ATTEMPT_TIMEOUT) * 2 ** doublings, MAX_ATTEMPT_TIMEOUT);
       const attempt = slowAnswers >= SLOW_ANSWERS ? Math.max(usual, SLOW_ATTEMPT_TIMEOUT) : usual;
       const limit = Math.min(until - sent, attempt + wait);
-      const node = this.chooseNode(asked);
+      const node: Node = askAgain ?? this.chooseNode(asked);
+      askAgain = undefined;
       const token = this.credentials.read();
       let failure: NoAnswer;
       try {
@@ -142,7 +144,10 @@ export class Cluster {
           if (isProblem(reply) && reply["granted"] !== false) throw new RefusedError(reply);
           return reply;
         }
-        if (reply["code"] === "deadline_exceeded" && limit >= ATTEMPT_TIMEOUT) slowAnswers += 1;
+        if (reply["code"] === "deadline_exceeded" && limit >= ATTEMPT_TIMEOUT) {
+          slowAnswers += 1;
+          if (slowAnswers === SLOW_ANSWERS) askAgain = node;
+        }
         failure = toFailure(status, reply);
         node.avoidFor(SHORT_AVOID_TIME);
       } catch (error) {
@@ -165,7 +170,7 @@ export class Cluster {
       const isRejected = failure.refusal && rejections >= this.nodes.length && !this.mayAccept(token);
       const isHopeless = this.nodes.every((each) => failures.get(each)?.isPermanent);
       let pause = failure.pause;
-      asked.push(node);
+      if (!askAgain) asked.push(node);
       if (asked.length === this.nodes.length) {
         // Leave at least half of the remaining time for the next attempt.
         const longest = Math.min(FIRST_PAUSE * 2 ** round, MAX_PAUSE);

@@ -20,6 +20,8 @@ const RATE_DIFFERENCE = 0.01;
 const SCHEDULING_MARGIN = 250;
 /** How long a caller waits for a release. After this time, the release continues in the background. */
 const MAX_RELEASE_WAIT = 2000;
+/** The shortest time between renewals that a node can ask for. */
+const MIN_RENEWAL_PERIOD = 500;
 
 /**
  * Returns the smallest TTL that works. A renewal is due after a third of the TTL. The rest must cover the safety
@@ -176,7 +178,7 @@ export class Lease {
     // A repeated request does not renew the lease, so a part of the TTL may be over.
     const began = sent - Math.max(ttl - (reply["remaining_ms"] as number), 0);
     this.deadline = began + ttl * (1 - RATE_DIFFERENCE) - SCHEDULING_MARGIN - this.options.stopTime;
-    const period = Math.min(reply["renew_after_ms"] as number, ttl / 3);
+    const period = Math.min(Math.max(reply["renew_after_ms"] as number, MIN_RENEWAL_PERIOD), ttl / 3);
     this.renewAt = began + period;
     this.mayRenewAt = began + period / 2;
     if (this.granted) this.position = reply["position"] as string;

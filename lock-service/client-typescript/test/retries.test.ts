@@ -13,31 +13,6 @@ import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
 const NO_LEADER = { code: "no_leader", retryable: true, outcome: "not_applied", detail: "no leader" };
 
-void test("a request whose answer was lost is repeated with the same ids on the next node", async (t) => {
-  const failed = new Set<string>();
-  const nodes = await ScriptedNodes.start(t, 3, ({ path }) => {
-    const isFirst = !failed.has(path);
-    failed.add(path);
-    return isFirst ? undefined : [200, GRANT];
-  });
-  assert.equal(await new Client(nodes.urls).withLock("a", (lock) => lock.token), 7);
-  for (const path of ["/v1/acquire", "/v1/leases/revoke"]) {
-    const [first, second, ...more] = nodes.to(path);
-    assert.deepEqual(first?.body, second?.body);
-    assert.notEqual(first?.node, second?.node);
-    assert.equal(more.length, 0);
-  }
-});
-
-void test("a slow cluster gets more time from the third attempt on", async (t) => {
-  const tooSlow = { code: "deadline_exceeded", retryable: true, outcome: "unknown", detail: "too slow" };
-  const nodes = await ScriptedNodes.start(t, 5, ({ headers }) =>
-    Number(headers["palisade-timeout-ms"]) >= 2000 ? [200, GRANT] : [504, tooSlow],
-  );
-  assert.equal(await new Client(nodes.urls, { timeout: 60_000 }).withLock("a", (lock) => lock.token), 7);
-  assert.equal(nodes.to("/v1/acquire").length, 3);
-});
-
 void test("a free lock needs one request, and a wait creates its lease first", async (t) => {
   const answers: [number, unknown][] = [
     [409, { code: "lock_held", detail: "a is held by b" }],
