@@ -162,7 +162,8 @@ func ThroughOutages() Option { return func(o *order) { o.throughOutages = true }
 
 // Lock waits until the lock is free, takes it, and renews it until you call Unlock.
 //
-// When ctx ends, the wait ends. If you already hold the lock, [Lock.Context] ends. To limit only the wait, use [Wait].
+// When ctx ends, the wait ends. If you already hold the lock, [Lock.Context] ends, but the lock stays held until you call
+// Unlock, because your work may still run. To limit only the wait, use [Wait].
 //
 // Lock returns ErrHeld if the lock did not become free in time, and ErrUnavailable if no node answers. It returns
 // ErrRefused, for example, if the access token may not acquire this lock. It also returns ErrRefused if ctx is derived
@@ -213,7 +214,7 @@ func (c *Client) wait(ctx, parent context.Context, o *order) (*Lock, error) {
 			}
 			return nil, err
 		case hasCode(err, "lock_held", "held_back") && !queue && timeLeft > 0:
-			if err := c.checkSelfDeadlock(ctx, o); err != nil {
+			if err := c.checkSelfDeadlock(ctx, o, err); err != nil {
 				return nil, err
 			}
 			errors.As(o.explain(err), &blocked)
@@ -386,8 +387,8 @@ type Lock struct {
 type handle struct{ lease *lease }
 
 // Context returns a context that ends when the lock is lost or unlocked. It is derived from the context that was given
-// to [Client.Lock], so it has the same values and also ends when that context ends. With Go 1.20 and later,
-// context.Cause tells why the lock was lost.
+// to [Client.Lock], so it has the same values and also ends when that context ends. That does not release the lock.
+// With Go 1.20 and later, context.Cause tells why the lock was lost.
 func (l *Lock) Context() context.Context { return l.ctx }
 
 // Check returns ErrLost if the lock is lost or unlocked. It reads the clock, so the result is correct even if the whole
@@ -451,11 +452,14 @@ func (c *lockContext) Value(key any) any {
 }
 
 // checkSelfDeadlock returns an error if ctx is derived from locks that block the locks in o. Such a wait could never
-// succeed, because releasing the blocking locks also ends ctx.
-func (c *Client) checkSelfDeadlock(ctx context.Context, o *order) error {
+// succeed, because releasing the blocking locks also ends ctx. refusal is the cluster's reason why o was not granted.
+func (c *Client) checkSelfDeadlock(ctx context.Context, o *order, refusal error) error {
+	var e *Error
+	errors.As(refusal, &e)
 	var blocked []string
 	for _, wanted := range o.Locks {
-		if c.isBlockedByContext(ctx, wanted) {
+		isObstacle := len(o.Locks) == 1 || e.problem.Lock == asSent(wanted.Name)
+		if c.isBlockedByContext(ctx, wanted, isObstacle) {
 			blocked = append(blocked, wanted.Name)
 		}
 	}
@@ -465,8 +469,9 @@ func (c *Client) checkSelfDeadlock(ctx context.Context, o *order) error {
 	return &Error{kind: ErrRefused, Code: "already_held", detail: blocked[0] + ": this context already holds the lock"}
 }
 
-// isBlockedByContext reports whether ctx is derived from locks that leave no room for wanted.
-func (c *Client) isBlockedByContext(ctx context.Context, wanted *lockOrder) bool {
+// isBlockedByContext reports whether ctx is derived from locks that leave no room for wanted. isObstacle says
+// whether the cluster has refused because of this lock. A shared lock then has a waiter, who waits for ctx.
+func (c *Client) isBlockedByContext(ctx context.Context, wanted *lockOrder, isObstacle bool) bool {
 	permits := 0
 	for own := innermostLockContext(ctx); own != nil; own = innermostLockContext(own.Context) {
 		lease := own.handle.lease
@@ -474,7 +479,7 @@ func (c *Client) isBlockedByContext(ctx context.Context, wanted *lockOrder) bool
 			continue
 		}
 		for _, held := range lease.order.Locks {
-			if held.Name != wanted.Name {
+			if held.Name != wanted.Name || held.Mode == "shared" && wanted.Mode == "shared" && !isObstacle {
 				continue
 			}
 			if held.Limit != nil && wanted.Limit != nil {
@@ -489,8 +494,12 @@ func (c *Client) isBlockedByContext(ctx context.Context, wanted *lockOrder) bool
 	return false
 }
 
-// innermostLockContext returns the nearest lockContext from which ctx is derived, or nil.
+// innermostLockContext returns the nearest lockContext from which ctx is derived, or nil. A context that never ends,
+// such as one of context.WithoutCancel, has the values of a lockContext, but outlives the hold.
 func innermostLockContext(ctx context.Context) *lockContext {
+	if ctx.Done() == nil {
+		return nil
+	}
 	own, _ := ctx.Value(lockContextKey{}).(*lockContext)
 	return own
 }

@@ -257,6 +257,62 @@ func TestATaskDoesNotWaitForItsOwnPermitsOrBehindAWriter(t *testing.T) {
 	unlock(t, reader)
 }
 
+// detached stands for context.WithoutCancel, which Go has since 1.21.
+type detached struct{ context.Context }
+
+func (detached) Done() <-chan struct{} { return nil }
+func (detached) Err() error            { return nil }
+
+// expectWait expects that the request queues for name, and gets its locks once the blocker is unlocked.
+func expectWait(t *testing.T, name string, blocker *palisade.Lock, request func() (*palisade.Lock, error)) {
+	t.Helper()
+	result := make(chan error, 1)
+	go func() {
+		lock, err := request()
+		if err == nil {
+			err = lock.Unlock(background)
+		}
+		result <- err
+	}()
+	eventually(t, "it waits", func() bool { return len(result) > 0 || len(shared.view(t, name).Queue) == 1 })
+	unlock(t, blocker)
+	if err := <-result; err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAContextThatOutlivesTheHoldWaitsForTheLock(t *testing.T) {
+	c, name := client(t)
+	holder := take(t, c, name)
+	expectWait(t, name, holder, func() (*palisade.Lock, error) { return c.Lock(detached{holder.Context()}, name) })
+}
+
+func TestAReaderMayWaitForItsSharedLockTogetherWithAnother(t *testing.T) {
+	c, name := client(t)
+	reader, other := take(t, c, name, palisade.Shared()), take(t, c, name+"/other")
+	expectWait(t, name+"/other", other, func() (*palisade.Lock, error) {
+		return c.Lock(reader.Context(), name, palisade.Shared(), palisade.And(name+"/other"))
+	})
+	unlock(t, reader)
+}
+
+func TestALockStaysHeldAfterItsContextHasEnded(t *testing.T) {
+	t.Parallel()
+	s := inTurn(t, oftenJSON)
+	ctx, cancel := context.WithCancel(background)
+	lock, err := patientClient(t, s).Lock(ctx, "a", palisade.StopTime(0))
+	cancel()
+	if err != nil {
+		t.Fatal(err)
+	}
+	before := len(s.to("/v1/renew"))
+	eventually(t, "it is renewed", func() bool { return len(s.to("/v1/renew")) > before })
+	if lock.Context().Err() == nil || len(s.to("/v1/leases/revoke")) > 0 {
+		t.Error(lock.Context().Err(), s.to("/v1/leases/revoke"))
+	}
+	unlock(t, lock)
+}
+
 func TestACancelledLockIsNotInTheWayOfTheNext(t *testing.T) {
 	c, name := client(t)
 	for try := 0; try < 100; try++ {
