@@ -4,17 +4,20 @@
  *
  *     node consumer.js http://127.0.0.1:7101 FOLDER
  *
- * The queue is a folder with one file for each job, `CUSTOMER-NUMBER.json`. For your own queue, replace `jobs`,
- * `handle` and the call of `rm`.
+ * The queue is a folder with one file for each job, `CUSTOMER-NUMBER.json`. Its results go into the folder `done`
+ * inside it. For your own queue, replace `jobs`, `handle` and the call of `rm`.
  */
 
-import { appendFile, readdir, readFile, rm } from "node:fs/promises";
+import { randomUUID } from "node:crypto";
+import { existsSync } from "node:fs";
+import { link, mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import path from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, UnavailableError } from "palisade-client";
 
 const [endpoints = "", folder = ""] = process.argv.slice(2);
+const results = path.join(folder, "done");
 const client = new Client(endpoints);
 const stopping = new AbortController();
 for (const name of ["SIGINT", "SIGTERM"] as const) {
@@ -30,16 +33,25 @@ async function jobs(customer = ""): Promise<string[]> {
 }
 
 /**
- * Does one job. Send the fencing token with everything that the job writes. The database should reject a write whose
- * fencing token is lower than the highest that it has seen.
- *
- * A job may run twice, because a consumer can die before it has removed the job.
+ * Does one job. A lock cannot prevent that a job runs twice: a consumer can die before it has removed the job, or wake
+ * from a pause after another one has done it. So one atomic step writes the result and records that the job is done.
+ * Here that step is `link`, which fails if the result exists. In a database, it is a transaction with a unique key.
  */
 async function handle(job: string, token: number, signal: AbortSignal): Promise<void> {
-  const order = await readFile(path.join(folder, job), { encoding: "utf8", signal });
-  await appendFile(path.join(folder, "done.txt"), `${token} ${job} ${order.trim()}\n`);
+  const draft = path.join(folder, `${randomUUID()}.draft`);
+  try {
+    const order = await readFile(path.join(folder, job), { encoding: "utf8", signal });
+    await writeFile(draft, `${token} ${order.trim()}\n`);
+    await link(draft, path.join(results, job));
+  } catch (error) {
+    // Another consumer may have written the result, or even removed the job.
+    if (!existsSync(path.join(results, job))) throw error;
+  } finally {
+    await rm(draft, { force: true });
+  }
 }
 
+await mkdir(results, { recursive: true });
 while (!stopping.signal.aborted) {
   const customers = new Set((await jobs()).map((file) => file.replace(/[^-]*$/, "")));
   for (const customer of customers) {
@@ -49,7 +61,7 @@ while (!stopping.signal.aborted) {
         for (const job of await jobs(customer)) {
           if (stopping.signal.aborted) break;
           await handle(job, lock.token, lock.signal);
-          await rm(path.join(folder, job));
+          await rm(path.join(folder, job), { force: true });
         }
       });
     } catch (error) {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { copyFileSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdirSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import path from "node:path";
 import { test } from "node:test";
 
@@ -37,18 +37,30 @@ void test("three consumers of the installed package do the jobs of each customer
   const consumers = [1, 2, 3].map(() => spawn(process.execPath, options, { stdio: ["ignore", "pipe", "inherit"] }));
   const signal = AbortSignal.timeout(60_000);
   await Promise.all(consumers.map((consumer) => once(consumer.stdout, "data", { signal })));
-  await eventually("the queue is empty", () => readdirSync(queue).every((file) => file === "done.txt"));
+  const isEmpty = (): boolean => readdirSync(queue).every((file) => file.startsWith("done"));
+  await eventually("the queue is empty", isEmpty);
+
+  // A job is still in the queue if its consumer was paused, or has died, after the write.
+  const readResults = (): string[] =>
+    readdirSync(queue, { recursive: true, withFileTypes: true })
+      .filter((entry) => entry.isFile())
+      .map(({ parentPath, name }) => readFileSync(path.join(parentPath, name), "utf8"));
+  const results = readResults();
+  writeFileSync(path.join(queue, "a-000.json"), "{}");
+  await eventually("the job is removed again", isEmpty);
+  assert.deepEqual(readResults(), results);
   for (const consumer of consumers) {
     consumer.kill("SIGTERM");
     assert.deepEqual(await once(consumer, "exit"), [0, null]);
   }
 
-  const done = readFileSync(path.join(queue, "done.txt"), "utf8").trim().split("\n");
+  assert.deepEqual(readdirSync(path.join(queue, "done")), jobs.toSorted());
   for (const customer of "abc") {
-    const names = done.map((line) => line.split(" ")[1] ?? "").filter((job) => job.startsWith(customer));
+    const own = jobs.filter((job) => job.startsWith(customer));
+    const times = own.map((job) => statSync(path.join(queue, "done", job)).mtimeMs);
     assert.deepEqual(
-      names,
-      jobs.filter((job) => job.startsWith(customer)),
+      times,
+      times.toSorted((a, b) => a - b),
     );
   }
 });

@@ -14,7 +14,7 @@ const left = [true, true, false];
 const workToDo = () => left.shift();
 const queries: unknown[][] = [];
 const db = { query: async (text: string, values: unknown[]) => { queries.push([text, ...values]); } };
-const message = { customer: "a", amount: 1, acknowledge: async () => console.log("acknowledged"), giveBack: async () => {} };
+const message = { id: "1", customer: "a", amount: 1, acknowledge: async () => console.log("acknowledged"), giveBack: async () => {} };
 const queue = [message];
 `;
 
