@@ -96,7 +96,7 @@ async function acquireWithRetries(
         // If an administrator revoked the lease, the client must not join the queue again.
         const isOver = WAIT_ENDED_CODES.includes(error.code) && error.problem["lease_end"] !== "lease_revoked_by_id";
         if (!mustQueue && !(isOver && left >= 1000)) throw toClientError(error, wanted);
-        if (mustQueue) throwIfCallerHoldsLock(cluster, wanted);
+        if (mustQueue) throwIfCallerHoldsLock(cluster, wanted, error);
       } else if (error instanceof UnavailableError && wanted.throughOutages && left > 0) {
         log("still trying: %s", error.message);
       } else {
@@ -141,16 +141,22 @@ async function requestLocks(
   return new Lock(lease, new Map(names.map((name) => [name, tokens.get(name) as number])));
 }
 
-/** Throws if the caller would wait for a lock that it holds itself. Nobody else would release that lock. */
-function throwIfCallerHoldsLock(cluster: Cluster, { locks, isOneOf }: AcquireOptions): void {
+/**
+ * Throws if the caller would wait for a lock that it holds itself. Nobody else would release that lock. `refusal` is
+ * the cluster's reason why the locks were not granted.
+ */
+function throwIfCallerHoldsLock(cluster: Cluster, { locks, isOneOf }: AcquireOptions, refusal: RefusedError): void {
+  // In a dispatcher, each job starts the next one without awaiting it. The last job then seems to hold the whole pool.
+  if (isOneOf && locks.length > 1) return;
   const held = heldByCaller.getStore() ?? [];
-  const blocked = locks.filter(({ name, permits = 1, limit = 0 }) => {
+  const taken = locks.find(({ name, mode, permits = 1, limit = 0 }) => {
+    // A reader waits for itself only behind a writer, who waits for the reader. Then the refusal is about this lock.
+    const countsShared = mode !== "shared" || locks.length === 1 || refusal.problem["lock"] === name;
     // Other holders may release their permits. The caller cannot do so while it waits.
-    const own = held.reduce((sum, lock) => sum + lock.permitsOf(cluster, name), 0);
+    const own = held.reduce((sum, lock) => sum + lock.permitsOf(cluster, name, countsShared), 0);
     return own > 0 && own + permits > limit;
   });
-  const [taken] = blocked;
-  if (taken === undefined || (isOneOf && blocked.length < locks.length)) return;
+  if (taken === undefined) return;
   const detail = `the work under this lock already holds ${taken.name}; use that lock, or take the new one after it`;
   throw new LockHeldError({ code: "already_held", detail });
 }

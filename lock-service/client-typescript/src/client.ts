@@ -174,7 +174,9 @@ export class Client {
     const alive: NodeJS.Timeout = timers().setTimeout(() => alive.refresh(), 2 ** 30);
     let result: Awaited<T>;
     try {
-      result = await heldByCaller.run([...(heldByCaller.getStore() ?? []), lock], work, lock);
+      // Work that starts its own next run would otherwise collect all earlier locks.
+      const outer = heldByCaller.getStore()?.filter(({ held }) => held) ?? [];
+      result = await heldByCaller.run([...outer, lock], work, lock);
     } catch (error) {
       const loss: unknown = await lock.release().catch((loss: unknown) => loss);
       throw loss !== undefined && error instanceof Error && error.name === "AbortError" ? loss : error;

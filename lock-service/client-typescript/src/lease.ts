@@ -34,6 +34,7 @@ export function smallestTtl(stopTime: number): number {
 /** One lock of an acquire request. */
 export interface RequestedLock {
   readonly name: string;
+  readonly mode?: string | undefined;
   readonly permits?: number | undefined;
   /** Set only for locks with permits. */
   readonly limit?: number | undefined;
@@ -94,11 +95,12 @@ export class Lease {
 
   /**
    * Returns how many permits of the lock this lease asked for: `Infinity` if the lock is exclusive or shared, and 0 if
-   * the lease did not ask for this lock.
+   * the lease did not ask for this lock. Without `countsShared`, a shared lock counts as 0 too.
    */
-  permitsOf(name: string): number {
+  permitsOf(name: string, countsShared: boolean): number {
     const lock = this.options.locks.find((each) => each.name === name && this.granted?.has(name));
-    return lock ? (lock.limit === undefined ? Infinity : (lock.permits ?? 1)) : 0;
+    if (!lock || (lock.mode === "shared" && !countsShared)) return 0;
+    return lock.limit === undefined ? Infinity : (lock.permits ?? 1);
   }
 
   /**

@@ -162,8 +162,8 @@ export class Lock {
   }
 
   /** @internal How many permits of the lock `name` in `cluster` this object holds. See `Lease.permitsOf`. */
-  permitsOf(cluster: Cluster, name: string): number {
-    return this.lease.cluster === cluster && this.held ? this.lease.permitsOf(name) : 0;
+  permitsOf(cluster: Cluster, name: string, countsShared: boolean): number {
+    return this.lease.cluster === cluster && this.held ? this.lease.permitsOf(name, countsShared) : 0;
   }
 
   private async checkAndEndLease(): Promise<void> {

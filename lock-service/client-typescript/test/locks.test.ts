@@ -94,6 +94,20 @@ void test("shared locks, permits, several at once, and a minimum hold", async ()
   await assert.rejects(client.lock("a", { timeout: 0 }), LockHeldError);
 });
 
+void test("a reader may wait for its shared lock together with another, but not behind a writer", async () => {
+  const both = [{ name: "read", mode: "shared" } as const, "read/other"];
+  const { writer } = await client.withLock("read", { shared: true }, async () => {
+    const blocker = await other.lock("read/other");
+    const releaseLater = eventually("it waits", () => queueLength("read/other")).then(() => blocker.release());
+    await Promise.all([client.withLock(both, () => undefined), releaseLater]);
+    const writer = other.withLock("read", () => undefined);
+    await eventually("the writer waits", () => queueLength("read"));
+    await assert.rejects(client.lock(both), { code: "already_held" });
+    return { writer };
+  });
+  await writer;
+});
+
 void test("an interrupted wait throws the signal's reason and leaves the queue", async () => {
   await other.withLock("wait", async () => {
     const interruption = new AbortController();

@@ -1,6 +1,7 @@
 /** Runs the same tests against the fake cluster and a real node, to show that they agree. */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import os from "node:os";
@@ -79,6 +80,31 @@ onBoth("oneOf gets one lock of a pool", async (cluster, client) => {
   await cluster.free("pool/2");
   await assert.rejects(client.lock(pool, { shared: true }), /`oneOf` is always exclusive/);
   await assert.rejects(client.lock({ oneOf: [] }), /no locks/);
+});
+
+onBoth("a dispatcher whose jobs start each other waits for a free lock", async (_, client) => {
+  const jobs: Promise<void>[] = [];
+  const start = (): void => {
+    jobs.push(
+      client.withLock({ oneOf: ["dispatched/0", "dispatched/1"] }, async () => {
+        if (jobs.length < 4) start();
+        await sleep(500);
+      }),
+    );
+  };
+  start();
+  for (const job of jobs) await job;
+  assert.equal(jobs.length, 4);
+});
+
+onBoth("work can start a wait for its own lock outside its async context", async (_, client) => {
+  const outside = AsyncLocalStorage.snapshot();
+  const { next } = await client.withLock("again", async () => {
+    const next = outside(() => client.withLock("again", () => "done"));
+    assert.equal(await Promise.race([next, sleep(200, "waiting")]), "waiting");
+    return { next };
+  });
+  assert.equal(await next, "done");
 });
 
 onBoth("oneOf is refused where it would mislead", async (_, client) => {
