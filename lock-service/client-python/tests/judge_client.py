@@ -9,6 +9,7 @@ it uses `Client`, with a thread for each call.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import sys
@@ -22,18 +23,17 @@ import aiohttp
 import httpx
 
 import palisade
-from palisade import _cluster, _lease
+from palisade import _attempt, _lease, _renewal
 from palisade._background import now
 from palisade._lease import Lease
-from palisade._sockets import Sockets
 
 T = TypeVar("T")
 
 ERRORS = {
     palisade.LockHeld: "held",
     palisade.LockLost: "lost",
-    palisade.Unavailable: "unavailable",
     palisade.Refused: "refused",
+    palisade.Unavailable: "unavailable",
     palisade.Stopped: "cancelled",
     asyncio.CancelledError: "cancelled",
 }
@@ -258,33 +258,36 @@ async def count_cycles(work: Callable[[int], Any], workers: int) -> dict[str, in
 
 
 def plant(bug: str) -> None:
-    confirm, check, renew, end = Lease._extend_deadline, Lease.check, Lease._renew, Lease.end
+    times, check, begin_renewal, ending = Lease._times, Lease.check, Lease.begin_renewal, Lease.ending
 
-    def confirm_for_long(self: Lease, sent: float, reply: dict[str, Any]) -> None:
-        times = dict.fromkeys(("ttl_ms", "remaining_ms", "renew_after_ms"), 4 * reply["ttl_ms"])
-        confirm(self, sent, {**reply, **times})
+    def long_times(self: Lease, sent: float, reply: dict[str, Any]) -> tuple[float, float]:
+        if self._granted is not None:
+            reply = dict.fromkeys(("ttl_ms", "remaining_ms", "renew_after_ms"), 4 * reply["ttl_ms"])
+        return times(self, sent, reply)
 
-    async def end_what_is_decided(self: Lease, sockets: Sockets) -> None:
-        if self._undecided is None:
-            await end(self, sockets)
-        else:
-            self.is_wanted, self.lock_ref = True, lambda: True
+    def end_what_is_decided(self: Lease) -> Any:
+        if self.undecided is None:
+            return ending(self)
+        self.is_wanted, self.lock_ref = True, lambda: True
+        return contextlib.nullcontext([])
 
     def check_without_deadline(self: Lease) -> float:
         self.deadline = max(self.deadline, now() + 1)
         return check(self)
 
-    async def renew_after_deadline(self: Lease, sockets: Sockets) -> None:
+    def renew_after_deadline(self: Lease) -> Any:
         self.deadline = max(self.deadline, now() + 1)
-        await renew(self, sockets)
+        return begin_renewal(self)
 
     changes: dict[str, tuple[object, dict[str, Any]]] = {
-        "renews-too-late": (Lease, {"_extend_deadline": confirm_for_long}),
-        "forgets-to-cancel": (Lease, {"end": end_what_is_decided}),
-        "believes-late-answers": (Lease, {"check": check_without_deadline, "_renew": renew_after_deadline}),
-        "believes-any-answer": (_cluster, {"is_answer_to": lambda *_: True}),
+        "renews-too-late": (Lease, {"_times": long_times}),
+        "forgets-to-cancel": (Lease, {"ending": end_what_is_decided}),
+        "believes-late-answers": (Lease, {"check": check_without_deadline, "begin_renewal": renew_after_deadline}),
+        "believes-any-answer": (_attempt, {"is_answer_to": lambda *_: True}),
         "ignores-holds": (_lease, {"_has_all": lambda *_: True}),
     }
+    if bug == "believes-any-answer":
+        _renewal.position_of = lambda _: (int(now() * 1e9),)
     target, replacements = changes[bug]
     for name, replacement in replacements.items():
         setattr(target, name, replacement)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import sys
 import threading
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import anyio
+
 import palisade
-from cluster import PATIENCE, SHORT_TTL, Cluster, eventually
-from palisade._sockets import run
+from cluster import PATIENCE, SHORT_TTL, Cluster, eventually, get
+from palisade.testing import FakeCluster
 from test_locks import revoke
 
 cluster: Cluster
@@ -64,10 +69,10 @@ class Elections(unittest.TestCase):
                 target=lambda: results.append(self.client.lead(self.name, lambda _: "led", stop=stop))
             )
             standby.start()
-            eventually("it waits", lambda: _queue(self.client, self.name))
+            eventually("it waits", lambda: _queue(self.name))
             stop.set()
             standby.join(PATIENCE)
-            self.assertEqual((results, _queue(self.client, self.name)), ([None], 0))
+            self.assertEqual((results, _queue(self.name)), ([None], 0))
             with self.assertRaises(palisade.Stopped):
                 self.client.lock(self.name, stop=stop).acquire()
 
@@ -84,7 +89,7 @@ class Elections(unittest.TestCase):
             )
             leader.start()
             eventually("the first is known", lambda: leaders)
-            eventually("we wait", lambda: _queue(self.client, self.name))
+            eventually("we wait", lambda: _queue(self.name))
         leader.join()
         self.assertEqual([leader["value"] for leader in leaders if leader], ["first"])
 
@@ -170,6 +175,43 @@ class Work(unittest.TestCase):
                 self.client.lock(self.name, limit=3, timeout=5).acquire()
         self.assertEqual(held.exception.code, "already_held")
 
+    def test_a_thread_is_told_that_it_stops_the_coroutine_that_holds_the_lock(self) -> None:
+        async def hold() -> None:
+            with self.client.lock(self.name):
+                await asyncio.create_task(ask())
+
+        async def ask() -> None:
+            self.client.lock(self.name, timeout=5).acquire()
+
+        with self.assertRaises(palisade.LockHeld) as held:
+            asyncio.run(hold())
+        self.assertEqual(held.exception.code, "already_held")
+
+    def test_a_thread_of_a_pool_waits_for_the_lock_of_its_last_job(self) -> None:
+        @contextlib.contextmanager
+        def dependency() -> Any:
+            with self.client.lock(self.name):
+                yield
+
+        for create in (dependency, lambda: self.client.lock(self.name)):
+            with ThreadPoolExecutor(1) as pool:
+                first, second = create(), create()
+                pool.submit(first.__enter__).result()
+                entered = pool.submit(second.__enter__)
+                eventually("it waits", lambda entered=entered: entered.done() or _queue(self.name))
+                first.__exit__(None, None, None)
+                entered.result()
+                second.__exit__(None, None, None)
+
+    def test_a_dispatcher_waits_for_a_lock_that_it_has_passed_on(self) -> None:
+        def job() -> None:
+            eventually("the dispatcher waits", lambda: _queue(self.name))
+            first.release()
+
+        first = self.client.lock(one_of=[self.name]).acquire()
+        threading.Thread(target=job, daemon=True).start()
+        self.client.lock(one_of=[self.name]).acquire().release()
+
     def test_another_thread_can_release_permits(self) -> None:
         first = self.client.lock(self.name, limit=1).acquire()
         release = threading.Timer(0.5, first.release)
@@ -213,10 +255,49 @@ class AsyncWork(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([leader["value"] for leader in leaders if leader], ["first"])
         await client.close()
 
+    async def test_with_lock_lets_shielded_clean_up_finish(self) -> None:
+        client, steps = palisade.AsyncClient(cluster.urls, timeout=PATIENCE), []
 
-def _queue(client: palisade.Client, name: str) -> int:
-    nodes = client._cluster
-    return len(run(nodes.call(nodes.threads, f"/v1/locks?name={name}"))["queue"])
+        async def work(is_shielded_already: bool) -> None:
+            try:
+                scope.cancel()
+                if not is_shielded_already:
+                    await anyio.sleep(PATIENCE)
+            finally:
+                with anyio.CancelScope(shield=True):
+                    await anyio.sleep(0.1)
+                    steps.append(len(await client.holders(self.id())))
+
+        async def run_work() -> None:
+            async with client.lock(self.id()) as lock:
+                await lock.run(work(False))
+
+        decorated = client.with_lock(self.id())(work)
+        calls = [run_work, lambda: decorated(False)] + [lambda: decorated(True)] * (sys.version_info >= (3, 11))
+        for call in calls:
+            with anyio.CancelScope() as scope:
+                await call()
+        self.assertEqual(steps, [1] * len(calls))
+
+    async def test_with_lock_turns_only_a_loss_into_lock_lost(self) -> None:
+        fake = FakeCluster()
+
+        @fake.async_client().with_lock("a")
+        async def work(interrupt: Any) -> None:
+            interrupt()
+            await asyncio.sleep(PATIENCE)
+
+        with self.assertRaises(palisade.LockLost):
+            await work(lambda: fake.lose("a"))
+        with anyio.move_on_after(0.01):  # It would not catch its own cancellation if that of the loss still counted.
+            await asyncio.sleep(PATIENCE)
+        task = asyncio.ensure_future(work(lambda: (fake.lose("a"), task.cancel())))
+        with self.assertRaises(asyncio.CancelledError):
+            await task
+
+
+def _queue(name: str) -> int:
+    return len(get(f"{cluster.urls[0]}/v1/locks?name={name}")["queue"])
 
 
 if __name__ == "__main__":

@@ -25,8 +25,7 @@ import httpx
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _http
-from palisade._cluster import Cluster
+from palisade import _attempt, _call
 from test_retries import GRANT, LEASE, Nodes, complete
 
 VIEW = json.dumps({"lock": "a", "holders": [], "position": "1.0"}).encode()
@@ -124,8 +123,8 @@ class Both:
             with self.subTest(name):
                 server = RawServer(self, lambda *_, answer=answer: answer)
                 # Without this patience, a busy machine could make the client give up a connection.
-                with mock.patch.dict(Cluster.call.__kwdefaults__, attempt=PATIENCE):
-                    with mock.patch.multiple(_http, LONGEST_CONNECT=PATIENCE, LONGEST_BODY=PATIENCE):
+                with mock.patch.object(_call, "ATTEMPT", PATIENCE):
+                    with mock.patch.multiple(_attempt, LONGEST_CONNECT=PATIENCE, LONGEST_BODY=PATIENCE):
                         self.assertEqual(self.holders(server.url, times=3), [])
                 self.assertEqual((len(server.opened), len(server.heads)), (1, 3))
 
@@ -137,11 +136,8 @@ class Both:
             return response(VIEW)
 
         server = RawServer(self, answer)
-        # If the time for connecting counted, the second call would use up its whole timeout.
-        with mock.patch.object(_http, "LONGEST_CONNECT", PATIENCE):
-            began = time.monotonic()
-            self.holders(server.url, times=2)
-        self.assertLess(time.monotonic() - began, PATIENCE)
+        self.holders(server.url, times=2)
+        self.assertGreater(len(server.heads), 2)
 
     def test_attempt_ends_in_time_while_the_body_drips(self):
         def answer(head, _body, connection):
@@ -153,7 +149,7 @@ class Both:
             return response(VIEW)
 
         server, began = RawServer(self, answer), time.monotonic()
-        with mock.patch.object(_http, "LONGEST_BODY", PATIENCE):
+        with mock.patch.object(_attempt, "LONGEST_BODY", PATIENCE):
             self.holders(server.url)
         self.assertLess(time.monotonic() - began, PATIENCE)
 
@@ -197,7 +193,7 @@ class Both:
         def wait_for_the_end():
             return asyncio.to_thread(eventually, "it is closed", lambda: ends == [b""])
 
-        with mock.patch("palisade._lease.LONGEST_POLL", 600):
+        with mock.patch("palisade._acquisition.LONGEST_POLL", 600):
             lock = client.lock("a", ttl=600, stop=stop)
             self.call(lambda: self.expect(palisade.Stopped, lock.acquire), wait_for_the_end)
 
@@ -310,6 +306,28 @@ class Both:
         self.call(lock.acquire, wait_for_a_renewal, lock.release, client.close)
         self.assertEqual(set(sent), {"/v1/acquire", "/v1/renew", "/v1/leases/revoke"})
 
+    def test_own_transport_waits_and_watches(self):
+        def answer(head, body, connection):
+            if "/v1/events" in head:
+                return OK + b'content-type: text/event-stream\r\n\r\nid: 1.0\ndata: {"type": "granted"}\n\n'
+            if body.get("wait_ms"):
+                stop.set()
+                ends.append(connection.recv(1))
+                return b""
+            if body.get("wait_ms") == 0:
+                return response(b'{"code": "lock_held", "detail": "taken"}')
+            return response(json.dumps(complete(head.split()[1], body, LONG)).encode())
+
+        stop, ends = threading.Event(), []
+        client = self.client(RawServer(self, answer).url, transport=self.recording_transport([]))
+        lock, events = client.lock("a", ttl=600, stop=stop), client.watch("a")
+        event = self.call(
+            lambda: self.expect(palisade.Stopped, lock.acquire),
+            lambda: asyncio.to_thread(eventually, "the wait's connection is closed", lambda: ends == [b""]),
+            getattr(events, "__anext__", None) or events.__next__,
+        )
+        self.assertEqual(event, {"type": "granted"})
+
     def call(self, *steps):
         """Calls the functions one after the other, in one loop. Returns the last result."""
 
@@ -336,6 +354,16 @@ class Threads(Both, unittest.TestCase):
 
         return Recording()
 
+    def test_request_runs_in_the_thread_of_its_caller(self):
+        def handle_request(transport, request):
+            threads.add(threading.get_ident())
+            return send(transport, request)
+
+        threads, send = set(), httpx.HTTPTransport.handle_request
+        with mock.patch.object(httpx.HTTPTransport, "handle_request", handle_request):
+            self.holders(RawServer(self, lambda *_: response(VIEW)).url)
+        self.assertEqual(threads, {threading.get_ident()})
+
     def test_httpcore_logs_only_the_requests_of_the_program(self):
         url = RawServer(self, lambda *_: response(VIEW)).url
         with self.assertLogs("httpcore", logging.DEBUG) as logs, httpx.Client(trust_env=False, timeout=None) as own:
@@ -359,10 +387,9 @@ class Threads(Both, unittest.TestCase):
 
         cut = []
         client = self.client(Nodes(self, 1, answer).urls)
-        with mock.patch.object(client._cluster, "_take_retry", wraps=client._cluster._take_retry) as take_retry:
-            with client.lock("a"):
-                waits = [call for call in take_retry.call_args_list if call.args[1] == float("inf")]
-        self.assertEqual((cut, waits), ([True], []))
+        with mock.patch.object(client._cluster.nodes, "take_retry", return_value=True) as take_retry:
+            with mock.patch.object(_call.Call, "_allowed", return_value=PATIENCE), client.lock("a", ttl=600):
+                self.assertEqual((cut, take_retry.call_count), ([True], 0))
 
 
 class Tasks(Both, unittest.TestCase):

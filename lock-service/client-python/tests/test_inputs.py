@@ -97,12 +97,12 @@ class Inputs(unittest.TestCase):
 
 
 def _token(client: palisade.Client) -> str | None:
-    return client._cluster.credentials.headers()[0].removeprefix("Bearer ").strip() or None
+    return client._cluster.nodes.credentials.headers()[0].removeprefix("Bearer ").strip() or None
 
 
 def _endpoints(client: palisade.Client) -> list[str]:
     """Returns the endpoints with explicit ports, as the table writes them."""
-    urls = [node.url for node in client._cluster._nodes]
+    urls = [node.url for node in client._cluster.nodes.all]
     return [url if url.rpartition(":")[2].isdigit() else f"{url}:443" for url in urls]
 
 

@@ -101,8 +101,8 @@ class Locks(unittest.TestCase):
             thread.start()
             first = holder._lease.deadline
             eventually("the holder is renewed", lambda: holder._lease.deadline > first)
-            created = eventually("the waiter has a lease", lambda: waiter._lease._waits_until)
-            eventually("the waiter is renewed", lambda: waiter._lease._waits_until > created)
+            created = eventually("the waiter has a lease", lambda: waiter._lease.waits_until)
+            eventually("the waiter is renewed", lambda: waiter._lease.waits_until > created)
         thread.join()
         self.assertGreater(waiter.check(), 0)
         waiter.release()
@@ -346,19 +346,18 @@ class Locks(unittest.TestCase):
         with self.client.lock(self.name):
             pass
         deleted, closed = (self.client.watch(self.name, after="1.0") for _ in range(2))
-        streams = [iterator._stream for iterator in (deleted, closed)]
         self.assertEqual(next(deleted), next(closed))
         del deleted
         with contextlib.closing(closed):
             pass
         self.assertEqual(list(closed), [])
-        self.assertIsNone(streams[1]._connection)
+        self.assertIsNone(closed._connection)
 
     def test_close_ends_a_watch_of_another_thread(self) -> None:
         events = self.client.watch(self.name)
         reader = threading.Thread(target=lambda: self.assertEqual(list(events), []))
         reader.start()
-        eventually("it waits", lambda: events._stream._connection)
+        eventually("it waits", lambda: events._connection)
         events.close()
         reader.join(5)
         self.assertFalse(reader.is_alive())
@@ -407,7 +406,7 @@ class AsyncLocks(unittest.IsolatedAsyncioTestCase):
     async def test_aclose_ends_a_watch_of_another_task(self) -> None:
         events = self.client.watch(self.name)
         reader = asyncio.ensure_future(events.__anext__())
-        await asyncio.to_thread(eventually, "it waits", lambda: events._stream._connection)
+        await asyncio.to_thread(eventually, "it waits", lambda: events._connection)
         await events.aclose()
         with self.assertRaises(StopAsyncIteration):
             await asyncio.wait_for(reader, 5)

@@ -46,7 +46,7 @@ class Names(unittest.TestCase):
     def connect_to_first_node(self) -> None:
         self.client = palisade.Client(self.urls, timeout=PATIENCE)
         self.async_client = palisade.AsyncClient(self.urls, timeout=PATIENCE)
-        self.client._cluster._preferred = self.async_client._cluster._preferred = 0
+        self.client._cluster.nodes._preferred = self.async_client._cluster.nodes._preferred = 0
         self.take_locks()
         eventually("both clients have resolved both names", lambda: len(self.resolved) >= 4)
 

@@ -11,7 +11,7 @@ from unittest import mock
 
 import palisade
 from cluster import PATIENCE, eventually
-from palisade import _cluster
+from palisade import _call
 from test_retries import Nodes, Request
 
 TASKS = 300
@@ -37,7 +37,7 @@ class Outages(unittest.TestCase):
 
         nodes = Nodes(self, 3, answer)
         client = palisade.Client(nodes.urls, timeout=PATIENCE)
-        client._cluster._preferred = 0
+        client._cluster.nodes._preferred = 0
 
         def take(_: int) -> None:
             client.lock("a").acquire().release()
@@ -55,7 +55,7 @@ class Outages(unittest.TestCase):
         nodes = Nodes(self, 1, lambda *_: (200, GRANT))
         client = palisade.Client(nodes.urls, timeout=PATIENCE)
         # An attempt that times out closes its connection, and a busy machine must not cause that.
-        patience = mock.patch.dict(_cluster.Cluster.call.__kwdefaults__, attempt=PATIENCE)
+        patience = mock.patch.object(_call, "ATTEMPT", PATIENCE)
         with patience, mock.patch("palisade._lease.LONGEST_RELEASE", PATIENCE), ThreadPoolExecutor(TASKS) as threads:
             list(threads.map(lambda _: client.lock("a").acquire().release(), range(2 * TASKS)))
         self.assertLessEqual(nodes.connections, 64)
@@ -71,7 +71,7 @@ class Outages(unittest.TestCase):
         hung = [0]
         nodes = Nodes(self, 2, answer)
         client = palisade.Client(nodes.urls, timeout=PATIENCE)
-        hung[0] = client._cluster._preferred
+        hung[0] = client._cluster.nodes._preferred
         begin = time.monotonic()
         client.lock("a").acquire().release()
         self.assertLess(time.monotonic() - begin, PATIENCE)

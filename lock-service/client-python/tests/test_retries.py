@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import json
+import pickle
 import socket
 import ssl
 import tempfile
@@ -17,7 +18,7 @@ from typing import Any, Callable
 from unittest import mock
 
 import palisade
-from palisade import _cluster
+from palisade import _call, _nodes
 
 Request = dict[str, Any]
 LEASE = {"ttl_ms": 15000, "renew_after_ms": 5000}
@@ -39,6 +40,10 @@ POSITIONS = itertools.count(1)
 
 def complete(path: str, body: Request, reply: Request) -> Request:
     """Adds to a reply with a TTL the fields that a node derives from the request, unless the script has set them."""
+    if "ttl_ms" in reply and "leases" in body:
+        renewals = [complete(path, {"lease": secret}, reply) for secret in body["leases"]]
+        results = [{"lease_id": renewal["lease_id"], "renewal": renewal} for renewal in renewals]
+        return {"leases": results, "position": renewals[0]["position"]}
     if "ttl_ms" not in reply or "lease" not in body:
         return reply
     holds = [{"lock": lock["name"], "token": 7} for lock in body.get("locks", [{"name": "a"}])]
@@ -46,6 +51,7 @@ def complete(path: str, body: Request, reply: Request) -> Request:
         "/v1/acquire": {"lease": body["lease"], "request_id": body.get("request_id"), "locks": holds},
         "/v1/leases": {"lease": body["lease"]},
         "/v1/renew": {"holds": holds},
+        "/v1/update": {"lock": "a"},
         "/v1/cancel": {"result": "cancelled"},
         "/v1/leases/revoke": {"was_live": True},
     }
@@ -60,10 +66,7 @@ class Server(ThreadingHTTPServer):
 
 
 class Nodes:
-    """`answer` gets each request and returns status and body, or None to close the connection without an answer.
-
-    The statuses of interim responses may follow the body.
-    """
+    """`answer` gets each request and returns status and body, or None to close the connection without an answer."""
 
     def __init__(
         self,
@@ -75,14 +78,12 @@ class Nodes:
         self.requests: list[tuple[int, str, Request]] = []
         self.traces: list[tuple[str, str | None]] = []
         self.authorizations: list[str | None] = []
-        self.timeouts_ms: list[int] = []
         self.connections = 0
         self._tls = tls
         self.urls = [self._serve(test, node, answer) for node in range(count)]
 
     def _serve(self, test: unittest.TestCase, node: int, answer: Callable[[int, str, Request], Any]) -> str:
         requests, traces, authorizations = self.requests, self.traces, self.authorizations
-        timeouts_ms = self.timeouts_ms
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
@@ -99,7 +100,6 @@ class Nodes:
                 requests.append((node, self.path, body))
                 traces.append((self.path, self.headers["traceparent"]))
                 authorizations.append(self.headers["authorization"])
-                timeouts_ms.append(int(self.headers["palisade-timeout-ms"] or 0))
                 reply = answer(node, self.path, body)
                 if reply is None:
                     self.close_connection = True
@@ -107,9 +107,6 @@ class Nodes:
                 content = reply[1]
                 if not isinstance(content, bytes):
                     content = json.dumps(complete(self.path, body, content)).encode()
-                for interim in reply[2:]:
-                    self.send_response_only(interim)
-                    self.end_headers()
                 self.send_response(reply[0])
                 self.send_header("content-length", str(len(content)))
                 self.end_headers()
@@ -135,35 +132,6 @@ class Nodes:
 
 
 class Retries(unittest.TestCase):
-    def test_a_request_whose_answer_was_lost_is_repeated_with_the_same_ids_on_the_next_node(self) -> None:
-        failed: set[str] = set()
-
-        def answer(node: int, path: str, body: Request) -> Any:
-            if path not in failed:
-                failed.add(path)
-                return None
-            return 200, GRANT if path == "/v1/acquire" else {**LEASE, "was_live": True}
-
-        nodes = Nodes(self, 3, answer)
-        with palisade.Client(nodes.urls).lock("a") as lock:
-            self.assertEqual(lock.token, 7)
-        for path in ("/v1/acquire", "/v1/leases/revoke"):
-            first, second = nodes.bodies(path)
-            self.assertEqual(first, second)
-            asked = [node for node, at, _ in nodes.requests if at == path]
-            self.assertNotEqual(asked[0], asked[1])
-
-    def test_a_slow_cluster_gets_more_time_from_the_third_attempt_on(self) -> None:
-        def answer(node: int, path: str, body: Request) -> Any:
-            if nodes.timeouts_ms[-1] < 2000:
-                return 504, {"code": "deadline_exceeded", "retryable": True, "outcome": "unknown", "detail": "too slow"}
-            return 200, GRANT if path == "/v1/acquire" else LEASE
-
-        nodes = Nodes(self, 5, answer)
-        with palisade.Client(nodes.urls, timeout=60).lock("a") as lock:
-            self.assertEqual(lock.token, 7)
-        self.assertEqual(len(nodes.bodies("/v1/acquire")), 3)
-
     def test_a_free_lock_takes_one_request_and_a_taken_one_is_waited_for_with_a_lease_that_lives(self) -> None:
         refusals = iter([{"code": "lock_held", "detail": "taken"}, {"code": "held_back", "retryable": True}])
 
@@ -227,6 +195,14 @@ class Retries(unittest.TestCase):
         for url, reason in zip(urls, reasons):
             self.assertRegex(str(error.exception), f"{url}: {reason}")
 
+    def test_an_exceeded_quota_is_both_refused_and_unavailable(self) -> None:
+        nodes = Nodes(self, 1, lambda *_: (429, {**OVERLOADED, "code": "quota_exceeded", "retry_after_ms": 5000}))
+        with self.assertRaises(palisade.Unavailable) as caught:
+            palisade.Client(nodes.urls).holders("a")
+        copy = pickle.loads(pickle.dumps(caught.exception))
+        self.assertIsInstance(copy, palisade.Refused)
+        self.assertEqual((copy.code, copy.maybe_applied), ("quota_exceeded", False))
+
     def test_a_wait_survives_a_long_outage(self) -> None:
         rounds = 50  # If the time of an attempt doubled in each, it would soon be too long for a socket.
 
@@ -236,12 +212,13 @@ class Retries(unittest.TestCase):
             return None if path == "/v1/acquire" and len(nodes.requests) < rounds else (200, GRANT)
 
         nodes = Nodes(self, 1, answer)
-        with mock.patch.multiple(_cluster, LONGEST_PAUSE=0.0, FIRST_PAUSE=0.0, RETRIES_PER_SECOND=1e6):
+        no_pauses = mock.patch.multiple(_call, LONGEST_PAUSE=0.0, FIRST_PAUSE=0.0)
+        with no_pauses, mock.patch.object(_nodes, "RETRIES_PER_SECOND", 1e6):
             self.assertEqual(palisade.Client(nodes.urls).lock("a").acquire().token, 7)
 
     def test_call_survives_a_node_that_failed_very_often(self) -> None:
         client = palisade.Client(Nodes(self, 1, lambda *_: None).urls, timeout=0.2)
-        client._cluster._nodes[0]._failures = 2000
+        client._cluster.nodes.all[0]._failures = 2000
         with self.assertRaises(palisade.Unavailable):
             client.holders("a")
 

@@ -87,12 +87,25 @@ class Interrupted(unittest.TestCase):
         with futures.ThreadPoolExecutor() as pool:
             lock = pool.submit(self.client.lock(self.name, ttl=2 * PATIENCE).acquire).result()
             # A short TTL would make a renewal due just as soon, but a busy machine could then lose the lock.
-            first, lock._lease._renew_at = lock._lease.deadline, _background.now() + 2
+            first, lock._lease.renew_at = lock._lease.deadline, _background.now() + 2
             while lock.held and lock._lease.deadline == first:  # until it has been renewed
                 self.hit(self.client.holders)
                 self.hit(lambda name: next(self.client.watch(self.name, after="1.0")))
             self.assertTrue(lock.held)
             lock.release()
+
+    def test_a_timeout_error_of_a_handler_is_not_taken_for_that_of_a_socket(self) -> None:
+        def time_out(*_: object) -> None:
+            raise TimeoutError("timed out")
+
+        def interrupt_the_wait() -> None:
+            eventually("it waits", lambda: get(f"{self.cluster.urls[0]}/v1/locks?name={self.name}")["queue"])
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGALRM)
+
+        signal.signal(signal.SIGALRM, time_out)
+        with palisade.Client(self.cluster.urls).lock(self.name, ttl=3600), self.assertRaises(TimeoutError):
+            threading.Thread(target=interrupt_the_wait).start()
+            self.client.lock(self.name, ttl=3600, timeout=PATIENCE).acquire()
 
 
 class Keeper(unittest.TestCase):

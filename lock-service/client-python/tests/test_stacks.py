@@ -126,6 +126,9 @@ class Tools(unittest.TestCase):
     def test_lock_is_renewed_if_gevent_patches_after_the_first_lock(self):
         self.assertEqual(run("late_gevent.py"), "renewed\n")
 
+    def test_500_locks_survive_four_threads_that_compute(self):
+        self.assertEqual(run("computing.py"), "500\n")
+
     def test_lock_ignores_frozen_time(self):
         with ThreadPoolExecutor() as pool:
             printed = list(pool.map(run, ["frozen_time.py"] * 2, ["freezegun", "time-machine"]))

@@ -100,6 +100,57 @@ class Agreement:
         work = self.client.with_lock(one_of=iter(pool))(lambda lock: lock.name)
         self.assertEqual([work(), work()], [pool[0]] * 2)
 
+    def test_value_changes_during_the_hold(self):
+        names = [self.name, f"{self.name}/2"]
+        with self.client.lock(*names, value="begun") as lock:
+            for value in ("half", None):
+                lock.set_value(value)
+                self.assertEqual([self.client.holders(name)[0]["value"] for name in names], [value] * 2)
+            self.assertRaisesRegex(TypeError, "^value", lock.set_value, 5)
+        self.assertRaises(palisade.LockLost, lock.set_value, "late")
+
+    def test_set_value_finds_a_loss(self):
+        lock = self.client.lock(self.name, ttl=3600).acquire()
+        self.cluster.lose(self.name)
+        self.assertRaises(palisade.LockLost, lock.set_value, "late")
+        self.assertEqual(self.kinds(3), ["waiting", "acquired", "lost"])
+
+    def test_leader_has_an_owner_and_a_value(self):
+        async def work(leadership):
+            await leadership.set_value("ready")
+            return await client.holders(self.name)
+
+        client = self.cluster.async_client(timeout=PATIENCE)
+        [leader] = asyncio.run(client.lead(self.name, work, owner="Ada", metadata={"zone": "b"}))
+        self.assertEqual((leader["owner"], leader["value"]), ("Ada", "ready"))
+
+    def test_lock_with_metadata_is_refused_or_waits(self):
+        self.cluster.hold(self.name)
+        self.assertRaises(palisade.LockHeld, self.client.lock(self.name, metadata={"a": "b"}, timeout=0).acquire)
+        freeing = threading.Timer(0.3, self.cluster.free, [self.name])
+        freeing.start()
+        self.client.lock(self.name, metadata={"a": "b"}).acquire().release()
+        freeing.join()
+
+    def test_lock_rejects_a_wrong_owner_or_metadata(self):
+        for wrong in ({"owner": 5}, {"metadata": "a=b"}, {"metadata": {"a": 1}}):
+            self.assertRaisesRegex(TypeError, f"^{next(iter(wrong))}", self.client.lock, "a", **wrong)
+
+    def test_minimum_hold_outlasts_the_release(self):
+        self.client.lock(self.name, minimum_hold=600).acquire().release()
+        with self.assertRaises(palisade.LockHeld) as held:
+            self.client.lock(self.name, timeout=0).acquire()
+        self.assertEqual((held.exception.problem["reason"], self.cluster.is_held(self.name)), ("minimum_hold", False))
+        for _ in range(2):
+            self.client.lock(f"{self.name}/short", minimum_hold=0.2).acquire().release()
+
+    def test_several_locks_are_renewed(self):
+        locks = [self.client.lock(f"{self.name}/{number}", ttl=SHORT_TTL).acquire() for number in range(3)]
+        first = max(lock._lease.deadline for lock in locks)
+        eventually("all are renewed", lambda: min(lock._lease.deadline for lock in locks) > first)
+        for lock in locks:
+            lock.release()
+
     def test_lock_rejects_a_wrong_one_of(self):
         for wrong in ({"one_of": "ab"}, {"one_of": []}, {"one_of": [1]}, {"one_of": ["a"], "shared": True}):
             with self.subTest(wrong), self.assertRaisesRegex((TypeError, ValueError), "one_of"):
@@ -135,7 +186,7 @@ class Agreement:
         lock = self.client.lock(self.name, timeout=PATIENCE)
         with ThreadPoolExecutor() as pool:
             waiter = pool.submit(lock.acquire)
-            eventually("it waits", lambda: lock._lease._waits_until)
+            eventually("it waits", lambda: lock._lease.waits_until)
             self.assertFalse(lock.held)
             self.cluster.free(self.name)
             waiter.result().release()
@@ -146,7 +197,7 @@ class Agreement:
         lock = self.client.lock(self.name, stop=stop)
         with ThreadPoolExecutor() as pool:
             waiter = pool.submit(lock.acquire)
-            eventually("it waits", lambda: lock._lease._waits_until)
+            eventually("it waits", lambda: lock._lease.waits_until)
             stop.set()
             self.assertIsInstance(waiter.exception(), palisade.Stopped)
         self.cluster.free(self.name)
@@ -196,6 +247,11 @@ class Agreement:
 class Real(Agreement, unittest.TestCase):
     create_cluster = RealCluster
 
+    def test_lease_has_the_metadata(self):
+        with self.client.lock(self.name, metadata={"zone": "b"}):
+            lease = get(f"{node.endpoint}/v1/leases/{self.client.holders(self.name)[0]['lease_id']}")
+        self.assertEqual(lease["metadata"], {"zone": "b"})
+
 
 class Fake(Agreement, unittest.TestCase):
     create_cluster = FakeCluster
@@ -212,7 +268,7 @@ class Fake(Agreement, unittest.TestCase):
                 self.assertRaisesRegex(RuntimeError, f"cannot {step} {name}", getattr(self.cluster, step), name)
 
     def test_fake_refuses_what_it_does_not_imitate(self):
-        for options in ({"shared": True}, {"limit": 2}, {"minimum_hold": 1}):
+        for options in ({"shared": True}, {"limit": 2}):
             self.assertRaisesRegex(palisade.Refused, "TestNode", self.client.lock("a", **options).acquire)
         self.assertRaisesRegex(palisade.Refused, "TestNode", next, self.client.watch("a"))
 

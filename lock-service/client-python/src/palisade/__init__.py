@@ -9,8 +9,9 @@
 
 `AsyncClient` offers the same methods for asyncio.
 
-To understand the source, read `_client.py` first, then `_lock.py`, `_lease.py` and `_cluster.py`. Below them,
-`_http.py` builds the requests, and `_exchange.py` hands them to httpx.
+To understand the source, read `_client.py` first, then `_lock.py`. Decisions need no IO, and are shared by threads and
+asyncio: `_acquisition.py`, `_lease.py` and `_renewal.py` for locks, and `_call.py` and `_attempt.py` for requests.
+`_threads.py` sends the requests with httpx, and `_tasks.py` with aiohttp. `_keeper.py` has the loop that renews.
 """
 
 from ._client import AsyncClient, Client, Holder

@@ -1,7 +1,6 @@
-"""A transport for httpx that sends with aiohttp.
+"""Sends the requests of one asyncio loop with aiohttp.
 
-`AsyncClient` uses it, because the asynchronous transport of httpx is too slow for hundreds of tasks: they would need
-seconds to move to another node.
+The asynchronous transport of httpx is too slow for hundreds of tasks: they would need seconds to move to another node.
 """
 
 from __future__ import annotations
@@ -9,123 +8,164 @@ from __future__ import annotations
 import asyncio
 import atexit
 import base64
-import contextlib
+import functools
 import os
-from collections.abc import AsyncIterator, Awaitable, Iterator
-from types import SimpleNamespace
+from collections.abc import AsyncGenerator
 from typing import Callable
 
 import aiohttp
-import httpx
 import yarl
 
-from ._exchange import SENDING
-from ._route import LONGEST_IDLE, Route
+from ._attempt import (
+    CLOSED,
+    LONGEST_CONNECT,
+    NOT_HTTP,
+    TIMED_OUT,
+    Attempt,
+    Response,
+    Target,
+    append_piece,
+    describe_error,
+    no_answer,
+    stream_response,
+)
+from ._nodes import NoAnswer, Node
+from ._route import LONGEST_IDLE
+
+ERRORS = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, asyncio.TimeoutError)
 
 # The sessions that are not closed yet. aiohttp would log an error if the garbage collector found one.
 _open: dict[aiohttp.ClientSession, asyncio.AbstractEventLoop] = {}
 
 
-class AiohttpTransport(httpx.AsyncBaseTransport):
-    """For one asyncio loop."""
+class _Pool:
+    """The connections for quick requests to one node. aiohttp can close them only together."""
 
-    def __init__(self, route: Route) -> None:
-        self._route = route
-        self._session: aiohttp.ClientSession | None = None
-        # How many requests use each session. A discarded session is closed when its last request has ended.
-        self._users: dict[aiohttp.ClientSession, int] = {}
+    def __init__(self, generation: int) -> None:
+        self.session, self.generation = _open_session(), generation
+        self.users = 0
 
-    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        proxy, timeout = self._route.proxy, request.extensions["timeout"]
-        headers, login = dict(request.headers), _proxy_login(proxy)
-        is_tunnel = request.url.scheme == "https"
-        if self._session is None or self._session.closed:
-            self._session = _open_session()
-        session = self._session
-        self._users[session] = self._users.get(session, 0) + 1
+
+class Sessions:
+    def __init__(self) -> None:
+        self._pools: dict[Node, _Pool] = {}
+        # For long requests, each of which has its own connection.
+        self._long: list[aiohttp.ClientSession] = []
+        self._closer: AsyncGenerator[None, None] | None = None
+
+    async def send(self, attempt: Attempt, target: Target) -> Response:
+        """The caller must limit the time of a long request."""
+        if self._closer is None:
+            self._closer = _close_with_loop(self._pools, self._long)
+            await self._closer.__anext__()
+        if attempt.is_long:
+            if not self._long or self._long[0].closed:
+                self._long[:] = [_open_session()]
+            return await _send(self._long[0], attempt, target, aiohttp.ClientTimeout(connect=target.connect))
+        node = attempt.node
+        while (pool := self._pools.get(node)) and (pool.generation != node.generation or pool.session.closed):
+            await self._retire(node, pool)
+        if pool is None:
+            pool = self._pools[node] = _Pool(node.generation)
+        # The limit for connecting ends first, because only its error tells that the request was not sent.
+        total = LONGEST_CONNECT + attempt.limit
+        timeout = aiohttp.ClientTimeout(total=total, connect=target.connect, sock_read=attempt.limit)
+        pool.users += 1
         try:
-            with _errors_of_httpx():
-                response = await session.request(
-                    request.method,
-                    yarl.URL(str(request.url), encoded=True),
-                    headers=headers if is_tunnel else {**headers, **login},
-                    data=request.content or None,
-                    allow_redirects=False,
-                    proxy=str(proxy.url) if proxy else None,
-                    proxy_headers=login if is_tunnel and login else None,
-                    ssl=self._route.tls or True,
-                    server_hostname=request.extensions.get("sni_hostname") if is_tunnel else None,
-                    timeout=aiohttp.ClientTimeout(connect=timeout["connect"], sock_read=timeout["read"]),
-                    trace_request_ctx=request.extensions,
-                )
-        except BaseException:
-            await self._leave(session)
-            raise
-        return httpx.Response(
-            response.status,
-            headers=response.raw_headers,
-            stream=_Body(response, lambda: self._leave(session)),
-            # aiohttp cannot close a single connection after its response.
-            extensions={"discard_connections": self.aclose},
-        )
+            response = await _send(pool.session, attempt, target, timeout)
+            if not response.is_own:
+                await self._retire(node, pool)
+            return response
+        finally:
+            pool.users -= 1
+            if self._pools.get(node) is not pool:
+                await self._retire(node, pool)
 
-    async def aclose(self) -> None:
-        """Closes all connections, as soon as their requests have ended. Later requests get new connections."""
-        session, self._session = self._session, None
-        if session is not None and session not in self._users:
-            await _close_session(session)
+    async def close(self) -> None:
+        """Closes the idle connections, and the others as soon as their requests have ended."""
+        for node, pool in list(self._pools.items()):
+            await self._retire(node, pool)
 
-    async def _leave(self, session: aiohttp.ClientSession) -> None:
-        self._users[session] -= 1
-        if not self._users[session]:
-            del self._users[session]
-            if session is not self._session:
-                await _close_session(session)
+    async def _retire(self, node: Node, pool: _Pool) -> None:
+        """Gives the pool no further requests. Its last user closes it."""
+        if self._pools.get(node) is pool:
+            del self._pools[node]
+        if not pool.users:
+            await _close_session(pool.session)
 
 
-class _Body(httpx.AsyncByteStream):
-    def __init__(self, response: aiohttp.ClientResponse, on_close: Callable[[], Awaitable[None]]) -> None:
-        self._response, self._on_close = response, on_close
-
-    async def __aiter__(self) -> AsyncIterator[bytes]:
-        with _errors_of_httpx():
-            async for piece in self._response.content.iter_any():
-                yield piece
-
-    async def aclose(self) -> None:
-        self._response.close()  # After a complete response, the connection is already back in the pool.
-        await self._on_close()
-
-
-@contextlib.contextmanager
-def _errors_of_httpx() -> Iterator[None]:
+async def _send(
+    session: aiohttp.ClientSession, attempt: Attempt, target: Target, timeout: aiohttp.ClientTimeout
+) -> Response:
+    proxy, is_tunnel, login = attempt.route.proxy, attempt.scheme == "https", {}
+    if proxy and proxy.auth:
+        login = {"proxy-authorization": f"Basic {base64.b64encode(':'.join(proxy.auth).encode()).decode()}"}
     try:
-        yield
-    except aiohttp.ClientHttpProxyError as error:
-        raise httpx.ProxyError(f"{error.status} {error.message}") from None
-    except aiohttp.ClientConnectorError as error:
-        raise httpx.ConnectError(str(error)) from error.__cause__
-    except aiohttp.ConnectionTimeoutError:
-        raise httpx.ConnectTimeout("timed out") from None
-    except asyncio.TimeoutError:
-        raise httpx.ReadTimeout("timed out") from None
-    except aiohttp.ServerDisconnectedError:
-        raise httpx.RemoteProtocolError("disconnected") from None
-    except aiohttp.ClientResponseError:
-        raise httpx.RemoteProtocolError("illegal status line or header") from None
-    except aiohttp.ClientError as error:
-        raise httpx.ReadError(str(error)) from error.__cause__ or error
+        response = await session.request(
+            attempt.method,
+            _url(attempt.scheme, *target.address, attempt.path),
+            headers={**attempt.headers, **login} if login and not is_tunnel else attempt.headers,
+            data=attempt.content,
+            allow_redirects=False,
+            proxy=str(proxy.url) if proxy else None,
+            proxy_headers=login if login and is_tunnel else None,
+            ssl=attempt.route.tls or True,
+            server_hostname=attempt.tls_name,
+            timeout=timeout,
+        )
+        try:
+            if attempt.is_stream(response.headers.get("content-type", "")):
+                return stream_response(_read_events(attempt, response))
+            reading = _read_body(response)
+            body = await (asyncio.wait_for(reading, attempt.body_limit) if attempt.is_long else reading)
+        except BaseException:
+            response.close()
+            raise
+    except ERRORS as error:
+        raise _failure_of(attempt, error) from None
+    response.close()  # After a complete response, the connection is already back in the pool.
+    return attempt.parse(response.status, body)
 
 
-def _proxy_login(proxy: httpx.Proxy | None) -> dict[str, str]:
-    if proxy is None or proxy.auth is None:
-        return {}
-    return {"proxy-authorization": f"Basic {base64.b64encode(':'.join(proxy.auth).encode()).decode()}"}
+async def _read_body(response: aiohttp.ClientResponse) -> bytearray:
+    body = bytearray()
+    while piece := await response.content.readany():
+        append_piece(body, piece)
+    return body
 
 
-async def _report_sending(_session: aiohttp.ClientSession, context: SimpleNamespace, _details: object) -> None:
-    """Calls the request's extension `trace`, as httpcore would."""
-    await context.trace_request_ctx["trace"](SENDING, {})
+async def _read_events(attempt: Attempt, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
+    try:
+        while piece := await response.content.readany():
+            yield piece
+    except ERRORS as error:
+        raise _failure_of(attempt, error) from None
+    finally:
+        response.close()
+
+
+@functools.lru_cache(maxsize=256)
+def _url(scheme: str, host: str, port: int, path: str) -> yarl.URL:
+    try:
+        return yarl.URL(f"{yarl.URL.build(scheme=scheme, host=host, port=port)}{path}", encoded=True)
+    except ValueError as error:
+        raise aiohttp.InvalidURL(host) from error
+
+
+def _failure_of(attempt: Attempt, error: Exception) -> NoAnswer:
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return attempt.refused_by_proxy(f"{error.status} {error.message}")
+    if isinstance(error, aiohttp.ConnectionTimeoutError):
+        return attempt.not_connected(error, TIMED_OUT)
+    if isinstance(error, (aiohttp.ClientConnectorError, aiohttp.InvalidURL)):
+        return attempt.not_connected(error)
+    if isinstance(error, asyncio.TimeoutError):
+        return no_answer(TIMED_OUT)
+    if isinstance(error, aiohttp.ServerDisconnectedError):
+        return no_answer(CLOSED)
+    if isinstance(error, aiohttp.ClientResponseError):
+        return no_answer(NOT_HTTP)
+    return no_answer(describe_error(error))
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -134,17 +174,12 @@ class _Connector(aiohttp.TCPConnector):
 
 
 def _open_session() -> aiohttp.ClientSession:
-    _close_abandoned(lambda loop: loop.is_closed())
-    tracing = aiohttp.TraceConfig()
-    tracing.on_request_headers_sent.append(_report_sending)
+    _forget_sessions(lambda loop: loop.is_closed())
     session = aiohttp.ClientSession(
-        # With a limit, requests that wait for a lock could keep a release from getting a connection.
+        # With a limit, requests that wait for a lock could keep others from getting a connection.
         connector=_Connector(limit=0, keepalive_timeout=LONGEST_IDLE),
         cookie_jar=aiohttp.DummyCookieJar(),
-        # httpx decompresses the body.
-        auto_decompress=False,
         skip_auto_headers=["accept-encoding"],
-        trace_configs=[tracing],
     )
     _open[session] = asyncio.get_running_loop()
     return session
@@ -155,26 +190,29 @@ async def _close_session(session: aiohttp.ClientSession) -> None:
         await session.close()
 
 
-def _close_abandoned(is_over: Callable[[asyncio.AbstractEventLoop], bool]) -> None:
-    """Closes the sessions of loops that have ended without `asyncio.run`."""
+async def _close_with_loop(pools: dict[Node, _Pool], long: list[aiohttp.ClientSession]) -> AsyncGenerator[None, None]:
+    """Closes the connections when `asyncio.run` ends, or the client is deleted.
+
+    This works because `asyncio.run` closes all unfinished asynchronous generators before it closes the loop.
+
+    If this function were a method, the garbage collector would have to close the generator. A signal handler could
+    raise an exception at that moment, and the exception would not reach the client call that it should interrupt.
+    """
+    try:
+        yield
+    finally:
+        while pools or long:
+            await _close_session(long.pop() if long else pools.popitem()[1].session)
+
+
+def _forget_sessions(is_over: Callable[[asyncio.AbstractEventLoop], bool]) -> None:
+    """Leaves the connections of loops that will not run again to the garbage collector."""
     for session, loop in _open.copy().items():
-        if not is_over(loop):
-            continue
-        if loop.is_closed() or asyncio.all_tasks(loop):
-            # The loop cannot run, or would continue the program's tasks. The first step closes the connections.
-            with contextlib.closing(_close_session(session)) as closing, contextlib.suppress(StopIteration):
-                closing.send(None)
-        else:
-            loop.run_until_complete(_close_session(session))
+        if is_over(loop):
+            session.detach()
+            _open.pop(session, None)
 
 
-def _begin_child() -> None:
-    """Forgets the parent's sessions in a forked child, without closing their connections."""
-    for session in _open:
-        session.detach()
-    _open.clear()
-
-
-atexit.register(_close_abandoned, lambda loop: not loop.is_running())
+atexit.register(_forget_sessions, lambda loop: not loop.is_running())
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_begin_child)
+    os.register_at_fork(after_in_child=lambda: _forget_sessions(lambda _: True))

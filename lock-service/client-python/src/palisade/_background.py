@@ -55,13 +55,14 @@ def start(function: Callable[[], object], is_long: Callable[[], object] = lambda
     """
 
     def run() -> None:
-        _overdue.discard(threading.get_ident())  # An earlier thread may have had this id.
-        _threads[threading.get_ident()] = is_long
+        thread = threading.get_ident()
+        _overdue.discard(thread)  # An earlier thread may have had this id.
+        _threads[thread] = is_long
         try:
             function()
         finally:
             _ended.append(threading.get_native_id())
-            _threads.pop(threading.get_ident(), None)
+            _threads.pop(thread, None)
 
     if sys.is_finalizing():
         return False

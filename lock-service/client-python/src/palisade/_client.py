@@ -16,20 +16,21 @@ from urllib.parse import urlencode
 
 import httpx
 
-from ._answers import Json
-from ._background import call_in_thread_and_wait
+from ._background import call_in_thread_and_wait, now
 from ._cluster import Cluster
-from ._election import Follower
+from ._election import Follower, view_request
 from ._errors import LockHeld, LockLost, Stopped
-from ._keeper import finish
+from ._keeper import LONGEST_END, is_finishing, wait_until_finished
 from ._lease import Lease, Options
 from ._lock import AsyncLock, BaseLock, Lock, Lost
 from ._login import find_cluster
+from ._nodes import Nodes
 from ._observer import Observer
+from ._request import Json, Request
 from ._route import Route, check_headers, client_tls, parse_path_prefix, parse_proxy
 from ._settings import Credentials, parse_endpoints
-from ._sockets import Sockets, async_transport_type, run
-from ._watch import AsyncEvents, Events
+from ._tasks import import_sessions
+from ._watch import AsyncEvents, Events, Stream
 
 T = TypeVar("T")
 L = TypeVar("L", bound=BaseLock)
@@ -43,9 +44,12 @@ class Holder(TypedDict, total=False):
     owner: str | None
     value: str | None
     token: int
+    lease_id: str
     mode: str
+    permits: int
     age_ms: int
     remaining_ms: int
+    ttl_ms: int
 
 
 OnLeader = Callable[[Optional[Holder]], object]
@@ -112,7 +116,7 @@ class BaseClient(Generic[L]):
                 if value:
                     raise ValueError(f"{name} has no effect together with transport: set it on the transport")
         elif isinstance(self, AsyncClient):
-            async_transport_type()  # Import it now, so that the first request does not block the loop.
+            import_sessions()  # Import it now, so that the first request does not block the loop.
         pem = None
         if urls is None:
             urls, token, ca, pem = find_cluster(token, ca)
@@ -126,7 +130,7 @@ class BaseClient(Generic[L]):
             path_prefix=parse_path_prefix(path_prefix),
             transport=transport,
         )
-        self._cluster = Cluster(endpoints, credentials, route, timeout)
+        self._cluster = Cluster(Nodes(endpoints, credentials, route, timeout))
         self._owner, self._observer = owner, observer
 
     def lock(
@@ -147,6 +151,8 @@ class BaseClient(Generic[L]):
         traceparent: str | None = None,
         maximum_hold: float | None = None,
         stop: Stop | None = None,
+        owner: str | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> L:
         """Creates a lock object. Use `with` or `acquire` to acquire the lock.
 
@@ -158,7 +164,9 @@ class BaseClient(Generic[L]):
         shared: hold the lock together with other clients that also set `shared`.
         permits, limit: acquire `permits` of the lock's `limit` permits. All clients must use the same limit.
         minimum_hold: nobody else gets the lock for this many seconds, even if you release it earlier.
-        value: a text that everybody can read while the lock is held.
+        value: a text that everybody can read while the lock is held. `set_value` changes it.
+        owner: a text that shows people who holds the lock, instead of the client's `owner`.
+        metadata: further texts by name, which everybody can read in the lock's lease. They cost one more request.
         stop_time: how long your work needs to stop after the lock is lost. If renewals fail, the lock counts as lost
             earlier by this time.
         through_outages: keep trying if no node answers, instead of raising `Unavailable`.
@@ -189,11 +197,14 @@ class BaseClient(Generic[L]):
             request["minimum_hold_ms"] = math.ceil(minimum_hold * 1000)
         if maximum_hold is not None and maximum_hold <= 0:
             raise ValueError(f"maximum_hold must be more than 0 s, not {maximum_hold}")
+        if owner is not None and not isinstance(owner, str):
+            raise TypeError(f"owner must be a string, not {type(owner).__name__}")
         options = Options(
             locks=locks,
             is_one_of=one_of is not None,
             request=request,
-            owner=self._owner or f"{HOST}:{os.getpid()}",
+            owner=owner or self._owner or f"{HOST}:{os.getpid()}",
+            metadata=_check_metadata(metadata),
             ttl=ttl,
             stop_time=stop_time,
             timeout=timeout,
@@ -258,6 +269,8 @@ class Client(BaseClient[Lock]):
         ttl: float = 15.0,
         on_leader: OnLeader | None = None,
         maximum_hold: float | None = None,
+        owner: str | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> T: ...
 
     @overload
@@ -270,6 +283,8 @@ class Client(BaseClient[Lock]):
         ttl: float = 15.0,
         on_leader: OnLeader | None = None,
         maximum_hold: float | None = None,
+        owner: str | None = None,
+        metadata: Mapping[str, str] | None = None,
         stop: Stop | None,
     ) -> T | None: ...
 
@@ -282,6 +297,8 @@ class Client(BaseClient[Lock]):
         ttl: float = 15.0,
         on_leader: OnLeader | None = None,
         maximum_hold: float | None = None,
+        owner: str | None = None,
+        metadata: Mapping[str, str] | None = None,
         stop: Stop | None = None,
     ) -> T | None:
         """Waits until this process is the leader, calls `work`, and returns its result.
@@ -289,21 +306,21 @@ class Client(BaseClient[Lock]):
         The leader is the holder of the lock `name`. If the process loses the leadership, this method waits and calls
         `work` again. `work` must stop when the leadership is lost, so it should call `check` often.
 
-        value: a text that the leader publishes, such as its address.
+        value: a text that the leader publishes, such as its address. `work` can change it with `set_value`.
+        owner, metadata: as for `lock`.
         on_leader: a function that is called with the `Holder` whenever another process has become the leader, and with
             None when nobody leads any more. It runs in a separate thread.
         stop: an event, such as `threading.Event`. When any thread sets it, this method stops waiting and returns None.
             `work` must check the event too.
         """
         tell = functools.partial(call_in_thread_and_wait, "palisade-leader", on_leader or (lambda _: None))
+        options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
         follower = Follower(self._cluster, name, tell)
         try:
             if on_leader is not None:
                 follower.follow_in_background()
             while True:
-                leadership = self.lock(
-                    name, value=value, ttl=ttl, through_outages=True, maximum_hold=maximum_hold, stop=stop
-                )
+                leadership = self.lock(name, through_outages=True, stop=stop, **options)
                 leadership._lease.on_secret = follower.add_own_lease
                 try:
                     with leadership:
@@ -320,7 +337,7 @@ class Client(BaseClient[Lock]):
 
     def holders(self, name: str) -> list[Holder]:
         """Returns who holds the lock now. If the lock is used with `lead`, the first holder is the leader."""
-        return run(_holders(self._cluster, self._cluster.threads, name))
+        return cast("list[Holder]", self._cluster.threads().call(view_request(name))["holders"])
 
     def fence(self, name: str, token: int) -> str:
         """Compares a fencing token with the newest fencing token of the lock.
@@ -328,7 +345,7 @@ class Client(BaseClient[Lock]):
         Returns `superseded` if there is a newer fencing token, which is final. Returns `current` if the fencing token
         was the newest a moment ago. Returns `unknown` if the fencing token was never issued.
         """
-        return run(_fence(self._cluster, self._cluster.threads, name, token))
+        return str(self._cluster.threads().call(_fence_request(name, token))["verdict"])
 
     def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> Events:
         """Returns an iterator over the events of one lock, or of all locks whose names begin with `prefix`.
@@ -337,15 +354,16 @@ class Client(BaseClient[Lock]):
         begins after that event instead. It continues through outages without missing an event, until you stop reading
         or any thread calls the iterator's `close`.
         """
-        return Events(self._cluster, {"prefix": prefix} if name is None else {"lock": name}, after)
+        return Events(self._cluster.threads, Stream({"prefix": prefix} if name is None else {"lock": name}, after))
 
     def close(self) -> None:
         """Waits a few seconds for locks that are being freed and for the observer, and closes idle connections.
 
         The same happens automatically when the process ends.
         """
-        run(finish(self._cluster.threads.sleep))
-        self._cluster.threads.close()
+        threads = self._cluster.threads()
+        wait_until_finished()
+        threads.close()
         self._cluster.local.background.close()
 
 
@@ -370,7 +388,8 @@ class AsyncClient(BaseClient[AsyncLock]):
                 lock = self.lock(name(*arguments, **named) if callable(name) else name, **options)
                 try:
                     async with lock:
-                        return await lock.run(function(*arguments, **named, **({"lock": lock} if takes_lock else {})))
+                        work = function(*arguments, **named, **({"lock": lock} if takes_lock else {}))
+                        return await lock._run_in_this_task(work)
                 except LockHeld:
                     if skip and not lock._lease.tokens:
                         return cast(T, None)
@@ -390,16 +409,19 @@ class AsyncClient(BaseClient[AsyncLock]):
         ttl: float = 15.0,
         on_leader: OnLeader | None = None,
         maximum_hold: float | None = None,
+        owner: str | None = None,
+        metadata: Mapping[str, str] | None = None,
     ) -> T:
         """Like `Client.lead`. Cancels `work` when the leadership is lost. To stop, cancel the task that calls this.
 
         on_leader: a function that is called in the caller's asyncio loop.
         """
+        options: Json = {"value": value, "ttl": ttl, "maximum_hold": maximum_hold, "owner": owner, "metadata": metadata}
         follower = Follower(self._cluster, name, on_leader or (lambda _: None))
-        following = on_leader and asyncio.ensure_future(follower.follow(self._cluster.tasks()))
+        following = on_leader and asyncio.ensure_future(follower.follow_in_task())
         try:
             while True:
-                leadership = self.lock(name, value=value, ttl=ttl, through_outages=True, maximum_hold=maximum_hold)
+                leadership = self.lock(name, through_outages=True, **options)
                 leadership._lease.on_secret = follower.add_own_lease
                 try:
                     async with leadership:
@@ -413,31 +435,27 @@ class AsyncClient(BaseClient[AsyncLock]):
 
     async def holders(self, name: str) -> list[Holder]:
         """Like `Client.holders`."""
-        return await _holders(self._cluster, self._cluster.tasks(), name)
+        return cast("list[Holder]", (await self._cluster.tasks().call(view_request(name)))["holders"])
 
     async def fence(self, name: str, token: int) -> str:
         """Like `Client.fence`."""
-        return await _fence(self._cluster, self._cluster.tasks(), name, token)
+        return str((await self._cluster.tasks().call(_fence_request(name, token)))["verdict"])
 
     def watch(self, name: str | None = None, *, prefix: str = "", after: str | None = None) -> AsyncEvents:
         """Like `Client.watch`. To end the watch, call the iterator's `aclose`."""
-        return AsyncEvents(self._cluster, {"prefix": prefix} if name is None else {"lock": name}, after)
+        return AsyncEvents(self._cluster.tasks, Stream({"prefix": prefix} if name is None else {"lock": name}, after))
 
     async def close(self) -> None:
         """Like `Client.close`."""
-        await finish(asyncio.sleep)
+        until = now() + LONGEST_END
+        while is_finishing() and now() < until:
+            await asyncio.sleep(0.01)
         await self._cluster.tasks().close()
         self._cluster.local.background.close()
 
 
-async def _holders(cluster: Cluster, sockets: Sockets, name: str) -> list[Holder]:
-    reply = await cluster.call(sockets, f"/v1/locks?{urlencode({'name': name})}")
-    return cast("list[Holder]", reply["holders"])
-
-
-async def _fence(cluster: Cluster, sockets: Sockets, name: str, token: int) -> str:
-    reply = await cluster.call(sockets, f"/v1/fence?{urlencode({'lock': name, 'token': token})}")
-    return str(reply["verdict"])
+def _fence_request(name: str, token: int) -> Request:
+    return Request(f"/v1/fence?{urlencode({'lock': name, 'token': token})}")
 
 
 def _decorator_options(name: object, skip: bool, options: dict[str, Any]) -> dict[str, Any]:
@@ -463,6 +481,17 @@ def _check_names(name: object, others: tuple[object, ...], one_of: Iterable[str]
     if not names:
         raise ValueError("one_of needs at least one name")
     return names
+
+
+def _check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str]:
+    if metadata is None:
+        return {}
+    if not isinstance(metadata, Mapping):
+        raise TypeError(f"metadata must be a dict, not {type(metadata).__name__}")
+    for name, text in metadata.items():
+        if not isinstance(name, str) or not isinstance(text, str):
+            raise TypeError(f"metadata must have only strings, not {name!r}: {text!r}")
+    return dict(metadata)
 
 
 def _check_seconds(**times: object) -> None:

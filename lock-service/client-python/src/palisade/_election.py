@@ -2,34 +2,40 @@
 
 from __future__ import annotations
 
+import asyncio
+import functools
 import random
+import time
 from typing import Any, Callable
 from urllib.parse import urlencode
 
-from ._answers import Json, lease_id
 from ._background import start, warn
 from ._cluster import Cluster
-from ._errors import Refused, Stopped, Unavailable
+from ._errors import Refused, Unavailable
 from ._keeper import pausables
-from ._sockets import Sockets, run_job
-from ._watch import Stream
+from ._request import Json, Request, lease_id
+from ._watch import AsyncEvents, Events, Stream
+
+
+def view_request(name: str) -> Request:
+    return Request(f"/v1/locks?{urlencode({'name': name})}")
 
 
 class Follower:
-    """Follows the leaders of one election."""
+    """Follows the leaders of one election. It reads the lock again after each of its events."""
 
     def __init__(self, cluster: Cluster, name: str, on_leader: Callable[[Any], object]) -> None:
         self._cluster, self._name, self._on_leader = cluster, name, on_leader
         # The ids of the program's own leases. The follower does not report these leases as leaders.
         self.own_leases: set[str] = set()
-        self._stream = Stream(cluster, {"lock": name}, None)
+        self._events: Events | None = None
         self._leader: Json | None = None
 
     def add_own_lease(self, secret: str) -> None:
         self.own_leases.add(lease_id(secret))
 
     def follow_in_background(self) -> None:
-        """Runs `follow` in a new thread until `stop`."""
+        """Follows in a new thread until `stop`."""
         pausables.add(self)
         self.resume()
 
@@ -38,37 +44,54 @@ class Follower:
         self.pause()
 
     def pause(self) -> None:
-        self._stream.stop()
+        if self._events is not None:
+            self._events.close()
 
     def resume(self) -> None:
         self.pause()
-        stream = self._stream = Stream(self._cluster, {"lock": self._name}, None)
+        stream = Stream({"lock": self._name}, None)
+        events = self._events = Events(lambda: self._cluster.local.background, stream)
         if self in pausables:
-            start(lambda: run_job(self.follow(self._cluster.local.background, stream)))
+            start(functools.partial(self._follow, stream, events))
 
-    async def follow(self, sockets: Sockets, stream: Stream | None = None) -> None:
-        """Calls the program whenever another process has become the leader, or nobody leads any more."""
-        stream = stream or self._stream
-        seen: str | None = None
+    def _follow(self, stream: Stream, events: Events) -> None:
         try:
             while not stream.is_over:
                 try:
-                    reply = await self._cluster.call(sockets, f"/v1/locks?{urlencode({'name': self._name})}")
-                    if stream.is_over:
-                        return
-                    newest = next(iter(reply["holders"]), None)
-                    if (newest and newest["token"]) != (self._leader and self._leader["token"]):
-                        self._leader = newest
-                        if newest is None or newest["lease_id"] not in self.own_leases:
-                            self._on_leader(newest)
-                    seen, _ = await stream.next(sockets, seen or reply["position"])
-                except Stopped:
-                    return
+                    self._record_view(stream, self._cluster.local.background.call(view_request(self._name)))
+                    next(events, None)
                 except (Refused, Unavailable) as error:
-                    if isinstance(error, Refused) and error.code != "position_gone":
-                        warn("cannot tell who leads %s: %s", self._name, error)
-                        return
-                    seen = None
-                    await sockets.sleep(random.random())
+                    time.sleep(self._pause_after(stream, error))
         finally:
-            stream.close()
+            events.close()
+
+    async def follow_in_task(self) -> None:
+        """Follows until it is cancelled."""
+        stream = Stream({"lock": self._name}, None)
+        events = AsyncEvents(self._cluster.tasks, stream)
+        try:
+            while not stream.is_over:
+                try:
+                    self._record_view(stream, await self._cluster.tasks().call(view_request(self._name)))
+                    await events.__anext__()
+                except (Refused, Unavailable) as error:
+                    await asyncio.sleep(self._pause_after(stream, error))
+        finally:
+            await events.aclose()
+
+    def _record_view(self, stream: Stream, view: Json) -> None:
+        """Calls the program if another process has become the leader, or nobody leads any more."""
+        stream.position = stream.position or view["position"]
+        newest = next(iter(view["holders"]), None)
+        if not stream.is_over and (newest and newest["token"]) != (self._leader and self._leader["token"]):
+            self._leader = newest
+            if newest is None or newest["lease_id"] not in self.own_leases:
+                self._on_leader(newest)
+
+    def _pause_after(self, stream: Stream, error: Refused | Unavailable) -> float:
+        if not isinstance(error, Unavailable) and error.code != "position_gone":
+            warn("cannot tell who leads %s: %s", self._name, error)
+            stream.is_over = True
+            return 0.0
+        stream.position = None
+        return random.random()

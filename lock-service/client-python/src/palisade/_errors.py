@@ -51,6 +51,17 @@ class Unavailable(PalisadeError):
         return f"no node could serve the request ({self.reason}){effect}"
 
 
+class RefusedForNow(Refused, Unavailable):
+    """The cluster kept rejecting the request because of a quota, a limit or a full disk. It may work later.
+
+    Programs may catch this as either of its bases.
+    """
+
+    def __init__(self, problem: dict[str, Any], reason: str) -> None:
+        PalisadeError.__init__(self, problem, reason)
+        self.problem, self.code, self.reason, self.maybe_applied = problem, problem["code"], reason, False
+
+
 class Stopped(PalisadeError):
     """The wait for a lock ended because the program has set its `stop`."""
 

@@ -1,7 +1,7 @@
-"""The thread that watches all leases of this process.
+"""The loop that renews all leases of a client, and notices their losses.
 
-It only reads the clock, and leaves requests and the program's functions to other threads. It never waits for a mutex
-that another thread uses. So nothing that is slow delays a renewal, or the report of a loss.
+Its thread only reads the clock, and leaves requests and the program's functions to other threads. It never waits for a
+mutex that another thread uses. So nothing that is slow delays a renewal, or the report of a loss.
 """
 
 from __future__ import annotations
@@ -9,29 +9,32 @@ from __future__ import annotations
 import _thread
 import atexit
 import contextlib
+import functools
 import os
-from collections.abc import Awaitable
-from typing import Callable, Protocol
+import threading
+import time
+from typing import TYPE_CHECKING, Protocol
 
-from ._background import CHECK_INTERVAL, now, start, wait_for_threads
-from ._cluster import PROBE_INTERVAL, Cluster
-from ._sockets import Threads, close_idle_connections, run
+from ._attempt import PROBE, Attempt
+from ._background import CHECK_INTERVAL, now, start, start_or_call, wait_for_threads, warn
+from ._call import ATTEMPT
+from ._connections import close_idle_connections
+from ._errors import PalisadeError
+from ._nodes import NoAnswer, Node, Nodes
+from ._renewal import Renewal, Ticket, split_into_batches
+from ._request import Request
+from ._threads import Threads
+
+if TYPE_CHECKING:
+    from ._lease import Lease
 
 # How long `close`, or a process that ends, waits for the leases that are being freed.
 LONGEST_END = 3.0
-# The shortest pause between two checks. With thousands of leases, some renewal is always due, and checks without a
-# pause would leave little time for the requests.
+# How often the loop probes the nodes at which requests wait. It checks all leases at least as often, because nothing
+# tells it of a lock object that was deleted.
+PROBE_INTERVAL = 1.0
+# The shortest pause between two checks. Thousands of leases could otherwise leave little time for the requests.
 SHORTEST_PAUSE = 0.04
-
-
-class Kept(Protocol):
-    """What the thread needs of a lease."""
-
-    cluster: Cluster
-    is_wanted: bool
-
-    def poll(self) -> float:
-        """Does what is due, without waiting. Returns the time at which it must be called again."""
 
 
 class Pausable(Protocol):
@@ -43,66 +46,120 @@ class Pausable(Protocol):
 
 
 pausables: set[Pausable] = set()
-# The leases that the thread watches, by secret. Any thread may add or remove a lease. Each change is a single atomic
-# operation, so it needs no mutex.
-leases: dict[str, Kept] = {}
-# Has an item for each background job that `finish` waits for.
+# Has an item for each background job that `close` and the end of the process wait for.
 unfinished: set[object] = set()
-# Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
-_is_keeping = _thread.allocate_lock()
+# The keepers that have leases.
+_keepers: set[Keeper] = set()
 _is_paused = False
-# Releasing this wakes the thread. `Mailbox` says why it is no `SimpleQueue`.
-_wake_up = _thread.allocate_lock()
 
 
-def start_renewals(secret: str, lease: Kept) -> None:
-    """Lets the thread watch a lease until the lease is removed from `leases`."""
-    leases[secret] = lease
-    if not _resume():
-        del leases[secret]
-        raise RuntimeError("cannot start the thread that renews locks")
+class Keeper:
+    """Its thread runs while there are leases."""
 
+    def __init__(self, nodes: Nodes, background: Threads) -> None:
+        self._nodes, self._background = nodes, background
+        # By secret. Any thread may add or remove a lease. Each change is a single atomic operation.
+        self.leases: dict[str, Lease] = {}
+        # Interrupted or simultaneous callers can start several threads. The one that gets this mutex stays.
+        self._is_running = _thread.allocate_lock()
+        # Releasing this wakes the thread. `Mailbox` says why it is no `SimpleQueue`.
+        self._bell = _thread.allocate_lock()
+        self._next_check = self._next_probe = 0.0
 
-def wake() -> None:
-    """Lets the thread check all leases now."""
-    with contextlib.suppress(RuntimeError):  # It is already released.
-        _wake_up.release()
+    def add(self, secret: str, lease: Lease) -> None:
+        """Watches a lease until it is removed from `leases`."""
+        global _is_paused
+        self.leases[secret] = lease
+        _keepers.add(self)
+        _is_paused = False
+        # While Python exits, it may start no thread. A lock then lasts until its first deadline.
+        if not self.resume() and threading.main_thread().is_alive():
+            del self.leases[secret]
+            raise RuntimeError("cannot start the thread that renews locks")
 
+    def resume(self) -> bool:
+        """Starts the thread if it is needed. Returns False if that is impossible."""
+        return not self.leases or self._is_running.locked() or start(self._run, is_long=lambda: not _is_paused)
 
-async def finish(sleep: Callable[[float], Awaitable[None]]) -> None:
-    """Waits until leases that are being freed have ended and observers know it, but at most for `LONGEST_END`."""
-    until = now() + LONGEST_END
-    while (any(not lease.is_wanted for lease in list(leases.values())) or unfinished) and now() < until:
-        await sleep(0.01)
+    def check_by(self, time: float) -> None:
+        """Makes sure that the loop checks all leases at this time at the latest."""
+        if time < self._next_check:
+            with contextlib.suppress(RuntimeError):  # It is already released.
+                self._bell.release()
 
+    def _run(self) -> None:
+        # Check again after the release, because `resume` starts no thread while the mutex is locked.
+        while self.leases and not _is_paused and self._is_running.acquire(blocking=False):
+            try:
+                self._loop()
+            finally:
+                self._is_running.release()
+        # In this order, a lease that is added just now is not missed.
+        if not self.leases:
+            _keepers.discard(self)
+        if self.leases:
+            _keepers.add(self)
 
-def _keep_all() -> None:
-    # Check again after the release, because `_resume` starts no thread while the mutex is locked.
-    mutex = _is_keeping  # Under gevent, this thread may live on in a forked child, which has a new mutex.
-    while not _is_paused and mutex.acquire(blocking=False):
+    def _loop(self) -> None:
+        allocate, is_woken = None, True
+        while self.leases and not _is_paused:
+            if allocate is not _thread.allocate_lock:
+                # gevent can replace this function at any time. Its greenlets run only while we wait for its own mutex.
+                allocate = _thread.allocate_lock
+                self._bell = allocate()  # It is not locked, so a call of the old bell is not lost.
+            if is_woken or now() >= self._next_check:
+                self._check_leases()
+            # Timers do not run while the machine is suspended, so read the clock often.
+            is_woken = self._bell.acquire(timeout=max(min(self._next_check - now(), CHECK_INTERVAL), SHORTEST_PAUSE))
+
+    def _check_leases(self) -> None:
+        time = now()
+        if time >= self._next_probe:
+            self._next_probe = time + PROBE_INTERVAL
+            for node in self._nodes.all:
+                if time - node.waited_at < PROBE_INTERVAL:
+                    start_or_call(functools.partial(self._probe, node))
+        # Set this first. If a lease changes after its turn below, `check_by` compares with the latest possible time.
+        self._next_check = self._next_probe
+        leases = list(self.leases.values())
+        next_check = min([self._next_probe, *[lease.poll(time) for lease in leases]])
+        if any(lease.renew_at <= time for lease in leases):
+            # Take along the leases that will soon be due, so that all leases gather in few requests.
+            due = [lease for lease in leases if lease.may_renew_at <= time or lease.renew_at <= time]
+            tickets = [ticket for lease in due if (ticket := lease.begin_renewal())]
+            for batch in split_into_batches(tickets):
+                start_or_call(functools.partial(self._renew, batch))
+        self._next_check = min([next_check, *[lease.renew_at for lease in leases]])
+
+    def _renew(self, batch: list[Ticket]) -> None:
+        renewal = Renewal(batch)
         try:
-            _poll_leases()
-        finally:
-            mutex.release()
+            renewal.record(self._background.call(renewal.request))
+        except Exception as error:
+            if not isinstance(error, PalisadeError):
+                warn("a renewal has failed: %r", error)
+            renewal.record_error(error)
+
+    def _probe(self, node: Node) -> None:
+        """Nothing else detects a hung node, whose connections stay open."""
+        attempt = Attempt(self._nodes, node, Request(PROBE), {}, ATTEMPT)
+        try:
+            self._background.send(attempt)
+        except NoAnswer as failure:
+            node.hung_at = now()
+            self._nodes.record_failure(node, attempt.began, failure)
 
 
-def _poll_leases() -> None:
-    global _wake_up
-    allocate, probed_at = None, 0.0
-    while not _is_paused:
-        if allocate is not _thread.allocate_lock:
-            # gevent can replace this function at any time. Its greenlets run only while we wait for a mutex of its own.
-            allocate = _thread.allocate_lock
-            _wake_up = allocate()
-        kept = list(leases.values())
-        next_poll = min([now() + CHECK_INTERVAL, *(lease.poll() for lease in kept)])
-        if now() - probed_at >= PROBE_INTERVAL:
-            probed_at = now()
-            for cluster in {lease.cluster for lease in kept}:
-                cluster.probe_nodes_with_waits()
-        del kept
-        # Timers do not run while the machine is suspended, so read the clock often.
-        _wake_up.acquire(timeout=max(next_poll - now(), SHORTEST_PAUSE))
+def is_finishing() -> bool:
+    """Whether leases are being freed, or observers have not heard everything yet."""
+    leases = (lease for keeper in _keepers.copy() for lease in list(keeper.leases.values()))
+    return bool(unfinished) or any(not lease.is_wanted for lease in leases)
+
+
+def wait_until_finished() -> None:
+    until = now() + LONGEST_END
+    while is_finishing() and now() < until:
+        time.sleep(0.01)
 
 
 def _pause() -> None:
@@ -110,42 +167,39 @@ def _pause() -> None:
     global _is_paused
     for each in pausables.copy():
         each.pause()
-    # This module's thread ends last, and only if the others have ended. So a job that hangs does not stop it.
+    # The keepers' threads end last, and only if the others have ended. So a job that hangs does not stop them.
     if wait_for_threads():
         _is_paused = True
-        wake()
+        for keeper in _keepers.copy():
+            keeper.check_by(0)
         wait_for_threads()
 
 
-def _resume_after_fork() -> None:
-    _resume()
+def _resume() -> None:
+    global _is_paused
+    _is_paused = False
+    for keeper in _keepers.copy():
+        keeper.resume()
     for each in pausables.copy():
         each.resume()
 
 
-def _resume() -> bool:
-    """Starts the thread if it is needed. Returns False if that is impossible."""
-    global _is_paused
-    _is_paused = False
-    return not leases or _is_keeping.locked() or start(_keep_all, is_long=lambda: not _is_paused)
-
-
 def _begin_child() -> None:
-    """Forgets the parent's leases in a forked child."""
-    global _is_keeping
-    _is_keeping = _thread.allocate_lock()
-    leases.clear()
+    """Forgets the parent's leases in a forked child. Under gevent, the keepers' threads may live on in it."""
+    while _keepers:
+        _keepers.pop().leases.clear()
     unfinished.clear()
     pausables.clear()
 
 
 def _finish_process() -> None:
     with contextlib.suppress(Exception):
-        run(finish(Threads.sleep))
-        if not leases:  # Otherwise, a finalizer may still need a connection to release its lock.
+        wait_until_finished()
+        # A finalizer may still need a connection to release its lock.
+        if not any(keeper.leases for keeper in _keepers.copy()):
             close_idle_connections()
 
 
 atexit.register(_finish_process)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_pause, after_in_parent=_resume_after_fork, after_in_child=_begin_child)
+    os.register_at_fork(before=_pause, after_in_parent=_resume, after_in_child=_begin_child)

@@ -7,17 +7,21 @@ An exception from a signal handler can interrupt any of these methods at any poi
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
+import sys
 import threading
+import time
 import weakref
 from collections.abc import Coroutine
 from types import TracebackType
 from typing import Any, Callable, TypeVar, cast
 
+from ._acquisition import Acquisition
 from ._background import call_in_thread, is_background
-from ._errors import LockLost
+from ._errors import LockLost, Refused, Unavailable
 from ._lease import Lease
-from ._sockets import run
+from ._statement import WithStatement
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
@@ -36,7 +40,7 @@ class _Exit:
 
     def __get__(self, lock: BaseLock | None, kind: type | None = None) -> Any:
         if lock is not None and lock._owner is None:
-            lock._lease.is_kept_by_with = True
+            lock._lease.statement = WithStatement(sys._getframe(1))
         return self._method.__get__(lock, kind)
 
 
@@ -98,6 +102,11 @@ class BaseLock:
         self._owner = self._lease.caller = caller
         self._lease.lock_ref = weakref.ref(self)
 
+    def _check_value(self, value: object) -> None:
+        if value is not None and not isinstance(value, str):
+            raise TypeError(f"value must be a string or None, not {type(value).__name__}")
+        self.check()
+
     def _check_may_release(self, caller: object) -> None:
         if caller is not self._owner and caller in self._rejected_callers:
             raise RuntimeError("another thread or task holds this lock; acquire() has failed in this one")
@@ -105,6 +114,10 @@ class BaseLock:
 
 class Lock(BaseLock):
     """A lock for programs with threads. Use each object only once, preferably in a `with` statement."""
+
+    def __init__(self, lease: Lease, lost: Lost | None) -> None:
+        super().__init__(lease, lost)
+        self._is_updating = threading.Lock()
 
     def acquire(self) -> Lock:
         """Waits for the lock. Raises `LockHeld` if it does not become free in time."""
@@ -134,8 +147,22 @@ class Lock(BaseLock):
                 self._lease.is_wanted = False
                 self._end()
 
+    def set_value(self, value: str | None) -> None:
+        """Changes the text that others read with `holders`, for each lock of this object. None removes the text.
+
+        Raises `LockLost` if the lock is not held. After `Unavailable`, each lock has the old or the new value.
+        """
+        self._check_value(value)
+        with self._is_updating:  # Otherwise, the retry of an older value could replace a newer one.
+            try:
+                for name in self._lease.tokens:
+                    request = self._lease.update_request(name, value, self.check)
+                    self._lease.record_update(self._lease.cluster.threads().call(request))
+            except Refused as error:
+                self._lease.record_refused_update(error)
+                raise
+
     def __enter__(self) -> Lock:
-        self._lease.is_in_with = True
         self._claim(threading.current_thread())
         # Do not call `acquire`. Python 3.10 can raise a signal handler's exception after `acquire` has returned and
         # before `__enter__` returns.
@@ -158,27 +185,46 @@ class Lock(BaseLock):
                 raise
 
     def _wait(self) -> None:
-        # Call `lost` in a new thread, so that it may block and use the client.
-        self._lease.on_loss = functools.partial(call_in_thread, "palisade-lost", _tell_loss, self._lost)
-        run(self._lease.acquire(self._lease.cluster.threads))
+        threads = self._lease.cluster.threads()
+        self._lease.on_loss = functools.partial(_report_loss_in_thread, self._lost)
+        acquisition = Acquisition(self._lease)
+        while not acquisition.is_done:
+            if acquisition.must_end_lease:
+                self._end_lease()
+            while pause := acquisition.pause():
+                time.sleep(pause)
+            try:
+                reply = threads.call(acquisition.next_request())
+            except (Refused, Unavailable) as error:
+                acquisition.record_error(error)
+            else:
+                acquisition.record(reply)
 
     def _end(self, error: BaseException | None = None) -> None:
         # A finalizer may call this in the background thread, which must not wait. That thread ends the lease later
         # anyway.
         if not is_background():
             self._lease.report_end(error)
-            run(self._lease.end(self._lease.cluster.threads))
+            self._end_lease()
+
+    def _end_lease(self) -> None:
+        with self._lease.ending() as requests:
+            for request in requests:
+                self._lease.cluster.threads().call(request)
 
 
 class AsyncLock(BaseLock):
     """A lock for asyncio. Use each object only once, preferably in an `async with` statement."""
+
+    # Created in the loop, which Python 3.9 needs.
+    _is_updating: asyncio.Lock | None = None
 
     async def acquire(self) -> AsyncLock:
         """Waits for the lock. Raises `LockHeld` if it does not become free in time."""
         self._claim(asyncio.current_task())
         self._lease.on_loss = functools.partial(_report_loss, asyncio.get_running_loop(), self._lost)
         try:
-            await self._lease.acquire(self._lease.cluster.tasks())
+            await self._wait()
             return self
         except BaseException as error:
             self._lease.is_wanted = False
@@ -198,8 +244,20 @@ class AsyncLock(BaseLock):
                 self._lease.is_wanted = False
                 await self._end()
 
+    async def set_value(self, value: str | None) -> None:
+        """Like `Lock.set_value`."""
+        self._check_value(value)
+        self._is_updating = self._is_updating or asyncio.Lock()
+        async with self._is_updating:
+            try:
+                for name in self._lease.tokens:
+                    request = self._lease.update_request(name, value, self.check)
+                    self._lease.record_update(await self._lease.cluster.tasks().call(request))
+            except Refused as error:
+                self._lease.record_refused_update(error)
+                raise
+
     async def __aenter__(self) -> AsyncLock:
-        self._lease.is_in_with = True
         return await self.acquire()
 
     @_ends_with_statement
@@ -229,9 +287,50 @@ class AsyncLock(BaseLock):
         self.check()
         return task.result()
 
+    async def _run_in_this_task(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, but the work stays within the caller's cancel scopes of anyio, whose shields then protect it."""
+        task = asyncio.current_task()
+        # Older Pythons cannot tell the cancellation after a loss from that of somebody else.
+        if sys.version_info < (3, 11) or task is None or not self.held:
+            return await self.run(work)
+        earlier = task.cancelling()
+        self._lease.work.add(task)
+        try:
+            try:
+                result = await work
+            finally:
+                self._lease.work.discard(task)
+                if self._lease.has_cancelled_work:
+                    task.uncancel()
+        except (Exception, asyncio.CancelledError):
+            if task.cancelling() <= earlier:  # Nobody else has cancelled the task.
+                self.check()
+            raise
+        self.check()
+        return result
+
+    async def _wait(self) -> None:
+        tasks, acquisition = self._lease.cluster.tasks(), Acquisition(self._lease)
+        while not acquisition.is_done:
+            if acquisition.must_end_lease:
+                await self._end_lease()
+            while pause := acquisition.pause():
+                await asyncio.sleep(pause)
+            try:
+                reply = await tasks.call(acquisition.next_request())
+            except (Refused, Unavailable) as error:
+                acquisition.record_error(error)
+            else:
+                acquisition.record(reply)
+
     async def _end(self, error: BaseException | None = None) -> None:
         self._lease.report_end(error)
-        await self._lease.end(self._lease.cluster.tasks())
+        await self._end_lease()
+
+    async def _end_lease(self) -> None:
+        with self._lease.ending() as requests:
+            for request in requests:
+                await self._lease.cluster.tasks().call(request)
 
 
 async def _cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
@@ -244,7 +343,10 @@ async def _cancel_and_wait(work: set[asyncio.Future[Any]]) -> None:
         for task in running:
             task.cancel()
         try:
-            await asyncio.wait(running)
+            # A cancel scope of anyio would cancel the caller, and so the work's clean-up, again and again.
+            anyio = sys.modules.get("anyio")
+            with anyio.CancelScope(shield=True) if anyio else contextlib.nullcontext():
+                await asyncio.wait(running)
         except asyncio.CancelledError as error:
             cancelled = error
     if cancelled is not None:
@@ -260,10 +362,17 @@ def _tell_loss(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
         lease.report_end()
 
 
+def _report_loss_in_thread(lost: Lost | None, lease: Lease, loss: LockLost) -> None:
+    """Calls `lost` in a new thread, so that it may block and use the client."""
+    if lost is not None or lease.reporter.is_open:
+        call_in_thread("palisade-lost", _tell_loss, lost, lease, loss)
+
+
 def _report_loss(loop: asyncio.AbstractEventLoop, lost: Lost | None, lease: Lease, loss: LockLost) -> None:
     """Cancels the work and calls `lost`, both in the program's asyncio loop."""
 
     def stop() -> None:
+        lease.has_cancelled_work = True
         for task in lease.work:
             task.cancel()
         _tell_loss(lost, lease, loss)

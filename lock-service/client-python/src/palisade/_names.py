@@ -6,7 +6,6 @@ import _thread
 import math
 import os
 import socket
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ._background import now
@@ -23,20 +22,32 @@ class HostNames:
     def __init__(self, hosts: list[str]) -> None:
         self._names = {host: _Name(host) for host in hosts}
 
-    async def resolve(self, host: str, limit: float, sleep: Callable[[float], Awaitable[None]]) -> list[Any]:
-        """Returns addresses as `socket.getaddrinfo` does, with the port 0. Waits at most `limit` seconds."""
+    def look_up(self, host: str, limit: float) -> Lookup:
+        """Begins to resolve a name, for a caller that waits at most `limit` seconds."""
         # Look up the other hosts too. The client may first need them when DNS has already failed.
         for each, name in self._names.items():
             name.begin_lookup_if_due(is_needed=each == host)
-        name, began = self._names[host], now()
-        finished = name.finished
-        until = min(name.began_at + PATIENCE, began + limit / 2) if name.addresses else began + limit
-        # Poll, because an exception from a signal handler could leave the mutex of an event locked.
-        while name.is_pending() and name.finished == finished and now() < until:
-            await sleep(min(0.0005 + (now() - began) / 4, 0.02))
-        if name.addresses:
-            return name.addresses
-        raise OSError(name.failure) if name.failure else socket.timeout(f"no address within {limit:.1f} s")
+        return Lookup(self._names[host], limit)
+
+
+class Lookup:
+    """One caller's wait for a name. It polls, because a signal handler's exception could leave an event locked."""
+
+    def __init__(self, name: _Name, limit: float) -> None:
+        self._name, self._limit, self._began, self._finished = name, limit, now(), name.finished
+        self._until = min(name.began_at + PATIENCE, self._began + limit / 2) if name.addresses else self._began + limit
+
+    def pause(self) -> float:
+        """Returns how long to sleep before asking again, or 0 if the wait is over."""
+        if self._name.is_pending() and self._name.finished == self._finished and now() < self._until:
+            return min(0.0005 + (now() - self._began) / 4, 0.02)
+        return 0.0
+
+    def addresses(self) -> list[str]:
+        """Returns the newest IP addresses, or raises `LookupError`."""
+        if not self._name.addresses:
+            raise LookupError(self._name.failure or f"no address within {self._limit:.1f} s")
+        return [f"{ip}%{rest[1]}" if rest[1:] and rest[1] else ip for *_, (ip, _, *rest) in self._name.addresses]
 
 
 class _Name:

@@ -6,10 +6,10 @@ import functools
 from dataclasses import dataclass
 from typing import Any, Callable, Literal, NamedTuple
 
-from ._answers import Json
 from ._background import log, now, warn
 from ._cluster import Cluster
 from ._keeper import unfinished
+from ._request import Json
 from ._trace import end_span, start_span, traceparent_of
 
 Kind = Literal["waiting", "acquired", "failed", "released", "lost"]
@@ -68,11 +68,15 @@ class Reporter:
             warn("the observer is too slow, and hears nothing of this use of %s", ", ".join(self._names))
             self._observer = None
         span = start_span("palisade.wait", self._attributes(None))
+        if span is None and self._observer is None:
+            return
         self.traceparent = span and traceparent_of(span)
         self._phase.append(_Phase(now(), span, None))
         self._tell(Observation("waiting", self._names))
 
     def begin_hold(self, names: tuple[str, ...], token: int) -> None:
+        if not self.is_open:
+            return
         self._names = names
         hold = _Phase(now(), start_span("palisade.hold", self._attributes(token)), token)
         wait, self._phase[0] = self._phase[0], hold

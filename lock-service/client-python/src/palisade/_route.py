@@ -5,17 +5,15 @@ No error here shows a password or the value of a header.
 
 from __future__ import annotations
 
-import asyncio
 import re
 import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote, unquote, urlsplit
 
 import httpx
 
-from ._exchange import Exchange
 from ._settings import PADDING, load_client_certificate, tls_context
 
 # How long an idle connection is kept.
@@ -33,24 +31,11 @@ class Route:
     headers: dict[str, str]
     path_prefix: str
     transport: httpx.BaseTransport | httpx.AsyncBaseTransport | None
-    # The exchanges that use the program's own transport now, and the loops in which the program has used it.
-    running: set[Exchange] = field(default_factory=set)
-    loops: list[asyncio.AbstractEventLoop] = field(default_factory=list)
 
     @property
     def is_direct(self) -> bool:
         """Whether the client itself connects to the nodes."""
         return self.proxy is None and self.transport is None
-
-    def create_transport(self) -> httpx.HTTPTransport:
-        """Returns a transport for threads. Unlike a client of httpx, it follows no redirects and keeps no cookies."""
-        return httpx.HTTPTransport(
-            # Without a context, httpx would load its CAs even for http.
-            verify=self.tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-            proxy=self.proxy,
-            # With a limit, requests that wait for a lock could keep a release from getting a connection.
-            limits=httpx.Limits(max_connections=None, max_keepalive_connections=None, keepalive_expiry=LONGEST_IDLE),
-        )
 
 
 def client_tls(

@@ -5,9 +5,10 @@ The client uses OpenTelemetry only if the program has imported it.
 
 from __future__ import annotations
 
+import contextlib
 import re
 import sys
-from typing import Any
+from typing import Any, cast
 
 TRACE_PARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 
@@ -24,18 +25,20 @@ def traceparent_of(span: Any) -> str | None:
     return f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}" if ids.is_valid else None
 
 
-def continue_trace(traceparent: str | None) -> None:
-    """Makes `traceparent` the current span for the rest of this thread or task.
+def continue_trace(traceparent: str | None) -> contextlib.AbstractContextManager[object]:
+    """Makes `traceparent` the current span in a `with` block.
 
-    The instrumentation of httpx replaces the header with that of its own span, which is a child of the current span.
+    The instrumentations of httpx and aiohttp replace the header with that of their own span, which is a child of the
+    current span.
     """
     trace = _module("opentelemetry.trace")
-    if trace and traceparent and TRACE_PARENT.fullmatch(traceparent):
-        _, trace_id, span_id, flags = (int(part, 16) for part in traceparent.split("-"))
-        current = trace.get_current_span().get_span_context()
-        state = current.trace_state if current.trace_id == trace_id else None
-        span = trace.NonRecordingSpan(trace.SpanContext(trace_id, span_id, False, trace.TraceFlags(flags), state))
-        _module("opentelemetry.context").attach(trace.set_span_in_context(span))
+    if not (trace and traceparent and TRACE_PARENT.fullmatch(traceparent)):
+        return contextlib.nullcontext()
+    _, trace_id, span_id, flags = (int(part, 16) for part in traceparent.split("-"))
+    current = trace.get_current_span().get_span_context()
+    state = current.trace_state if current.trace_id == trace_id else None
+    span = trace.NonRecordingSpan(trace.SpanContext(trace_id, span_id, False, trace.TraceFlags(flags), state))
+    return cast("contextlib.AbstractContextManager[object]", trace.use_span(span))
 
 
 def start_span(name: str, attributes: dict[str, Any]) -> Any:

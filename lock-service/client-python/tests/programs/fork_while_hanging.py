@@ -4,7 +4,7 @@ import os
 import threading
 import time
 
-from palisade import _background, _keeper
+from palisade import _background
 from palisade.testing import FakeCluster
 
 
@@ -24,8 +24,7 @@ def is_long():
     if not is_asked.is_set():
         is_asked.set()
         first, until = lock._lease.deadline, time.monotonic() + 30
-        lock._lease._renew_at = 0
-        _keeper.wake()
+        lock._lease.renew_at = 0
         while lock._lease.deadline == first and time.monotonic() < until:
             time.sleep(0.01)
         print("renewed" if lock._lease.deadline > first else "not renewed", "during the first fork", flush=True)

@@ -5,10 +5,10 @@ import os
 import sys
 
 import palisade
-from palisade import _cluster, _http
+from palisade import _attempt, _call
 
 # A busy machine must not make the client give up a connection.
-_cluster.Cluster.call.__kwdefaults__["attempt"] = _http.LONGEST_CONNECT = _http.LONGEST_BODY = 30
+_call.ATTEMPT = _attempt.LONGEST_CONNECT = _attempt.LONGEST_BODY = 30
 
 client, loop = palisade.AsyncClient(sys.argv[1], timeout=60), asyncio.new_event_loop()
 loop.run_until_complete(client.holders("a"))

@@ -12,11 +12,10 @@ from typing import Any
 
 import httpx
 
-from .._answers import Json, lease_id
 from .._background import now
 from .._client import AsyncClient, Client
-from .._keeper import leases
-from .._lease import Lease
+from .._cluster import Cluster
+from .._request import Json, lease_id
 
 ENDPOINT = "http://fake-cluster"
 # How long a request waits before the fake answers that it is still waiting.
@@ -31,7 +30,10 @@ class _Lease:
 
     owner: str
     ttl_ms: int
-    value: str | None = None
+    # Whether a request of its own has created it, so that it outlives a refused acquire request.
+    is_explicit: bool = False
+    values: dict[str, str | None] = field(default_factory=dict)
+    minimum_hold: float = 0.0
     # The locks for which it waits, and until when.
     wanted: list[str] = field(default_factory=list)
     is_one_of: bool = False
@@ -42,7 +44,8 @@ class _Lease:
 class FakeCluster:
     """Imitates a cluster with exclusive locks, without a process and without sockets. Leases never expire in it.
 
-    It refuses shared locks, permits, `minimum_hold` and events with the code `not_imitated`. Use `TestNode` for those.
+    A `minimum_hold` lasts in real time. The fake refuses shared locks, permits and events with the code `not_imitated`.
+    Use `TestNode` for those.
     """
 
     def __init__(self) -> None:
@@ -50,22 +53,31 @@ class FakeCluster:
         # By secret, in the order of the queue.
         self._leases: dict[str, _Lease] = {}
         self._ended: set[str] = set()
+        # The end of the last minimum hold of each lock.
+        self._blocked_until: dict[str, float] = {}
+        self._clients: list[Cluster] = []
         self._newest_token = 0
         self._position = 0
 
     def client(self, **options: Any) -> Client:
         """Returns a real client of this cluster, with the options of `Client`."""
-        return Client(ENDPOINT, transport=_Transport(self), **options)
+        client = Client(ENDPOINT, transport=_Transport(self), **options)
+        self._clients.append(client._cluster)
+        return client
 
     def async_client(self, **options: Any) -> AsyncClient:
         """Like `client`, for asyncio."""
-        return AsyncClient(ENDPOINT, transport=_Transport(self), **options)
+        client = AsyncClient(ENDPOINT, transport=_Transport(self), **options)
+        self._clients.append(client._cluster)
+        return client
 
     def hold(self, name: str) -> None:
         """Somebody else acquires the lock, which must be free."""
         with self._mutex:
             if self._holder(name):
                 raise RuntimeError(f"cannot hold {name}: it is already held; use lose() or free() first")
+            if name in self._blocked():
+                raise RuntimeError(f"cannot hold {name}: the minimum hold of its last holder is not over")
             self._grant(self._leases.setdefault(SOMEBODY_ELSE, _Lease("somebody else", 15000)), [name])
 
     def free(self, name: str) -> None:
@@ -83,8 +95,9 @@ class FakeCluster:
             if secret is None or secret == SOMEBODY_ELSE:
                 raise RuntimeError(f"cannot lose {name}: the program does not hold it")
             # A real client learns it from its next renewal.
-            if isinstance(lease := leases.get(secret), Lease):
-                lease.end_grant("the cluster ended its lease (FakeCluster.lose)")
+            for client in self._clients:
+                if lease := client.local.keeper.leases.get(secret):
+                    lease.end_grant("the cluster ended its lease (FakeCluster.lose)")
             self._end(secret)
 
     def is_held(self, name: str) -> bool:
@@ -101,23 +114,37 @@ class FakeCluster:
                 reply = self._view(body["name"])
             elif route == "/fence":
                 reply = self._fence(body["lock"], int(body["token"]))
+            elif "leases" in body:
+                reply = {"leases": [self._renew(secret) for secret in body["leases"]]}
             elif "lease" in body:
                 reply = {"lease_id": lease_id(body["lease"]), **self._change(route, body["lease"], body)}
             else:
                 reply = _not_imitated("events")
             return {"position": f"{self._position}.0", **reply}
 
+    def _renew(self, secret: str) -> Json:
+        reply = self._change("/renew", secret, {})
+        return {"lease_id": lease_id(secret), "problem" if "code" in reply else "renewal": reply}
+
     def _change(self, route: str, secret: str, body: Json) -> Json:
+        if route == "/cancel" and secret in self._leases:
+            for name in self._leases[secret].tokens:
+                self._blocked_until.pop(name, None)
         if route in ("/cancel", "/leases/revoke"):
             return {"result": "cancelled", "was_live": self._end(secret)}
-        if route != "/renew" and secret not in self._ended:
-            self._leases.setdefault(secret, _Lease(body["owner"], body["ttl_ms"]))
+        if route in ("/leases", "/acquire") and secret not in self._ended:
+            self._leases.setdefault(secret, _Lease(body["owner"], body["ttl_ms"], is_explicit=route == "/leases"))
         lease = self._leases.get(secret)
         if lease is None:
             return {"code": "lease_ended", "detail": "the lease has ended"}
+        if route == "/update":
+            return _update(lease, body["token"], body["value"])
         reply = self._acquire(lease, body) if route == "/acquire" else {}
         if "code" in reply:
-            self._end(secret)
+            lease.wanted = []
+            if not lease.is_explicit:
+                self._end(secret)
+            self._serve_queue()
             return reply
         holds = [{"lock": name, "token": token} for name, token in lease.tokens.items()]
         times = {"ttl_ms": lease.ttl_ms, "remaining_ms": lease.ttl_ms, "renew_after_ms": lease.ttl_ms // 3}
@@ -127,34 +154,38 @@ class FakeCluster:
         locks = body.get("locks") or [{"name": name} for name in body["one_of"]]
         if any(lock.get("mode", "exclusive") != "exclusive" for lock in locks):
             return _not_imitated("shared locks and permits")
-        if "minimum_hold_ms" in body:
-            return _not_imitated("minimum_hold")
         names = [lock["name"] for lock in locks]
         if "" in names or len(set(names)) < len(names):
             return {"code": "invalid_request", "detail": "the name of a lock is empty, or given twice"}
         if len(names) > MAX_LOCKS:
             return {"code": "invalid_request", "detail": f"expected 1 to {MAX_LOCKS} locks"}
         if not lease.tokens and not lease.wanted:
-            lease.wanted, lease.value = names, body.get("value")
-            lease.is_one_of = "one_of" in body
+            lease.wanted, lease.values = names, dict.fromkeys(names, body.get("value"))
+            lease.is_one_of, lease.minimum_hold = "one_of" in body, body.get("minimum_hold_ms", 0) / 1000
             lease.waits_until = now() + body["wait_ms"] / 1000
             self._leases[body["lease"]] = self._leases.pop(body["lease"])  # It goes to the end of the queue.
-            self._serve_queue()
+        self._serve_queue()  # A minimum hold may have ended.
         if lease.tokens or now() < lease.waits_until:
             return {"granted": bool(lease.tokens), "request_id": body["request_id"]}
         owners = [(name, self._leases[holder].owner) for name in lease.wanted if (holder := self._holder(name))]
-        reason = "{} is held by {}".format(*owners[0]) if owners else "others wait for it"
+        if owners:
+            reason, detail = "held", "{} is held by {}".format(*owners[0])
+        elif blocked := self._blocked().intersection(lease.wanted):
+            reason, detail = "minimum_hold", f"{min(blocked)} is blocked until its minimum hold is over"
+        else:
+            reason, detail = "queued", "others wait for it"
         if body["wait_ms"]:
-            return {"code": "wait_timeout", "reason": "held", "detail": f"the wait is over: {reason}"}
-        return {"code": "lock_held", "detail": reason}
+            return {"code": "wait_timeout", "reason": reason, "detail": f"the wait is over: {detail}"}
+        return {"code": "lock_held", "reason": reason, "detail": detail}
 
     def _view(self, name: str) -> Json:
         secret = self._holder(name)
         if secret is None:
             return {"lock": name, "holders": []}
         lease = self._leases[secret]
-        holder = {"owner": lease.owner, "value": lease.value, "token": lease.tokens[name], "mode": "exclusive"}
-        times = {"age_ms": 0, "remaining_ms": lease.ttl_ms}
+        value = lease.values.get(name)
+        holder = {"owner": lease.owner, "value": value, "token": lease.tokens[name], "mode": "exclusive"}
+        times = {"age_ms": 0, "remaining_ms": lease.ttl_ms, "ttl_ms": lease.ttl_ms}
         return {"lock": name, "holders": [{**holder, **times, "lease_id": lease_id(secret)}]}
 
     def _fence(self, name: str, token: int) -> Json:
@@ -165,8 +196,12 @@ class FakeCluster:
     def _holder(self, name: str) -> str | None:
         return next((secret for secret, lease in self._leases.items() if name in lease.tokens), None)
 
+    def _blocked(self) -> set[str]:
+        """The locks whose minimum hold is not over."""
+        return {name for name, until in self._blocked_until.items() if now() < until}
+
     def _serve_queue(self) -> None:
-        taken = {name for lease in self._leases.values() for name in lease.tokens}
+        taken = {name for lease in self._leases.values() for name in lease.tokens} | self._blocked()
         for lease in self._leases.values():
             wanted = lease.wanted
             if lease.is_one_of:
@@ -179,12 +214,22 @@ class FakeCluster:
         lease.wanted = []
         for name in names:
             lease.tokens[name] = self._newest_token = self._newest_token + 1
+            if lease.minimum_hold:
+                self._blocked_until[name] = now() + lease.minimum_hold
 
     def _end(self, secret: str) -> bool:
         self._ended.add(secret)
         was_live = self._leases.pop(secret, None) is not None
         self._serve_queue()
         return was_live
+
+
+def _update(lease: _Lease, token: int, value: str | None) -> Json:
+    for name, held in lease.tokens.items():
+        if held == token:
+            lease.values[name] = value
+            return {"lock": name}
+    return {"code": "token_stale", "detail": "the lease holds no lock with this fencing token"}
 
 
 def _not_imitated(what: str) -> Json:

@@ -1,0 +1,212 @@
+"""Decides which requests acquire a lock. `Lock` and `AsyncLock` send them.
+
+Each lock object has its own lease. If the lock is free, a single request creates the lease and acquires the lock. If
+somebody else holds the lock, the client creates the lease first and renews it during the wait. So a program that is
+killed leaves the queue within its TTL. A lease with metadata is always created first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import random
+
+from ._background import CHECK_INTERVAL, now, warn
+from ._errors import LockHeld, Refused, Stopped, Unavailable
+from ._lease import Lease
+from ._renewal import Renewal
+from ._request import LEASE_IS_GONE, Json, Request
+
+# The longest time that the cluster lets a request wait in a queue. After this time, the client queues again.
+LONGEST_WAIT = 24 * 3600.0
+# The longest time that one HTTP request waits at a node. A longer wait consists of several HTTP requests.
+LONGEST_POLL = 50.0
+IS_TAKEN = ("lock_held", "held_back")
+# The codes of a wait that ended early, because of an outage or because the cluster's settings limit its length.
+WAIT_IS_OVER = (*LEASE_IS_GONE, "grant_ended", "wait_timeout")
+
+
+class Acquisition:
+    """Until `is_done`: end the lease if `must_end_lease`, sleep as `pause` says, and send `next_request`.
+
+    Pass each answer to `record`, and each error to `record_error`. Any method raises the error that ends the wait.
+    """
+
+    def __init__(self, lease: Lease) -> None:
+        self._lease, self._options, self._nodes = lease, lease.options, lease.cluster.nodes
+        self._until = math.inf if self._options.timeout is None else now() + self._options.timeout
+        self._lease_fields = {"ttl_ms": math.ceil(self._options.ttl * 1000), "owner": self._options.owner}
+        self.is_done = self.must_end_lease = False
+        # Whether the lock was found taken, so that the next acquire request waits in its queue.
+        self._must_queue = False
+        # Whether the lease was created by a request of its own, and so outlives a refused acquire request.
+        self._has_lease = False
+        # The last request, and when its first attempt began. An acquire request is repeated while it waits.
+        self._request: Request | None = None
+        self._began = self._sent = self._resume_at = 0.0
+        # Confirms a grant whose reply may be old.
+        self._renewal: Renewal | None = None
+        lease.begin_wait()
+
+    def pause(self) -> float:
+        """Returns how long to sleep before asking again, or 0 if the next request may be sent."""
+        if self._renewal is None:
+            self._check_stop()
+        return max(min(self._resume_at - now(), CHECK_INTERVAL), 0.0)
+
+    def next_request(self) -> Request:
+        self._sent, self.must_end_lease = now(), False
+        if self._renewal is not None:
+            return self._renewal.request
+        if self._lease.secret is None:
+            self._began, self._has_lease, self._request = self._sent, False, None
+            self._lease.choose_secret()
+        if self._request is None:
+            is_lease_first = (self._must_queue or self._options.metadata) and not self._has_lease
+            self._request = self._lease_request() if is_lease_first else self._acquire_request()
+        return self._request
+
+    def record(self, reply: Json) -> None:
+        if self._renewal is not None:
+            self._renewal.record(reply)
+            self._finish()
+        elif self._lease.undecided is None:
+            self._has_lease, self._request = True, None
+            self._lease.extend_wait(self._sent, reply)
+        elif reply.get("granted"):
+            if ticket := self._lease.record_grant(self._sent, reply):
+                self._renewal = Renewal([ticket])
+            else:
+                self._finish()
+
+    def record_error(self, error: Refused | Unavailable) -> None:
+        if self._renewal is not None:
+            self._renewal.record_error(error)
+            self._finish()
+        elif isinstance(error, Refused) and self._may_get_new_token(error):
+            self._resume_at = now() + 1
+        else:
+            self._begin_again(error)
+
+    def _lease_request(self) -> Request:
+        metadata = {"metadata": self._options.metadata} if self._options.metadata else {}
+        body = {**self._lease_fields, **metadata, "lease": self._lease.secret}
+        return Request("/v1/leases", body, traceparent=self._traceparent())
+
+    def _acquire_request(self) -> Request:
+        wait = min(max(self._until - now(), 0.001), LONGEST_WAIT) if self._must_queue else 0.0
+        self._lease.undecided = os.urandom(16).hex()
+        ids = {"lease": self._lease.secret, "request_id": self._lease.undecided, "wait_ms": math.ceil(wait * 1000)}
+        body = {**self._lease_fields, **self._options.request, **self._options.wanted, **ids}
+        request = Request("/v1/acquire", body, traceparent=self._traceparent())
+        if wait:
+            request.until, request.check_stop = self._until + self._nodes.timeout, self._check_stop
+            # Keep each HTTP request short. If a node grants the lock and then hangs, the client must learn of the grant
+            # soon.
+            request.wait = min(wait, self._options.ttl / 2, LONGEST_POLL)
+        return request
+
+    def _traceparent(self) -> str | None:
+        return self._options.traceparent or self._lease.reporter.traceparent
+
+    def _finish(self) -> None:
+        self._renewal = None
+        try:
+            self._lease.begin_hold()
+        except Unavailable as error:
+            self._begin_again(error)
+        else:
+            self.is_done = True
+
+    def _may_get_new_token(self, error: Refused) -> bool:
+        """While an access token is being replaced, the nodes may reject it for a while.
+
+        A request that waits is then repeated, because it keeps its place in the queue as long as the lease lives.
+        """
+        is_waiting = self._request is not None and self._request.wait > 0 and now() < self._lease.waits_until
+        return is_waiting and error.code == "unauthenticated" and self._nodes.credentials.has_file
+
+    def _begin_again(self, error: Refused | Unavailable) -> None:
+        """Prepares another acquire request, if the error allows one."""
+        lease, has_queued = self._lease, self._must_queue
+        self._request, self._must_queue = None, True
+        if not error.maybe_applied:
+            lease.undecided = None
+            if not has_queued and not self._options.metadata:
+                lease.forget_secret()  # No lease was created.
+        if isinstance(error, Unavailable):
+            if not self._options.through_outages:
+                raise error
+            warn("still trying: %s", error)
+            # Pause, because some errors come at once, for example errors about certificates.
+            self._resume_at = max(self._began + self._nodes.timeout, now() + random.random())
+        elif error.code in IS_TAKEN and not has_queued and now() < self._until:
+            self._refuse_to_wait_for_oneself()
+            return
+        # If an administrator ended the lease, the client must not queue again.
+        elif error.code not in WAIT_IS_OVER or error.problem.get("lease_end") == "lease_revoked_by_id":
+            raise self._explain(error) from None
+        elif self._until - now() < 1:
+            raise self._explain(error) from None
+        elif lease.secret is not None:
+            self._resume_at = now() + random.random()
+        self.must_end_lease = True
+
+    def _check_stop(self) -> None:
+        """Raises an exception if the program has set `stop`, or no longer wants the lock."""
+        if self._options.stop is not None and self._options.stop.is_set():
+            raise Stopped(f"{self._options.names}: the program has stopped waiting")
+        if not self._lease.is_wanted:
+            raise self._lease.loss_error("it is no longer wanted")
+
+    def _refuse_to_wait_for_oneself(self) -> None:
+        """Raises `LockHeld` if only the caller could free what it would wait for."""
+        leases = list(self._lease.cluster.local.keeper.leases.values())
+        held = [lock for other in leases if _is_kept_by(other, self._lease.caller) for lock in other.options.locks]
+        blocked = []
+        for lock in self._options.locks:
+            # A lock without permits counts as infinitely many.
+            own = sum(
+                each.get("permits", 1) if "limit" in each and "limit" in lock else math.inf
+                for each in held
+                if each["name"] == lock["name"]
+            )
+            if own and own + lock.get("permits", 1) > lock.get("limit", 0):
+                blocked.append(lock["name"])
+        if len(blocked) >= (len(self._options.locks) if self._options.is_one_of else 1):
+            caller = "task" if isinstance(self._lease.caller, asyncio.Task) else "thread"
+            detail = f"this {caller} already holds {blocked[0]}; release it first, or use that lock"
+            raise LockHeld({"code": "already_held", "detail": detail}) from None
+
+    def _explain(self, error: Refused) -> Refused:
+        """Rewrites an error of the HTTP API so that it uses the terms of this client."""
+        problem, timeout = error.problem, self._options.timeout
+        if error.code in IS_TAKEN or error.code in WAIT_IS_OVER:
+            reason = problem["detail"].partition(";")[0]
+            if timeout != 0:
+                why = reason
+                if error.code in WAIT_IS_OVER:
+                    # In these messages, the reason follows a colon.
+                    why = reason.partition(": ")[2] if "reason" in problem or "lease_end" in problem else ""
+                reason = f"{self._options.names} did not become free within {timeout} s" + (why and f": {why}")
+            return LockHeld({**problem, "detail": f"{reason}; try again later, or wait longer with timeout=..."})
+        if problem.get("field") == "minimum_hold_ms" and "unknown field" in problem["detail"]:
+            advice = "the cluster's version does not know minimum_hold: upgrade its nodes, or take the lock without it"
+            return Refused({**problem, "detail": advice})
+        return error
+
+
+def _is_kept_by(lease: Lease, caller: object) -> bool:
+    """Whether the lease's locks stay held for as long as this thread or task waits.
+
+    That is not known after `acquire`, because the caller may have passed the lock on.
+    """
+    if caller not in lease.work:
+        if lease.caller is not caller or lease.statement is None:
+            return False
+        # A thread that waits also stops its asyncio loop, and so the coroutine with the statement.
+        stops_loop = lease.statement.is_in_coroutine and not isinstance(caller, asyncio.Task)
+        if not (stops_loop or lease.statement.is_on_stack()):
+            return False
+    return bool(lease.tokens) and lease.is_wanted and lease.lock_ref() is not None and not lease.is_lost

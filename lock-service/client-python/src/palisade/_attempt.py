@@ -1,0 +1,197 @@
+"""One HTTP request to one node: what to send, and what its response or its error means. It needs no HTTP library."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import ssl
+from typing import Any, Callable, NamedTuple, TypeVar
+
+from ._background import CHECK_INTERVAL, Mailbox, now
+from ._nodes import Address, NoAnswer, Node, Nodes, NotConnected
+from ._request import Json, Request, is_answer_to, is_from_palisade
+from ._settings import why_not_trusted
+
+T = TypeVar("T")
+
+MAX_ANSWER = 16 * 1024 * 1024
+# Seconds without any data after which a stream of events counts as lost. Nodes send a heartbeat every 10 s.
+MAX_SILENCE = 15.0
+# How long a node may take to accept a connection.
+LONGEST_CONNECT = 1.0
+# How long the client waits for the body of a response after the head has arrived. Nodes send both together.
+LONGEST_BODY = 2.0
+PROBE = "/healthz"
+PROXY_LOGIN = (
+    "the proxy answered 407: it needs a user and password, or others; set proxy=http://USER:PASSWORD@HOST:PORT"
+)
+TIMED_OUT = "timed out"
+CLOSED = "the connection was closed"
+NOT_HTTP = "the response is not HTTP; perhaps the node serves https"
+FOREIGN = "the reply belongs to another request"
+
+
+class Response(NamedTuple):
+    status: int
+    # The body. Anything but a JSON object, such as a proxy's error page, is `{}`.
+    reply: Json
+    # Whether the reply belongs to the request. If not, the connection must be closed.
+    is_own: bool
+
+
+class Target(NamedTuple):
+    """An address of the node, and how long connecting to it may take."""
+
+    address: Address
+    connect: float
+
+
+class Attempt:
+    """`limit` is how long the node may take to answer, after the request has been sent."""
+
+    def __init__(self, nodes: Nodes, node: Node, request: Request, headers: dict[str, str], limit: float) -> None:
+        self.node, self.request, self.route, self.limit = node, request, nodes.route, limit
+        self.is_long, self.began = request.is_long, now()
+        self.method = "GET" if request.body is None else "POST"
+        self.scheme = "https" if node.endpoint.is_https else "http"
+        self.path = self.route.path_prefix + request.path
+        self.content = None if request.body is None else json.dumps(request.body).encode()
+        self.headers = {
+            "user-agent": "palisade-python",
+            **self.route.headers,
+            **headers,
+            "host": node.endpoint.authority,
+            # Ask the node to answer shortly before the client gives up.
+            "palisade-timeout-ms": str(max(int(limit * 900), 1)),
+        }
+        if self.content is not None:
+            self.headers["content-type"] = "application/json"
+        if self.is_long:
+            # On a connection that died while it was idle, a long request would wait in vain.
+            self.headers["connection"] = "close"
+        self._connect = min(limit, LONGEST_CONNECT)
+        # A proxy, or the program's own transport, resolves names itself.
+        self._lookup = nodes.names.look_up(node.endpoint.host, self._connect) if self.route.is_direct else None
+
+    @property
+    def tls_name(self) -> str | None:
+        """The name that the node's certificate must have, if the request goes to an IP address."""
+        return self.node.endpoint.host if self._lookup and self.node.endpoint.is_https else None
+
+    @property
+    def body_limit(self) -> float:
+        return min(self.limit, LONGEST_BODY)
+
+    def pause(self) -> float:
+        """Returns how long to wait for DNS before asking again, or 0 if `targets` can be called."""
+        return self._lookup.pause() if self._lookup else 0.0
+
+    def targets(self) -> list[Target]:
+        """Returns the addresses to try, one after the other. They share the time for connecting."""
+        try:
+            hosts = self._lookup.addresses() if self._lookup else [self.node.endpoint.host]
+        except LookupError as error:
+            raise NoAnswer(f"cannot connect ({error})", False) from None
+        last = self.node.address
+        addresses = [(host, port) for port in (last[1:] if last else self.node.endpoint.ports) for host in hosts]
+        addresses.sort(key=lambda address: address != last)
+        return [Target(address, max(self._connect / len(addresses), 0.001)) for address in addresses]
+
+    def check(self) -> None:
+        """Raises an exception if a long request should end. Call it regularly until the response has begun."""
+        if self.is_long:
+            self.node.waited_at = now()
+            if self.node.hung_at > self.began:
+                raise no_answer("the node gives no sign of life")
+            self.request.check_stop()
+
+    def is_stream(self, content_type: str) -> bool:
+        """Whether the response is the stream of events that the request asks for."""
+        if not content_type.lower().startswith("text/event-stream"):
+            return False
+        if not self.request.is_stream:
+            raise no_answer(FOREIGN)
+        return True
+
+    def parse(self, status: int, body: bytearray) -> Response:
+        try:
+            value = json.loads(body.decode())
+        except ValueError:
+            value = None
+        reply = value if isinstance(value, dict) else {}
+        if is_from_palisade(reply):
+            return Response(status, reply, self.request.path != PROBE and is_answer_to(self.request, reply))
+        return Response(status, reply, self.request.path == PROBE)
+
+    def not_connected(self, error: BaseException, reason: str | None = None) -> NotConnected:
+        # The program's own transport may have sent the request, and then failed in a retry.
+        maybe_arrived = self.route.transport is not None
+        cause = _root_cause(error)
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            return NotConnected(f"cannot connect ({why_not_trusted(cause, self.route.ca)})", maybe_arrived, True)
+        if isinstance(cause, ssl.SSLError) and "WRONG_VERSION" in str(cause):
+            return NotConnected("cannot connect (the node serves http, not https)", maybe_arrived, True)
+        through = " through the proxy" if self.route.proxy else ""
+        return NotConnected(f"cannot connect{through} ({reason or describe_error(error)})", maybe_arrived)
+
+    def refused_by_proxy(self, status: str) -> NotConnected:
+        """`status` is the code and the text with which the proxy has answered CONNECT."""
+        maybe_arrived = self.route.transport is not None
+        if status.startswith("407"):
+            return NotConnected(PROXY_LOGIN, maybe_arrived, is_permanent=True)
+        return NotConnected(f"the proxy refused to CONNECT to the node ({status})", maybe_arrived)
+
+
+def stream_response(events: Any) -> Response:
+    """The response to a request for events. `events` gives the pieces of its body."""
+    return Response(200, {"position": None, "events": events}, True)
+
+
+def no_answer(reason: str) -> NoAnswer:
+    """The failure of a request that may have arrived."""
+    return NoAnswer(f"no answer ({reason})", True)
+
+
+def append_piece(body: bytearray, piece: bytes) -> None:
+    body += piece
+    if len(body) > MAX_ANSWER:
+        raise no_answer("the answer is too long")
+
+
+def wait_for_result(results: Mailbox[T | Exception], seconds: float, check: Callable[[], object]) -> T:
+    """Waits for what another thread receives, and raises it if it is an exception. Calls `check` regularly."""
+    until = now() + seconds
+    while (result := results.get(max(min(until - now(), CHECK_INTERVAL), 0.001))) is None:
+        check()
+        if now() >= until:
+            raise no_answer(TIMED_OUT)
+    if isinstance(result, Exception):
+        raise result
+    return result
+
+
+def describe_error(error: BaseException) -> str:
+    cause = _root_cause(error)
+    if isinstance(cause, ssl.SSLError):
+        wants_certificate = "ALERT" in str(cause) and re.search("CERTIFICATE|UNKNOWN_CA", str(cause))
+        return f"{cause}; check the client's certificate=... and key=..." if wants_certificate else str(cause)
+    if isinstance(cause, OSError) and (cause.errno or 0) > 0:
+        return os.strerror(cause.errno or 0).lower()
+    return str(error) or type(error).__name__
+
+
+def causes_of(error: BaseException) -> list[BaseException]:
+    """Returns the error and those that it wraps, but none that the program was handling when it called the client."""
+    causes = [error]
+    # The pool of httpcore hides the cause with `from None`.
+    while (cause := error.__cause__ or (error.__context__ if error.__suppress_context__ else None)) is not None:
+        if cause in causes:
+            break
+        causes.append(error := cause)
+    return causes
+
+
+def _root_cause(error: BaseException) -> BaseException:
+    """Returns the error of TLS or of the operating system that the HTTP library has wrapped, or else `error`."""
+    return next((cause for cause in reversed(causes_of(error)) if isinstance(cause, OSError) and cause.errno), error)

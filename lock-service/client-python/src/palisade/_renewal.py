@@ -1,0 +1,87 @@
+"""Decides which leases one request renews, and gives each lease its part of the answer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from ._background import now
+from ._errors import Refused, Unavailable
+from ._request import Json, Position, Request, position_of
+
+if TYPE_CHECKING:
+    from ._lease import Lease
+
+# A node refuses a request with more leases, or if the names of their locks are longer together.
+MAX_LEASES, MAX_HELD_BYTES = 1024, 1 << 20
+# How long after a failed renewal was sent the next one begins.
+RETRY_INTERVAL = 0.5
+
+
+class Ticket(NamedTuple):
+    """The state of a lease when its renewal begins. The renewal says nothing about a later secret or grant."""
+
+    lease: Lease
+    secret: str
+    granted: dict[str, int] | None
+    position: Position
+    # When the renewal must give up.
+    until: float
+
+
+def split_into_batches(tickets: list[Ticket]) -> list[list[Ticket]]:
+    """Returns as few batches as the nodes allow, the most urgent first."""
+    batches: list[list[Ticket]] = []
+    held_bytes = 0
+    for ticket in sorted(tickets, key=lambda ticket: ticket.until):
+        held_bytes += ticket.lease.held_bytes
+        if not batches or len(batches[-1]) == MAX_LEASES or held_bytes > MAX_HELD_BYTES:
+            batches.append([])
+            held_bytes = ticket.lease.held_bytes
+        batches[-1].append(ticket)
+    return batches
+
+
+class Renewal:
+    """Call `request`, and pass its answer to `record`, or its error to `record_error`."""
+
+    def __init__(self, tickets: list[Ticket]) -> None:
+        self._tickets = tickets
+        # The time counts from the first attempt, because a faulty proxy could deliver its answer to a later one.
+        self._sent, self._until = now(), min(ticket.until for ticket in tickets)
+        self.request = Request(
+            "/v1/renew",
+            until=self._until,
+            attempt=min(ticket.lease.options.ttl for ticket in tickets) / 6,
+            check_stop=self._fill_request,
+            after=min(ticket.position for ticket in tickets),
+        )
+
+    def record(self, reply: Json) -> None:
+        # The reply for a single lease is its renewal.
+        results = reply["leases"] if len(self._tickets) > 1 else [{"renewal": reply}]
+        position, retry_at = position_of(reply), self._sent + RETRY_INTERVAL
+        for ticket, result in zip(self._tickets, results):
+            if position <= ticket.position:
+                # This harms no other lease, because only this one may be from before a restore.
+                ticket.lease.record_failure(ticket, "the reply is older than an earlier one", retry_at)
+            elif result.get("problem") is not None:
+                ticket.lease.record_refusal(ticket, Refused(result["problem"]), retry_at)
+            else:
+                ticket.lease.record_renewal(ticket, self._sent, position, result["renewal"])
+
+    def record_error(self, error: Exception) -> None:
+        # If the time of one lease has run out, the others have not used theirs yet.
+        retry_at = now() if now() >= self._until else self._sent + RETRY_INTERVAL
+        for ticket in self._tickets:
+            if isinstance(error, Refused) and len(self._tickets) == 1:
+                ticket.lease.record_refusal(ticket, error, retry_at)
+            else:
+                ticket.lease.record_failure(ticket, error, retry_at)
+
+    def _fill_request(self) -> None:
+        """Runs before each attempt, and leaves out the leases that were released or lost meanwhile."""
+        self._tickets = [ticket for ticket in self._tickets if ticket.lease.needs_renewal(ticket)]
+        secrets = [ticket.secret for ticket in self._tickets]
+        if not secrets:
+            raise Unavailable("no lease is left to renew")
+        self.request.body = {"leases": secrets} if len(secrets) > 1 else {"lease": secrets[0]}

@@ -1,0 +1,126 @@
+"""A request to the cluster, and whether a reply belongs to it.
+
+A faulty proxy, or a connection that is out of step, can deliver the reply to another request. A client that believes
+such a reply holds a lock that somebody else was granted.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass
+from typing import Any, Callable
+from urllib.parse import parse_qsl
+
+Json = dict[str, Any]
+Position = tuple[int, ...]
+
+LEASE_IS_GONE = ("lease_ended", "lease_not_found")
+# The fields that a successful reply of each route has.
+FIELDS = {
+    "/v1/acquire": ("lease_id", "request_id", "granted", "locks"),
+    "/v1/leases": ("lease_id", "lease"),
+    "/v1/renew": ("lease_id", "holds", "ttl_ms", "remaining_ms", "renew_after_ms"),
+    "/v1/update": ("lock",),
+    "/v1/leases/revoke": ("lease_id", "was_live"),
+    "/v1/cancel": ("result",),
+    "/v1/locks": ("lock", "holders"),
+    "/v1/fence": ("lock", "token", "verdict"),
+    "/v1/events": ("events",),
+}
+
+
+@dataclass(repr=False)
+class Request:
+    """What to send, and for how long to try. It is a POST if it has a body."""
+
+    path: str
+    body: Json | None = None
+    # When to give up. By default, that is after the client's timeout, counted from the first attempt.
+    until: float | None = None
+    # How long the first attempts may take, if that is less than usual.
+    attempt: float | None = None
+    # How long the request may wait at a node, in the queue of a lock.
+    wait: float = 0.0
+    # Called before each attempt, and regularly during a long request. It may raise an exception to end the call.
+    check_stop: Callable[[], object] = lambda: None
+    # The position of an earlier reply. Nothing else tells one renewal or update of a lease from the next.
+    after: Position = ()
+    # The lock that the reply to an update must name.
+    lock: str | None = None
+    traceparent: str | None = None
+
+    @property
+    def is_stream(self) -> bool:
+        return self.path.startswith("/v1/events")
+
+    @property
+    def is_long(self) -> bool:
+        """Whether the request waits for a lock, or for events."""
+        return self.wait > 0 or self.is_stream
+
+
+def lease_id(secret: str) -> str:
+    """The public id of a lease."""
+    return hashlib.sha256(bytes.fromhex(secret)).hexdigest()[:32]
+
+
+def position_of(reply: Json) -> Position:
+    """Returns the position as numbers that can be compared. They are empty if the reply has no valid position."""
+    try:
+        return tuple(map(int, str(reply.get("position")).split(".")))
+    except ValueError:
+        return ()
+
+
+def is_from_palisade(reply: Json) -> bool:
+    return "position" in reply or "code" in reply or "granted" in reply
+
+
+def is_answer_to(request: Request, reply: Json) -> bool:
+    """Whether the reply belongs to the request. An error belongs to it unless the error names other ids."""
+    route, _, query = request.path.partition("?")
+    asked: Json = request.body or dict(parse_qsl(query))
+    secret = asked.get("lease")
+    ids = {"lease": secret, "lease_id": secret and lease_id(secret), "request_id": asked.get("request_id")}
+    if route == "/v1/update":
+        ids["token"] = asked["token"]
+    if any(reply.get(name) not in (None, own) for name, own in ids.items()):
+        return False
+    if reply.get("granted") is False:
+        return route == "/v1/acquire"
+    if "code" in reply:
+        return True
+    if request.after and position_of(reply) <= request.after:
+        return False
+    if "leases" in asked:
+        results, secrets = reply.get("leases"), asked["leases"]
+        return isinstance(results, list) and len(results) == len(secrets) and all(map(_is_result_of, secrets, results))
+    if not _has_fields(route, reply):
+        return False
+    if route == "/v1/acquire":
+        granted = {hold["lock"] for hold in reply["locks"]}
+        if "one_of" in asked:
+            return len(granted) == 1 and granted <= set(asked["one_of"])
+        return granted == {lock["name"] for lock in asked["locks"]}
+    if route == "/v1/update":
+        # Grants and reads name their lock too.
+        return reply["lock"] == request.lock and reply.keys().isdisjoint(("granted", "holders", "verdict"))
+    if route == "/v1/locks":
+        return bool(reply["lock"] == asked.get("name"))
+    if route == "/v1/fence":
+        return bool(reply["lock"] == asked.get("lock") and reply["token"] == int(asked["token"]))
+    return True
+
+
+def _is_result_of(secret: str, result: object) -> bool:
+    """Whether an item of the reply to several renewals belongs to this lease."""
+    if not isinstance(result, dict) or result.get("lease_id") != lease_id(secret):
+        return False
+    problem, renewal = result.get("problem"), result.get("renewal")
+    if problem is None:
+        return isinstance(renewal, dict) and _has_fields("/v1/renew", {**result, **renewal})
+    return isinstance(problem, dict) and "code" in problem and problem.get("lease_id") in (None, result["lease_id"])
+
+
+def _has_fields(route: str, reply: Json) -> bool:
+    return all(reply.get(name) is not None for name in FIELDS[route])

@@ -1,0 +1,135 @@
+"""Makes calls for the tasks of one asyncio loop, as `_threads.py` does for threads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any, Callable, TypeVar
+
+from ._attempt import TIMED_OUT, Attempt, Response, Target, no_answer
+from ._background import CHECK_INTERVAL, now
+from ._call import PARALLEL_REQUESTS, Call
+from ._nodes import NoAnswer, Nodes, NotConnected
+from ._own_transport import OwnAsyncTransport
+from ._request import Json, Request
+from ._trace import continue_trace
+
+if TYPE_CHECKING:
+    from ._aiohttp import Sessions
+
+T = TypeVar("T")
+
+
+class Tasks:
+    def __init__(self, nodes: Nodes, own: OwnAsyncTransport | None) -> None:
+        self._nodes, self._turns = nodes, Turns()
+        self._sessions = None
+        if own is None:
+            self._sessions = import_sessions()()
+            self._send_once = self._sessions.send
+        else:
+            own.add_loop(asyncio.get_running_loop())
+            self._send_once = own.send_in_task
+
+    async def call(self, request: Request) -> Json:
+        """Sends the request, with retries, and returns the answer."""
+        call, turns = Call(self._nodes, request), None if request.is_long else self._turns
+        while True:
+            while pause := call.pause():
+                await asyncio.sleep(pause)
+            if turns:
+                await turns.take()
+            try:
+                attempt = call.next_attempt()
+                if (reply := call.record_response(attempt, await self._send(attempt))) is not None:
+                    return reply
+            except NoAnswer as failure:
+                call.record_failure(attempt, failure)
+            finally:
+                if turns:
+                    turns.give()
+
+    async def close(self) -> None:
+        if self._sessions is not None:
+            await self._sessions.close()
+
+    async def _send(self, attempt: Attempt) -> Response:
+        while pause := attempt.pause():
+            await asyncio.sleep(pause)
+        failures = []
+        with continue_trace(attempt.headers.get("traceparent")):
+            for target in attempt.targets():
+                try:
+                    response = await self._send_in_time(attempt, target)
+                except NotConnected as failure:
+                    failures.append(failure)
+                else:
+                    attempt.node.address = target.address
+                    return response
+        raise failures[0]
+
+    async def _send_in_time(self, attempt: Attempt, target: Target) -> Response:
+        if self._sessions is not None and not attempt.is_long:
+            return await self._send_once(attempt, target)  # aiohttp limits the time.
+        sending = start_task(self._send_once(attempt, target))
+        try:
+            return await wait_for_task(sending, target.connect + attempt.limit, attempt.check)
+        finally:
+            sending.cancel()
+
+
+class Turns:
+    """Gives the next turn to the task that has waited longest, which Python 3.9's `Semaphore` does not."""
+
+    def __init__(self) -> None:
+        self._free = PARALLEL_REQUESTS
+        self._waiting: deque[asyncio.Future[None]] = deque()
+
+    async def take(self) -> None:
+        if self._free:
+            self._free -= 1
+            return
+        given: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.append(given)
+        try:
+            await given
+        except asyncio.CancelledError:
+            if given.done() and not given.cancelled():
+                self.give()
+            raise
+
+    def give(self) -> None:
+        while self._waiting:
+            given = self._waiting.popleft()
+            if not given.done():
+                given.set_result(None)
+                return
+        self._free += 1
+
+
+async def wait_for_task(task: asyncio.Future[T], seconds: float, check: Callable[[], object]) -> T:
+    """Returns the task's result, and calls `check` regularly until then. It never cancels the task."""
+    until = now() + seconds
+    while not task.done():
+        check()
+        if now() >= until:
+            raise no_answer(TIMED_OUT)
+        await asyncio.wait({task}, timeout=min(until - now(), CHECK_INTERVAL))
+    if task.cancelled():
+        raise no_answer("the request was cancelled")
+    return task.result()
+
+
+def start_task(work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+    """Starts a part of a request. If it fails after its caller has given up, asyncio does not log that."""
+    task = asyncio.ensure_future(work)
+    task.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return task
+
+
+def import_sessions() -> type[Sessions]:
+    """Imports aiohttp, which takes long, and which programs without an `AsyncClient` do not need."""
+    from ._aiohttp import Sessions
+
+    return Sessions

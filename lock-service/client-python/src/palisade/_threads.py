@@ -1,0 +1,103 @@
+"""Makes calls that block their thread. An exception from a signal handler can interrupt any of this at any point."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import weakref
+from collections import deque
+from typing import Protocol
+
+from ._attempt import Attempt, Response, Target
+from ._background import Mailbox
+from ._call import PARALLEL_REQUESTS, Call
+from ._nodes import NoAnswer, Nodes, NotConnected
+from ._request import Json, Request
+from ._trace import continue_trace
+
+
+class Http(Protocol):
+    def send(self, attempt: Attempt, target: Target) -> Response:
+        """Raises `NoAnswer` if there is no response."""
+
+    def close(self) -> None:
+        """Closes the idle connections."""
+
+
+class Threads:
+    """Any number of threads may share this object. With `turns`, only some send their quick requests at once."""
+
+    def __init__(self, nodes: Nodes, http: Http, turns: Turns | None = None) -> None:
+        self._nodes, self._http, self._turns = nodes, http, turns
+        self.close = http.close
+
+    def call(self, request: Request) -> Json:
+        """Sends the request, with retries, and returns the answer."""
+        call, turns = Call(self._nodes, request), None if request.is_long else self._turns
+        while True:
+            while pause := call.pause():
+                time.sleep(pause)
+            turn = turns and turns.take()
+            try:
+                attempt = call.next_attempt()
+                if (reply := call.record_response(attempt, self.send(attempt))) is not None:
+                    return reply
+            except NoAnswer as failure:
+                call.record_failure(attempt, failure)
+            finally:
+                if turns and turn:
+                    turns.give(turn)
+                    turn = None  # A turn that nobody took counts until its last reference is gone.
+
+    def send(self, attempt: Attempt) -> Response:
+        while pause := attempt.pause():
+            time.sleep(pause)
+        failures = []
+        with continue_trace(attempt.headers.get("traceparent")):
+            for target in attempt.targets():
+                try:
+                    response = self._http.send(attempt, target)
+                except NotConnected as failure:
+                    failures.append(failure)
+                else:
+                    attempt.node.address = target.address
+                    return response
+        raise failures[0]
+
+
+class Turn:
+    """The permission to send one quick request."""
+
+
+class Turns:
+    """Gives the next turn to the thread that has waited longest. Otherwise, fast callers would starve the others."""
+
+    def __init__(self) -> None:
+        self._free: list[Turn] = []
+        self._waiting: deque[Mailbox[Turn]] = deque()
+        # An interrupted thread may never give its turn back. Python then deletes the turn, and `take` creates another.
+        self._all: list[weakref.ref[Turn]] = []
+
+    def take(self) -> Turn:
+        while True:
+            try:
+                return self._free.pop()
+            except IndexError:
+                pass
+            self._all = [turn for turn in self._all if turn() is not None]
+            if len(self._all) < PARALLEL_REQUESTS:
+                turn = Turn()
+                self._all.append(weakref.ref(turn))
+                return turn
+            given: Mailbox[Turn] = Mailbox()
+            self._waiting.append(given)
+            if received := given.get(0.2):
+                return received
+            with contextlib.suppress(ValueError):
+                self._waiting.remove(given)
+
+    def give(self, turn: Turn) -> None:
+        if self._waiting:
+            with contextlib.suppress(IndexError):
+                return self._waiting.popleft().put(turn)
+        self._free.append(turn)

@@ -1,0 +1,149 @@
+"""The loop that renews all locks of a client. tests/clients/protocol has the cases with wrong answers."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+from unittest import mock
+
+import palisade
+from cluster import PATIENCE, eventually
+from palisade import _call, _renewal
+from palisade._lease import Lease
+from palisade.testing import FakeCluster, TestNode
+from test_retries import GRANT, LEASE, Nodes, Request
+
+LONG = {**GRANT, "ttl_ms": 600_000, "renew_after_ms": 200_000}
+
+
+def leases_of(body: Request) -> list[str]:
+    return body.get("leases") or [body["lease"]]
+
+
+def make_due(*locks: palisade.Lock) -> None:
+    """Lets the last lock become due, when the others are half due."""
+    for lock in locks:
+        lock._lease.may_renew_at = 0
+    locks[-1]._lease.renew_at = 0
+
+
+class Renewals(unittest.TestCase):
+    def hold(self, client: palisade.Client, *names: str, **options: Any) -> palisade.Lock:
+        lock = client.lock(*names, **{"ttl": 600, **options}).acquire()
+        self.addCleanup(lock._lease.forget_secret)
+        return lock
+
+    def test_a_request_has_a_limited_number_of_leases_and_none_that_is_new(self) -> None:
+        nodes = Nodes(self, 1, lambda *_: (200, LONG))
+        client = palisade.Client(nodes.urls, timeout=PATIENCE)
+        *locks, new = (self.hold(client, "a") for _ in range(6))
+        with mock.patch.object(_renewal, "MAX_LEASES", 3):
+            make_due(*locks)
+            eventually("all are renewed", lambda: min(lock._lease.deadline for lock in locks) > new._lease.deadline)
+        self.assertEqual({len(leases_of(body)) for body in nodes.bodies("/v1/renew")}, {3, 2})
+
+    def test_leases_that_hold_more_than_a_mebibyte_together_are_renewed(self) -> None:
+        with TestNode() as node:
+            client = node.client(timeout=PATIENCE)
+            names = [[f"{lease}/{number}/".ljust(250, "x") for number in range(200)] for lease in range(25)]
+            locks = [self.hold(client, *each) for each in names]
+            first = locks[-1]._lease.deadline
+            make_due(*locks)
+            eventually("all are renewed", lambda: min(lock._lease.deadline for lock in locks) > first)
+
+    def test_a_renewal_that_hangs_delays_no_other(self) -> None:
+        def answer(_: int, path: str, body: Request) -> Any:
+            if path == "/v1/renew" and slow._lease.secret in leases_of(body):
+                end.wait(2 * PATIENCE)
+            return 200, LONG
+
+        nodes, end = Nodes(self, 1, answer), threading.Event()
+        self.addCleanup(end.set)
+        client = palisade.Client(nodes.urls, timeout=PATIENCE)
+        slow, other = self.hold(client, "a"), self.hold(client, "a")
+        first = other._lease.deadline
+        make_due(slow)
+        eventually("it hangs", lambda: nodes.bodies("/v1/renew"))
+        make_due(other)
+        eventually("the other is renewed", lambda: other._lease.deadline > first)
+
+    def test_a_retry_leaves_out_a_lock_that_was_released(self) -> None:
+        def answer(_: int, path: str, body: Request) -> Any:
+            if "leases" in body:
+                released.release()
+                return None
+            return 200, LONG
+
+        client = palisade.Client(Nodes(self, 1, answer).urls, timeout=PATIENCE)
+        kept, released = self.hold(client, "a"), self.hold(client, "a")
+        first = released._lease.deadline
+        make_due(kept, released)
+        eventually("the other is renewed", lambda: kept._lease.deadline > first)
+
+    def test_a_lock_whose_time_runs_out_in_a_request_takes_no_other_with_it(self) -> None:
+        def answer(_: int, path: str, body: Request) -> Any:
+            if "leases" in body:
+                return None
+            return 200, {**LONG, "ttl_ms": 9_000} if body.get("ttl_ms") == 9_000 else LONG
+
+        client, losses = palisade.Client(Nodes(self, 1, answer).urls, timeout=PATIENCE), []
+        kept = self.hold(client, "a")
+        first, kept._lease.may_renew_at = kept._lease.deadline, 0
+        short = self.hold(client, "a", ttl=9, lost=losses.append)
+        eventually("the other is renewed", lambda: kept._lease.deadline > first and losses)
+        self.assertEqual((kept.held, short.held), (True, False))
+
+    def test_a_cycle_does_not_check_the_other_locks(self) -> None:
+        client, checks = FakeCluster().client(timeout=PATIENCE), []
+        held, began = self.hold(client, "held"), _call.now()
+        with mock.patch.object(held._lease, "poll", lambda time: checks.append(time) or Lease.poll(held._lease, time)):
+            for _ in range(200):
+                client.lock("a", ttl=600).acquire().release()
+        self.assertLess(len(checks), 5 + _call.now() - began)
+
+    def test_the_loop_runs_only_while_there_are_locks(self) -> None:
+        client = FakeCluster().client(timeout=PATIENCE)
+        is_running = client._cluster.local.keeper._is_running.locked
+        for _ in range(2):
+            with client.lock("a", ttl=600):
+                eventually("it runs", is_running)
+            eventually("it has ended", lambda: not is_running())
+
+
+class Values(unittest.TestCase):
+    def setUp(self) -> None:
+        def answer(_: int, path: str, body: Request) -> Any:
+            is_first = path == "/v1/update" and len(self.nodes.bodies(path)) == 1
+            if is_first:
+                self.has_newer_call.wait(PATIENCE)
+            return None if is_first else (200, LEASE if path == "/v1/update" else LONG)
+
+        self.nodes, self.has_newer_call = Nodes(self, 1, answer), threading.Event()
+
+    def values(self) -> list[str]:
+        return [body["value"] for body in self.nodes.bodies("/v1/update")]
+
+    def test_the_retry_of_an_older_value_comes_before_a_newer_one(self) -> None:
+        with palisade.Client(self.nodes.urls, timeout=PATIENCE).lock("a") as lock, ThreadPoolExecutor() as pool:
+            older = pool.submit(lock.set_value, "1")
+            eventually("it is sent", self.values)
+            threading.Timer(0.3, self.has_newer_call.set).start()
+            lock.set_value("2")
+            older.result()
+        self.assertEqual(self.values()[-1], "2")
+
+    def test_asyncio_keeps_the_same_order(self) -> None:
+        async def main() -> None:
+            async with palisade.AsyncClient(self.nodes.urls, timeout=PATIENCE).lock("a") as lock:
+                threading.Timer(0.3, self.has_newer_call.set).start()
+                await asyncio.gather(lock.set_value("1"), lock.set_value("2"))
+
+        asyncio.run(main())
+        self.assertEqual(self.values(), sorted(self.values()))
+
+
+if __name__ == "__main__":
+    unittest.main()
