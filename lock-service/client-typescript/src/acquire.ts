@@ -91,14 +91,14 @@ async function acquireWithRetries(
       // The lease must be ended unless it cannot exist: it was not created first, and the request certainly had no effect.
       if (!isDecided || wait > 0 || wanted.metadata) await lease.end(isDecided ? undefined : requestId);
       const left = until - now();
-      if (error instanceof RefusedError) {
+      if (error instanceof UnavailableError && wanted.throughOutages && left > 0) {
+        log("still trying: %s", error.message);
+      } else if (error instanceof RefusedError) {
         const mustQueue = LOCK_HELD_CODES.includes(error.code) && wait === 0 && left > 0;
         // If an administrator revoked the lease, the client must not join the queue again.
         const isOver = WAIT_ENDED_CODES.includes(error.code) && error.problem["lease_end"] !== "lease_revoked_by_id";
         if (!mustQueue && !(isOver && left >= 1000)) throw toClientError(error, wanted);
         if (mustQueue) throwIfCallerHoldsLock(cluster, wanted, error);
-      } else if (error instanceof UnavailableError && wanted.throughOutages && left > 0) {
-        log("still trying: %s", error.message);
       } else {
         throw error;
       }

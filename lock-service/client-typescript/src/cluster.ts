@@ -6,7 +6,7 @@
  */
 
 import { now, sleep } from "./clock.js";
-import { RefusedError, UnavailableError, type Problem } from "./errors.js";
+import { RefusedError, RefusedForNowError, UnavailableError, type Problem } from "./errors.js";
 import type { Json } from "./json.js";
 import { NoAnswer, readObject, type Node } from "./node.js";
 import { PROXY_PASSWORD_HINT } from "./proxy.js";
@@ -59,6 +59,8 @@ const RETRIES_PER_SECOND = 10;
 const TOKEN_RETRY_TIME = 30_000;
 /** The explanation for HTTP status 421. A node that answers with this status has not executed the request. */
 const PEER_PORT_HINT = "nodes use this port for each other; clients use another one, by default from 7101 on";
+/** Temporary rejections that apply to the whole cluster. */
+const REJECTION_CODES = ["quota_exceeded", "limit_reached", "disk_full"];
 
 export interface CallOptions {
   /** When to give up, on the clock of `now`. Default: after the client's timeout. */
@@ -190,6 +192,8 @@ export class Cluster {
       const failure = failures.get(node) ?? node.failure;
       return failure ? `${node.endpoint.url}: ${failure.message}` : [];
     });
+    const rejection = [...failures.values()].find((each) => each.rejection)?.rejection;
+    if (rejection && !maybeApplied) return new RefusedForNowError(reasons.join("; "), rejection);
     return new UnavailableError(reasons.join("; ") || "there was no time left to ask a node", maybeApplied);
   }
 
@@ -328,6 +332,7 @@ function toFailure(status: number, reply: Json): NoAnswer {
   if (status === 407) return new NoAnswer(PROXY_PASSWORD_HINT, true);
   if (!isProblem(reply)) return new NoAnswer(`HTTP ${status}, not from Palisade`, true);
   const failure = new NoAnswer(new RefusedError(reply).message, reply.outcome === "unknown");
+  if (REJECTION_CODES.includes(reply.code)) failure.rejection = reply;
   if (reply.code === "unauthenticated") failure.refusal = new RefusedError(reply);
   // Without a leader or after a deadline, ask the next node at once: it may know a leader. Otherwise pause, because if
   // one node is overloaded, the other nodes are too.

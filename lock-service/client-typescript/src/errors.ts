@@ -27,6 +27,11 @@ export class RefusedError extends PalisadeError {
     super(`${problem.detail ?? problem.title ?? "the request was refused"} (${problem.code})`);
     this.code = problem.code;
   }
+
+  /** @internal A class has only one base, but `RefusedForNowError` needs two. */
+  static override [Symbol.hasInstance](value: unknown): boolean {
+    return super[Symbol.hasInstance](value) || (this === RefusedError && value instanceof RefusedForNowError);
+  }
 }
 
 /** Somebody else holds the lock, and the lock did not become free within `timeout`. */
@@ -44,6 +49,22 @@ export class UnavailableError extends PalisadeError {
   ) {
     const effect = maybeApplied ? "; the request may have had its effect" : "";
     super(`no node could serve the request in time (${reason})${effect}`);
+  }
+}
+
+/**
+ * @internal The cluster kept rejecting the request because of a quota, a limit or a full disk. It may work later.
+ * Programs can catch this as `UnavailableError`, or as `RefusedError`.
+ */
+export class RefusedForNowError extends UnavailableError {
+  readonly code: string;
+
+  constructor(
+    reason: string,
+    readonly problem: Problem,
+  ) {
+    super(reason, false);
+    this.code = problem.code;
   }
 }
 

@@ -1,7 +1,7 @@
 /** Sends requests to one node, and remembers the node's failures. Nothing here retries. */
 
 import { inBackground, now, timers } from "./clock.js";
-import type { RefusedError } from "./errors.js";
+import type { Problem, RefusedError } from "./errors.js";
 import type { Json } from "./json.js";
 import { TunnelRefused } from "./proxy.js";
 import type { Question } from "./question.js";
@@ -26,6 +26,8 @@ export class NoAnswer extends Error {
   pause = 0;
   /** Set if the node rejected the access token. The node may accept it later. */
   refusal: RefusedError | undefined;
+  /** Set if the whole cluster rejects the request for now. */
+  rejection: Problem | undefined;
 
   constructor(
     reason: string,

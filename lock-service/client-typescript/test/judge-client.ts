@@ -222,8 +222,8 @@ class Cancelled extends Error {}
 function kind(error: unknown): string {
   if (error instanceof LockHeldError) return "held";
   if (error instanceof LockLostError) return "lost";
-  if (error instanceof UnavailableError) return "unavailable";
   if (error instanceof RefusedError) return "refused";
+  if (error instanceof UnavailableError) return "unavailable";
   return error instanceof Cancelled ? "cancelled" : "usage";
 }
 

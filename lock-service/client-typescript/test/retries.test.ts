@@ -7,7 +7,8 @@ import path from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { Client, LockLostError, UnavailableError, type ClientOptions, type LockOptions } from "../src/index.js";
+import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError } from "../src/index.js";
+import type { ClientOptions, LockOptions } from "../src/index.js";
 import { eventually } from "./cluster.js";
 import { GRANT, LEASE, ScriptedNodes } from "./scripted-nodes.js";
 
@@ -41,6 +42,17 @@ void test("an acquire with an unknown outcome is cancelled in the background", a
   const { lease, request_id } = nodes.to("/v1/acquire")[0]?.body ?? {};
   assert.deepEqual(nodes.to("/v1/cancel")[0]?.body, { lease, request_id });
   assert.deepEqual(nodes.to("/v1/leases/revoke")[0]?.body, { lease });
+});
+
+void test("an exceeded quota is both refused and unavailable, and lead keeps trying", async (t) => {
+  const quota = { code: "quota_exceeded", retryable: true, outcome: "not_applied", retry_after_ms: 5000 };
+  let rejections = 2;
+  const nodes = await ScriptedNodes.start(t, 1, () => ((rejections -= 1) >= 0 ? [429, quota] : [200, GRANT]));
+  const client = new Client(nodes.urls);
+  const error = await client.lock("a").catch((error: unknown) => error);
+  const kinds = [UnavailableError, RefusedError, LockHeldError].filter((kind) => error instanceof kind);
+  assert.deepEqual([kinds, (error as RefusedError).code], [[UnavailableError, RefusedError], quota.code]);
+  assert.equal(await client.lead("a", () => "led"), "led");
 });
 
 void test("an answer that comes after the deadline grants nothing", async (t) => {
