@@ -64,11 +64,17 @@ pub(crate) struct RecentAnswers {
     all: VecDeque<Decided>,
     /// The fingerprint of each request in `all`, so that a search reads little memory.
     fingerprints: VecDeque<u32>,
+    /// How much memory the requests take. Derived from `all`.
+    bytes: u64,
 }
 
 impl RecentAnswers {
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Decided> {
         self.all.iter()
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     fn find_index(&self, request: &RequestId) -> Option<usize> {
@@ -97,10 +103,13 @@ impl RecentAnswers {
     /// Adds a request. If there are then more than `max` requests, removes the oldest and returns them.
     pub(crate) fn push(&mut self, decided: Decided, max: u64) -> Vec<Decided> {
         self.fingerprints.push_back(decided.request.fingerprint());
+        self.bytes += decided.bytes();
         self.all.push_back(decided);
         let surplus = (self.all.len() as u64).saturating_sub(max) as usize;
         self.fingerprints.drain(..surplus);
-        self.all.drain(..surplus).collect()
+        let removed: Vec<Decided> = self.all.drain(..surplus).collect();
+        self.bytes -= removed.iter().map(Decided::bytes).sum::<u64>();
+        removed
     }
 
     /// Records that `request` no longer holds the lock with this fencing token. Returns what [`Self::push`] returns.
@@ -114,8 +123,10 @@ impl RecentAnswers {
         let known = self
             .find_index(&request)
             .and_then(|at| self.all.get_mut(at));
-        if let Some(Verdict::Ended { more, .. }) = known.map(|decided| &mut decided.verdict) {
-            more.push(token);
+        if let Some(known) = known.filter(|known| matches!(known.verdict, Verdict::Ended { .. })) {
+            self.bytes -= known.bytes();
+            known.add_token(token);
+            self.bytes += known.bytes();
             return Vec::new();
         }
         let (first, more) = (token, Vec::new());
@@ -137,7 +148,12 @@ impl From<VecDeque<Decided>> for RecentAnswers {
             .iter()
             .map(|decided| decided.request.fingerprint())
             .collect();
-        Self { all, fingerprints }
+        let bytes = all.iter().map(Decided::bytes).sum();
+        Self {
+            all,
+            fingerprints,
+            bytes,
+        }
     }
 }
 

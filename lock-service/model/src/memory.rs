@@ -160,10 +160,18 @@ impl Lease {
     pub(crate) fn changing_bytes(&self) -> u64 {
         let holds = self.holds.iter();
         let holds = holds.map(|it| hold_bytes(&it.lock, it.mode) + value_bytes(it.value.as_ref()));
-        let answers = self.decided.iter();
-        let answers = answers.map(|decided| RECENT_ANSWER + verdict_bytes(decided));
-        let lists = self.decided.iter().next().map(|_| RECENT_ANSWERS);
-        holds.chain(answers).chain(lists).sum::<u64>() + last_grant_bytes(self.last_grant.as_ref())
+        let answers = match self.decided.bytes() {
+            0 => 0,
+            bytes => RECENT_ANSWERS + bytes,
+        };
+        holds.sum::<u64>() + answers + last_grant_bytes(self.last_grant.as_ref())
+    }
+}
+
+impl Decided {
+    /// While it is in its lease.
+    pub(crate) fn bytes(&self) -> u64 {
+        RECENT_ANSWER + verdict_bytes(self)
     }
 }
 
