@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{self, StreamExt};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -187,7 +188,7 @@ impl BootstrapState {
 /// Repeats the invitation, because the node may start, or be emptied, at any time. Never returns.
 async fn invite(dialer: Dialer, peer: String, invitation: Request) {
     let refusals = LogThrottle::default();
-    loop {
+    let send = |()| async {
         match dialer.call(&peer, None, &invitation, CALL_TIMEOUT).await {
             Ok(Reply::Failed(why)) => {
                 refusals.warn(&format!("{peer} does not join the restored cluster: {why}"));
@@ -195,8 +196,11 @@ async fn invite(dialer: Dialer, peer: String, invitation: Request) {
             Ok(_) => {}
             Err(error) => tracing::debug!(peer, %error, "cannot invite a node"),
         }
-        sleep(INVITATION_INTERVAL).await;
-    }
+    };
+    // A call to a machine that is off hangs. The next does not wait for it, because a new node waits only briefly.
+    let later = stream::repeat(INVITATION_INTERVAL).then(sleep);
+    let times = stream::iter([()]).chain(later);
+    times.for_each_concurrent(None, send).await;
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use crate::types::{LogId, TypeConfig, Vote};
 /// The size limit of one batch, which limits the latency of a sync.
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// How often the synced mark catches up with the log.
-const MAX_MARK_LAG: Duration = Duration::from_secs(1);
+const MARK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// openraft combines entries into a few large appends, so this limit is high enough.
 const MAX_QUEUED_JOBS: usize = 1024;
@@ -316,7 +316,7 @@ impl WriterThread {
     /// Writes until the log is closed, nobody can send a job, or a write fails.
     fn run(mut self, queue: Receiver<(Job, Callback)>) {
         loop {
-            if let Break(end) = self.write_next(next_group(&queue, MAX_MARK_LAG)) {
+            if let Break(end) = self.write_next(next_group(&queue, MARK_INTERVAL)) {
                 return self.finish(queue, end);
             }
         }
@@ -368,7 +368,7 @@ impl WriterThread {
     }
 
     fn is_mark_due(&self) -> bool {
-        self.marked_at.elapsed() >= MAX_MARK_LAG
+        self.marked_at.elapsed() >= MARK_INTERVAL
     }
 
     fn finish(mut self, queue: Receiver<(Job, Callback)>, (result, closing): End) {
@@ -441,13 +441,19 @@ impl WriterThread {
             (self.durable, self.marked_at) = (durable, Instant::now());
             // Write both at the same time, or elections and commits would wait for one more sync. The mark lists only
             // entries of earlier batches.
-            thread::scope(|scope| {
-                let stored = scope.spawn(store);
-                self.mark.advance(durable)?;
-                stored
-                    .join()
-                    .map_err(|_| io::Error::other("RocksDB panicked"))?
-            })?;
+            let mark = &mut self.mark;
+            let (stored, marked) = thread::scope(|scope| {
+                let marking = thread::Builder::new().spawn_scoped(scope, || mark.advance(durable));
+                (store(), marking.map(|marking| marking.join()))
+            });
+            stored?;
+            match marked {
+                Ok(marked) => {
+                    marked.map_err(|_| io::Error::other("the synced mark panicked"))??
+                }
+                // The system has no thread to spare.
+                Err(_) => self.mark.advance(durable)?,
+            }
         } else {
             store()?;
         }

@@ -129,6 +129,27 @@ impl Cluster {
     }
 
     /// The peer address that a node has unless a script changes it.
+    /// Adds a node whose settings name only the member `through`.
+    pub async fn add_voter(&self, through: usize) -> usize {
+        let new = self.add_machine();
+        let join = vec![self.peer_address(through).to_string()];
+        self.configure(new, |own| own.join = Some(join));
+        self.restart([new]).await;
+        self.until_voter_count(new, self.running().len()).await;
+        new
+    }
+
+    /// Waits until the node `asked` shows this many voters, and no change in progress.
+    pub async fn until_voter_count(&self, asked: usize, count: usize) {
+        self.until_ready([asked]).await;
+        until(&format!("n{asked} sees {count} voters"), async || {
+            let view = self.at(asked).view().await;
+            let members = view["members"].as_array().unwrap().iter();
+            members.filter(|it| it["voter"] == true).count() == count && view["joint"] == false
+        })
+        .await;
+    }
+
     pub fn peer_address(&self, node: usize) -> std::net::SocketAddr {
         peer_address(node)
     }

@@ -60,13 +60,8 @@ fn follower_behind_a_firewall_costs_no_leader() {
 fn leader_that_reaches_only_a_minority_lets_it_vote() {
     script(3, async |cluster| {
         for _ in 0..2 {
-            cluster.restart([cluster.add_machine()]).await;
+            cluster.add_voter(0).await;
         }
-        until("five nodes vote", async || {
-            let members = cluster.at(0).members().await;
-            members.iter().filter(|it| it["voter"] == true).count() == 5
-        })
-        .await;
         let leader = cluster.leader().await;
         let followers: Vec<usize> = (0..5).filter(|node| *node != leader).collect();
         // The first follower still hears the leader, and the next two need its vote.

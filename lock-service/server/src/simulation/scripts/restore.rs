@@ -70,28 +70,8 @@ fn backup_of_the_last_node_gives_a_cluster_that_grows_again() {
     });
 }
 
-async fn until_voters(cluster: &Cluster, asked: usize, count: usize) {
-    cluster.until_ready([asked]).await;
-    until(&format!("n{asked} sees {count} voters"), async || {
-        let view = cluster.at(asked).view().await;
-        let members = view["members"].as_array().unwrap().iter();
-        members.filter(|it| it["voter"] == true).count() == count && view["joint"] == false
-    })
-    .await;
-}
-
-/// Adds a node whose settings name only the member `through`.
-async fn add_voter(cluster: &Cluster, through: usize) -> usize {
-    let new = cluster.add_machine();
-    let join = vec![cluster.peer_address(through).to_string()];
-    cluster.configure(new, |own| own.join = Some(join));
-    cluster.restart([new]).await;
-    until_voters(cluster, new, cluster.running().len()).await;
-    new
-}
-
 async fn replace(cluster: &Cluster, old: usize) -> usize {
-    let new = add_voter(cluster, old).await;
+    let new = cluster.add_voter(old).await;
     let (client, body) = (
         cluster.at(new),
         json!({"node_id": cluster.node_id(old).await}),
@@ -125,11 +105,11 @@ fn new_machines_join_a_restored_node_that_no_settings_name() {
         let (restored, late) = (replace(cluster, 2).await, replace(cluster, 1).await);
         lose_all(cluster, Cluster::wipe_machine, restored).await;
         cluster.restart([restored, 0]).await;
-        until_voters(cluster, restored, 2).await;
+        cluster.until_voter_count(restored, 2).await;
         // The invitations outlast a restart, and the arrival of the first node.
         cluster.stop(restored).await;
         cluster.restart([restored, late]).await;
-        until_voters(cluster, restored, 3).await;
+        cluster.until_voter_count(restored, 3).await;
     });
 }
 
@@ -137,7 +117,7 @@ fn new_machines_join_a_restored_node_that_no_settings_name() {
 fn first_nodes_wait_for_a_later_member_on_the_first_day() {
     script(3, async |cluster| {
         make_it_the_first_day(cluster).await;
-        let later = add_voter(cluster, 0).await;
+        let later = cluster.add_voter(0).await;
         lose_all(cluster, Cluster::wipe, later).await;
         cluster.run(NODES).await;
         sleep(seconds(20)).await;
@@ -149,7 +129,7 @@ fn first_nodes_wait_for_a_later_member_on_the_first_day() {
             );
         }
         cluster.restart([later]).await;
-        until_voters(cluster, later, 4).await;
+        cluster.until_voter_count(later, 4).await;
     });
 }
 
@@ -157,24 +137,24 @@ fn first_nodes_wait_for_a_later_member_on_the_first_day() {
 fn new_machines_begin_no_cluster_beside_a_restored_node_on_the_first_day() {
     script(3, async |cluster| {
         make_it_the_first_day(cluster).await;
-        let later = add_voter(cluster, 0).await;
+        let later = cluster.add_voter(0).await;
         lose_all(cluster, Cluster::wipe_machine, later).await;
         cluster.restart([later]).await;
         cluster.restart(NODES).await;
-        until_voters(cluster, later, 4).await;
+        cluster.until_voter_count(later, 4).await;
     });
 }
 
 #[test]
 fn new_machines_without_bootstrap_until_wait_for_the_invitation() {
     script(3, async |cluster| {
-        let later = add_voter(cluster, 0).await;
+        let later = cluster.add_voter(0).await;
         lose_all(cluster, Cluster::wipe_machine, later).await;
         cluster.restart([later]).await;
         // The nodes start just after an invitation.
         sleep(millis(50)).await;
         cluster.restart(NODES).await;
-        until_voters(cluster, later, 4).await;
+        cluster.until_voter_count(later, 4).await;
     });
 }
 
@@ -185,17 +165,17 @@ fn first_nodes_are_invited_although_the_cluster_is_as_large_as_in_the_backup() {
         let backup = cluster.back_up(cluster.leader().await);
         let mut later = Vec::new();
         for _ in 0..3 {
-            later.push(add_voter(cluster, *later.first().unwrap_or(&0)).await);
+            later.push(cluster.add_voter(*later.first().unwrap_or(&0)).await);
         }
         let all = cluster.running();
         cluster.kill(all.clone()).await;
         all.into_iter().for_each(|node| cluster.wipe_machine(node));
         cluster.restore(&backup, later[0]);
         cluster.restart(later.clone()).await;
-        until_voters(cluster, later[0], 3).await;
+        cluster.until_voter_count(later[0], 3).await;
         sleep(seconds(10)).await;
         cluster.restart(NODES).await;
-        until_voters(cluster, later[0], 6).await;
+        cluster.until_voter_count(later[0], 6).await;
     });
 }
 
@@ -214,18 +194,18 @@ fn emptied_node_finds_members_that_its_settings_do_not_name() {
             .await
             .expect(200);
         cluster.restart([0]).await;
-        until_voters(cluster, member, 3).await;
+        cluster.until_voter_count(member, 3).await;
     });
 }
 
 #[test]
 fn node_without_peers_in_its_settings_joins_a_restored_node() {
     script(1, async |cluster| {
-        let later = add_voter(cluster, 0).await;
+        let later = cluster.add_voter(0).await;
         lose_all(cluster, Cluster::wipe, later).await;
         cluster.configure(0, |own| own.alone = false);
         cluster.restart([0, later]).await;
-        until_voters(cluster, later, 2).await;
+        cluster.until_voter_count(later, 2).await;
     });
 }
 
@@ -257,6 +237,6 @@ fn node_that_waits_for_the_old_cluster_follows_an_invitation() {
         cluster.wipe_machine(later);
         cluster.restore(&backup, later);
         cluster.restart([later, 0]).await;
-        until_voters(cluster, later, 2).await;
+        cluster.until_voter_count(later, 2).await;
     });
 }
