@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lock_api::ErrorCode;
 use lock_client::testing::{FakeCluster, TestNode};
-use lock_client::{Client, ClientBuilder, LockGuard, Loss};
+use lock_client::{Client, ClientBuilder, Error, LockGuard, Loss, Metadata};
 use parking_lot::Mutex;
 use tests::{PATIENCE, bin_dir, palisade_command, patiently, run_to_end, until};
 use tokio::time::timeout;
@@ -144,6 +144,48 @@ async fn lost_lock_fails_and_the_next_token_is_larger() {
 }
 
 #[tokio::test]
+async fn minimum_hold_blocks_a_released_lock_but_not_a_cancelled_one() {
+    for world in World::both().await {
+        let (client, _) = world.client();
+        let request = |name, hold| client.lock(name).minimum_hold(hold).acquire();
+        request("a", PATIENCE)
+            .await
+            .unwrap()
+            .cancel()
+            .await
+            .unwrap();
+        request("a", PATIENCE)
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
+        let refused = client.lock("a").acquire().await.unwrap_err();
+        assert_eq!(refused.code(), Some(&ErrorCode::LockHeld));
+        let short = request("b", Duration::from_millis(300)).await.unwrap();
+        short.release().await.unwrap();
+        drop(client.lock("b").wait(PATIENCE).acquire().await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn set_value_fails_once_its_lock_is_lost() {
+    for world in World::both().await {
+        let (client, _) = world.client();
+        let metadata = Metadata::new([("zone".into(), "b".into())].into()).unwrap();
+        let guard = client.lock("a").metadata(metadata).acquire().await.unwrap();
+        let other = client.lock("b").acquire().await.unwrap();
+        guard
+            .set_value(Some("half".parse().unwrap()))
+            .await
+            .unwrap();
+        world.lose("a", &guard).await;
+        assert!(matches!(guard.set_value(None).await, Err(Error::Lost(_))));
+        other.set_value(None).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn lose_does_not_wait_for_the_next_renewal() {
     let cluster = FakeCluster::new();
     let request = cluster.client().lock("b").and("a");
@@ -160,8 +202,8 @@ async fn lose_does_not_wait_for_the_next_renewal() {
 async fn fake_cluster_refuses_what_it_does_not_imitate() {
     let client = FakeCluster::new().client();
     let shared = client.lock("a").shared().acquire().await.unwrap_err();
-    let session = client.session().open().await.unwrap_err();
-    for error in [shared, session] {
+    let read = client.lock_view(&"a".parse().unwrap()).await.unwrap_err();
+    for error in [shared, read] {
         assert!(error.to_string().contains("use TestNode"), "{error}");
     }
 }

@@ -6,19 +6,20 @@ use std::time::Duration;
 
 use lock_api::{
     AcquireRequest, EndReason, ErrorCode, GrantedResponse, InvalidText, LeaseHold, LeaseSecret,
-    LockMode, LockName, LockRequest as WireLock, LockValue, MAX_HTTP_WAIT_MS, Owner, RequestId,
-    path,
+    LockMode, LockName, LockRequest as WireLock, LockValue, MAX_HTTP_WAIT_MS, Metadata, Owner,
+    RequestId, path,
 };
 use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
-use crate::keep_alive::{KeepAlive, NewLease, check_ttl};
+use crate::keep_alive::{KeepAlive, check_ttl, revoke_in_background};
 use crate::periods::Wait;
+use crate::renewer::NewLease;
 use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::session_grants::Grant;
 use crate::transport::WireRequest;
-use crate::{BootTime, Client, Error, LockGuard};
+use crate::{BootTime, Client, Error, LockGuard, Loss};
 
 /// If a wait ended early, the client queues again, but only if at least this much of the wait is left.
 const SHORTEST_NEW_WAIT: Duration = Duration::from_secs(1);
@@ -208,6 +209,13 @@ impl LockRequest {
         self
     }
 
+    /// Keys and values that describe the holder, for people and tools. They cost two more requests, which create and
+    /// end the lease.
+    pub fn metadata(mut self, metadata: Metadata) -> Self {
+        self.lease = self.lease.metadata(metadata);
+        self
+    }
+
     /// How long the holder needs to stop its work after [`LockGuard::lost`] has returned; 1 s by
     /// default. The local deadline is earlier by this time.
     pub fn stop_time(mut self, stop_time: Duration) -> Self {
@@ -232,7 +240,33 @@ impl LockRequest {
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let body = self.body()?;
         let wait = self.begin_wait(&self.lease.client);
-        end_wait(wait, self.acquire_with_own_lease(body).await)
+        let acquired = if self.lease.metadata.is_empty() {
+            self.acquire_with_own_lease(body).await
+        } else {
+            self.acquire_in_own_session(body).await
+        };
+        end_wait(wait, acquired)
+    }
+
+    /// Only the request that creates a session can have metadata. The guard then owns its lease.
+    async fn acquire_in_own_session(self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
+        let client = &self.lease.client;
+        let wait_until = client.now() + Duration::from_millis(body.wait_ms);
+        loop {
+            let lease = self.lease.clone().open().await?.keep_alive;
+            // A revocation must not overtake the cancel of an abandoned request, which also ends its minimum hold.
+            lease.disable_revoke();
+            let (secret, ttl) = (lease.secret.clone(), lease.ttl);
+            let error = match acquire_in_session(lease, body.clone(), self.maximum_hold, true).await
+            {
+                Ok(guard) => return Ok(guard),
+                Err(error) => error,
+            };
+            if matches!(error, Error::Refused { .. }) {
+                revoke_in_background(client, &secret, ttl);
+            }
+            body.wait_ms = pause_before_new_wait(client, wait_until, error).await?;
+        }
     }
 
     async fn acquire_with_own_lease(self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
@@ -241,6 +275,7 @@ impl LockRequest {
             ttl,
             stop_time,
             owner,
+            ..
         } = self.lease;
         check_ttl(ttl, stop_time)?;
         body.ttl_ms = Some(whole_milliseconds(ttl));
@@ -260,14 +295,7 @@ impl LockRequest {
             if !matches!(error, Error::Unknown { .. }) {
                 ScopeGuard::into_inner(cancel);
             }
-            let left = wait_until.saturating_since(client.now());
-            if left < SHORTEST_NEW_WAIT || !has_wait_ended_early(&error) {
-                return Err(error);
-            }
-            tracing::info!(%error, "the wait ended early; asking again");
-            let pause = SHORTEST_NEW_WAIT.mul_f64(rand::random::<f64>());
-            tokio::time::sleep(pause).await;
-            body.wait_ms = whole_milliseconds(left.saturating_sub(pause));
+            body.wait_ms = pause_before_new_wait(&client, wait_until, error).await?;
         };
         let (holds, sent) = (acquired.holds, acquired.sent);
         let lease = NewLease {
@@ -281,7 +309,7 @@ impl LockRequest {
             holds: holds.clone(),
             is_fresh: acquired.at_once,
             // The lease ends when its locks are released.
-            revoke_on_drop: false,
+            is_explicit: false,
         };
         let keep_alive = KeepAlive::start(&client, lease)
             .await
@@ -316,62 +344,92 @@ impl LockRequest<SessionLease> {
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let body = self.body()?;
         let wait = self.begin_wait(&self.lease.0.client);
-        end_wait(wait, self.acquire_in_session(body).await)
+        end_wait(
+            wait,
+            acquire_in_session(self.lease.0, body, self.maximum_hold, false).await,
+        )
     }
+}
 
-    async fn acquire_in_session(self, mut body: AcquireRequest) -> Result<LockGuard, Error> {
-        let keep_alive = self.lease.0;
-        let (client, secret) = (keep_alive.client.clone(), keep_alive.secret.clone());
-        let session = keep_alive.view();
-        session.check().map_err(Error::Lost)?;
-        let request_id = new_request_id()?;
-        body.lease = Some(secret.clone());
-        body.request_id = Some(request_id);
-        // If the cluster has lost the lease, for example in a restore, this request makes it anew.
-        body.ttl_ms = Some(whole_milliseconds(keep_alive.ttl));
-        body.owner.clone_from(&keep_alive.owner);
-        let cancel = cancel_on_drop(&client, &secret, request_id, keep_alive.ttl);
-        let position_before = *keep_alive.position.lock();
-        let acquired = tokio::select! {
-            biased;
-            loss = session.lost() => Err(Error::Lost(loss)),
-            acquired = client.acquire(&body, keep_alive.ttl) => acquired,
-        };
-        let acquired = match acquired {
-            Ok(acquired) => acquired,
-            // A lease that counts as lost may still live in the cluster, and get the locks.
-            Err(error @ (Error::Unknown { .. } | Error::Lost(_))) => return Err(error),
-            Err(error) => {
-                ScopeGuard::into_inner(cancel);
-                return Err(error);
-            }
-        };
-        if acquired.granted.position < position_before {
-            // A restore has set the positions back.
-            *keep_alive.position.lock() = acquired.granted.position;
+async fn acquire_in_session(
+    keep_alive: Arc<KeepAlive>,
+    mut body: AcquireRequest,
+    maximum_hold: Option<Duration>,
+    owns_lease: bool,
+) -> Result<LockGuard, Error> {
+    let (client, secret) = (keep_alive.client.clone(), keep_alive.secret.clone());
+    let session = keep_alive.view();
+    session.check().map_err(Error::Lost)?;
+    let request_id = new_request_id()?;
+    body.lease = Some(secret.clone());
+    body.request_id = Some(request_id);
+    // If the cluster has lost the lease, for example in a restore, this request makes it anew.
+    body.ttl_ms = Some(whole_milliseconds(keep_alive.ttl));
+    body.owner.clone_from(&keep_alive.owner);
+    let cancel = cancel_on_drop(&client, &secret, request_id, keep_alive.ttl);
+    let position_before = *keep_alive.position.lock();
+    let acquired = tokio::select! {
+        biased;
+        loss = session.lost() => Err(Error::Lost(loss)),
+        acquired = client.acquire(&body, keep_alive.ttl) => acquired,
+    };
+    let acquired = match acquired {
+        Ok(acquired) => acquired,
+        // A lease that counts as lost may still live in the cluster, and get the locks.
+        Err(error @ (Error::Unknown { .. } | Error::Lost(_))) => return Err(error),
+        Err(error) => {
+            ScopeGuard::into_inner(cancel);
+            return Err(error);
         }
-        let grant = Grant {
-            holds: acquired.holds.clone(),
-            position: acquired.granted.position,
-            received: client.now(),
-        };
-        // The session's local deadline applies only to a fresh grant with the session's TTL. Otherwise a renewal must
-        // tell how long the lease lives, and what it holds.
-        if !acquired.at_once || Duration::from_millis(acquired.granted.ttl_ms) != keep_alive.ttl {
-            tokio::time::timeout(client.request_timeout, keep_alive.renew_early())
-                .await
-                .map_err(|_| Error::Unknown {
-                    lease: Some(secret),
-                    request_id: Some(request_id),
-                    failures: client.transport.failures(),
-                })?
-                .map_err(Error::LostBeforeUse)?;
-        }
-        let (view, hold) = (keep_alive.view_of(grant), self.maximum_hold);
-        let guard = LockGuard::new(keep_alive, request_id, acquired.holds, view, false, hold)?;
-        ScopeGuard::into_inner(cancel);
-        Ok(guard)
+    };
+    if acquired.granted.position < position_before {
+        // A restore has set the positions back.
+        *keep_alive.position.lock() = acquired.granted.position;
     }
+    let grant = Grant {
+        holds: acquired.holds.clone(),
+        position: acquired.granted.position,
+        received: client.now(),
+    };
+    // The session's local deadline applies only to a fresh grant with the session's TTL. Otherwise a renewal must
+    // tell how long the lease lives, and what it holds.
+    if !acquired.at_once || Duration::from_millis(acquired.granted.ttl_ms) != keep_alive.ttl {
+        tokio::time::timeout(client.request_timeout, keep_alive.renew_early())
+            .await
+            .map_err(|_| Error::Unknown {
+                lease: Some(secret),
+                request_id: Some(request_id),
+                failures: client.transport.failures(),
+            })?
+            .map_err(Error::LostBeforeUse)?;
+    }
+    let (view, hold) = (keep_alive.view_of(grant), maximum_hold);
+    let guard = LockGuard::new(
+        keep_alive,
+        request_id,
+        acquired.holds,
+        view,
+        owns_lease,
+        hold,
+    )?;
+    ScopeGuard::into_inner(cancel);
+    Ok(guard)
+}
+
+/// Returns the `wait_ms` of a new request if the wait has ended early, and otherwise the error.
+async fn pause_before_new_wait(
+    client: &Client,
+    wait_until: BootTime,
+    error: Error,
+) -> Result<u64, Error> {
+    let left = wait_until.saturating_since(client.now());
+    if left < SHORTEST_NEW_WAIT || !has_wait_ended_early(&error) {
+        return Err(error);
+    }
+    tracing::info!(%error, "the wait ended early; asking again");
+    let pause = SHORTEST_NEW_WAIT.mul_f64(rand::random::<f64>());
+    tokio::time::sleep(pause).await;
+    Ok(whole_milliseconds(left.saturating_sub(pause)))
 }
 
 fn end_wait(wait: Wait, mut acquired: Result<LockGuard, Error>) -> Result<LockGuard, Error> {
@@ -469,12 +527,12 @@ fn granted_holds(request: &AcquireRequest, granted: &GrantedResponse) -> Option<
 /// Whether the client may queue again, because an outage or the cluster's limit for waits ended the wait. The client
 /// must not queue again if an administrator has ended the lease.
 fn has_wait_ended_early(error: &Error) -> bool {
-    let Error::Refused { problem } = error else {
-        return false;
+    let (Error::Refused { problem } | Error::Lost(Loss::LeaseEnded(problem))) = error else {
+        return matches!(error, Error::Lost(Loss::NotRenewed { .. }));
     };
     match problem.code {
         ErrorCode::LeaseEnded => problem.lease_end != Some(EndReason::LeaseRevokedById),
-        ErrorCode::GrantEnded | ErrorCode::WaitTimeout => true,
+        ErrorCode::GrantEnded | ErrorCode::WaitTimeout | ErrorCode::LeaseNotFound => true,
         _ => false,
     }
 }

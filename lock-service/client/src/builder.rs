@@ -285,6 +285,7 @@ impl ClientBuilder {
         Ok(Client {
             transport: Arc::new(Transport::new(endpoints, exchange, self.clock)?),
             background: TaskTracker::new(),
+            renewal_loops: Arc::default(),
             request_timeout: self.request_timeout,
             attempt_timeout: self.attempt_timeout,
             trace_parent: None,

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
 use crate::observer::Observer;
+use crate::renewal_loop::RenewalLoops;
 use crate::retry::{AttemptLimit, Call, Effect, Ids};
 use crate::transport::{Transport, WireRequest};
 use crate::{BootTime, Endpoint, Error, Timer};
@@ -29,6 +30,7 @@ pub struct Client {
     pub(crate) transport: Arc<Transport>,
     /// The requests that clean up after dropped futures and guards.
     pub(crate) background: TaskTracker,
+    pub(crate) renewal_loops: Arc<RenewalLoops>,
     pub(crate) request_timeout: Duration,
     pub(crate) attempt_timeout: Duration,
     pub(crate) trace_parent: Option<TraceParent>,
@@ -215,7 +217,7 @@ impl Client {
         Ok(sent.await?.0)
     }
 
-    /// Sends a renewal, release, cancel or revocation, which is safe to repeat at any later time. Returns the response,
+    /// Sends a release, cancel or revocation, which is safe to repeat at any later time. Returns the response,
     /// and the start time of the attempt that was answered.
     async fn send_repeatable<T: ResponseBody>(
         &self,
@@ -253,17 +255,15 @@ impl Client {
             lease: Some(lease.clone()),
             leases: None,
         };
-        let (response, sent) = self
-            .send_repeatable(
-                path::RENEW,
-                &body,
-                lease,
-                None,
-                |renewed: &RenewResponse| {
-                    renewed.lease_id == lease.id() && is_new(renewed.position)
-                },
-            )
-            .await?;
+        let ids = Ids {
+            lease: Some(lease.clone()),
+            request_id: None,
+        };
+        let belongs =
+            |renewed: &RenewResponse| renewed.lease_id == lease.id() && is_new(renewed.position);
+        let request = WireRequest::post(path::RENEW, &body)?;
+        let sending = self.send(request, Effect::Renewal, ids, &[], belongs);
+        let (response, sent) = sending.await?;
         Ok(Renewed { response, sent })
     }
 

@@ -5,7 +5,9 @@ use std::future::ready;
 use std::time::Duration;
 
 use futures::stream::{self, Stream, StreamExt};
-use lock_api::{ErrorCode, FencingToken, HolderView, LockName, LockValue, Owner, Position};
+use lock_api::{
+    ErrorCode, FencingToken, HolderView, LockName, LockValue, Metadata, Owner, Position,
+};
 
 use crate::{BootTime, Client, Error, LockGuard, Loss, Session, SessionRequest};
 
@@ -150,6 +152,12 @@ impl Candidate {
     /// A value that the leader publishes, such as its address.
     pub fn value(mut self, value: LockValue) -> Self {
         self.value = Some(value);
+        self
+    }
+
+    /// Keys and values that describe the candidate, for people and tools.
+    pub fn metadata(mut self, metadata: Metadata) -> Self {
+        self.session = self.session.metadata(metadata);
         self
     }
 

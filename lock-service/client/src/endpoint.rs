@@ -16,7 +16,7 @@ const HTTPS_PORT: u16 = 443;
 
 /// The address of a node's HTTP API: `http://host:port` or `https://host:port`. Parsing also accepts
 /// `host:port` and `host`, which mean http. The default port is 7101 for http and 443 for https.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Endpoint(String);
 
 impl Endpoint {

@@ -5,17 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::{
-    CancelResponse, CancelResult, FencingToken, LeaseHold, LeaseId, LockMode, LockName,
-    ReleaseResponse, ReleasedToken, RequestId,
+    CancelResponse, CancelResult, ErrorCode, FencingToken, LeaseHold, LeaseId, LockMode, LockName,
+    LockValue, ReleaseResponse, ReleasedToken, RequestId, UpdateRequest, UpdateResponse, path,
 };
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use crate::keep_alive::{KeepAlive, View};
+use crate::keep_alive::{KeepAlive, View, revoke_in_background};
 use crate::local_deadline::FIXED_MARGIN_MS;
 use crate::periods::{Hold, Wait};
-use crate::{BootTime, Client, Error, HoldState, Loss, Timer};
+use crate::retry::{Effect, Ids};
+use crate::transport::WireRequest;
+use crate::{BootTime, Error, HoldState, Loss};
 
-/// The locks that one request acquired. A task in the background renews them after a third of their TTL.
+/// The locks that one request acquired. The client renews them in the background, after a third of their TTL.
 ///
 /// [`LockGuard::lost`] returns before the cluster can grant the lock to another client. But a paused process cannot be
 /// told in time. So every use of the guard also reads the clock: [`LockGuard::token`] fails after the local deadline,
@@ -43,6 +46,8 @@ pub struct LockGuard {
     given_up: bool,
     maximum_hold_task: Option<JoinHandle<()>>,
     observed: Option<Hold>,
+    /// Is locked while a value is being set, so that an older value never replaces a newer one.
+    updating: Mutex<()>,
 }
 
 impl LockGuard {
@@ -66,9 +71,10 @@ impl LockGuard {
             given_up: false,
             maximum_hold_task: None,
             observed: None,
+            updating: Mutex::new(()),
         };
         if let Some(hold) = maximum_hold {
-            guard.end_after(hold)?;
+            guard.end_after(hold);
         }
         // A renewal may have found that another client released the lock.
         guard.check().map_err(Error::LostBeforeUse)?;
@@ -89,16 +95,18 @@ impl LockGuard {
 
     /// Starts a task that reports the lock as lost after `maximum_hold`. The holder then has the stop time to stop.
     /// Afterwards, the task releases the lock, so that a job that hangs does not block others.
-    fn end_after(&mut self, maximum_hold: Duration) -> Result<(), Error> {
+    fn end_after(&mut self, maximum_hold: Duration) {
         let client = self.keep_alive.client.clone();
         let end = client.now() + maximum_hold;
-        let mut timer = client.timer()?;
         let (release, owns_lease) = (self.begin_release(), self.owns_lease);
         let keep_alive = Arc::clone(&self.keep_alive);
         self.view.maximum_end = Some(end);
         let view = self.view.clone();
         let task = tokio::spawn(async move {
-            sleep_until(end, &client, &mut *timer).await;
+            // Without the loop, the lock is lost anyway, and its lease expires.
+            if !keep_alive.renewal_loop.sleep_until(end).await {
+                return;
+            }
             view.lose(Loss::HeldTooLong);
             if owns_lease {
                 keep_alive.stop();
@@ -107,13 +115,13 @@ impl LockGuard {
             let margin = Duration::from_millis(FIXED_MARGIN_MS);
             // After a pause, the holder learns of the loss only now, long after `end`.
             let release_at = client.now() + keep_alive.stop_time + margin;
-            sleep_until(release_at, &client, &mut *timer).await;
-            if let Err(error) = release.await {
+            if keep_alive.renewal_loop.sleep_until(release_at).await
+                && let Err(error) = release.await
+            {
                 tracing::warn!(%error, "cannot release a lock that was held for too long");
             }
         });
         self.maximum_hold_task = Some(task);
-        Ok(())
     }
 
     /// Returns the fencing token of the request's first lock. Send it to the guarded resource with every request. A
@@ -152,7 +160,7 @@ impl LockGuard {
 
     /// The lease's public id.
     pub fn lease_id(&self) -> LeaseId {
-        self.keep_alive.secret.id()
+        self.keep_alive.id
     }
 
     /// The lease's TTL, as the cluster set it.
@@ -198,6 +206,44 @@ impl LockGuard {
         HoldWatch { view }
     }
 
+    /// Changes the value that others read, for each lock of the request. `None` removes it.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lock is lost. After [`Error::Unknown`], or if the future is dropped, each lock has the old
+    /// or the new value.
+    pub async fn set_value(&self, value: Option<LockValue>) -> Result<(), Error> {
+        let _updating = self.updating.lock().await;
+        let (client, lease) = (&self.keep_alive.client, &self.keep_alive.secret);
+        for hold in &self.holds {
+            self.check().map_err(Error::Lost)?;
+            let body = UpdateRequest {
+                lease: lease.clone(),
+                token: hold.token,
+                value: value.clone(),
+            };
+            let request = WireRequest::post(path::UPDATE, &body)?;
+            let ids = Ids {
+                lease: Some(body.lease),
+                request_id: None,
+            };
+            let wait = Duration::ZERO;
+            let belongs = |updated: &UpdateResponse| updated.lock == hold.lock;
+            let sending = client.send(request, Effect::OnceFor { wait }, ids, &[], belongs);
+            let loss = match sending.await {
+                Ok(_) => continue,
+                Err(Error::Refused { problem }) => match problem.code {
+                    ErrorCode::TokenStale => Loss::NotHeld,
+                    ErrorCode::LeaseEnded | ErrorCode::LeaseNotFound => Loss::LeaseEnded(problem),
+                    _ => return Err(Error::Refused { problem }),
+                },
+                Err(error) => return Err(error),
+            };
+            self.view.lose(loss.clone());
+            return Err(Error::Lost(loss));
+        }
+        Ok(())
+    }
+
     /// Releases the locks and waits for the answer. Stop using the guarded resource first. If no node answers in time,
     /// the client keeps trying in the background until the lease has ended.
     ///
@@ -226,7 +272,13 @@ impl LockGuard {
         self.give_up();
         let (client, lease) = self.keep_alive.clean_up_client();
         let request_id = self.request_id;
-        let cancel = async move { client.cancel(&lease, &request_id).await };
+        let end_lease = self.lease_ender();
+        let cancel = async move {
+            client
+                .cancel(&lease, &request_id)
+                .await
+                .inspect(|_| end_lease())
+        };
         let client = &self.keep_alive.client;
         client.clean_up_and_wait("give back a lock", cancel).await
     }
@@ -248,9 +300,13 @@ impl LockGuard {
         // grant. A cancel names the request, so it can end only this grant.
         let tokens_can_repeat =
             !self.owns_lease && self.holds.iter().any(|hold| hold.mode == LockMode::Shared);
+        let end_lease = self.lease_ender();
         async move {
             if !tokens_can_repeat {
-                return client.release(&lease, &tokens).await;
+                return client
+                    .release(&lease, &tokens)
+                    .await
+                    .inspect(|_| end_lease());
             }
             let cancelled = client.cancel(&lease, &request_id).await?;
             let was_held = cancelled.result == CancelResult::Released;
@@ -262,6 +318,17 @@ impl LockGuard {
                     .collect(),
                 position: cancelled.position,
             })
+        }
+    }
+
+    /// Returns a function to call when the locks are free. A lease with metadata does not end with them.
+    fn lease_ender(&self) -> impl Fn() + use<> {
+        let (client, lease) = self.keep_alive.clean_up_client();
+        let (must_revoke, ttl) = (self.owns_lease && self.keep_alive.is_explicit, self.ttl());
+        move || {
+            if must_revoke {
+                revoke_in_background(&client, &lease, ttl);
+            }
         }
     }
 
@@ -316,12 +383,5 @@ impl HoldWatch {
     /// Cancellation safe.
     pub async fn next(&mut self) -> HoldState {
         self.view.next_state().await
-    }
-}
-
-/// Sleeps until `time`. Loops, because a timer may end early.
-async fn sleep_until(time: BootTime, client: &Client, timer: &mut dyn Timer) {
-    while client.now() < time {
-        timer.sleep_until(time).await;
     }
 }

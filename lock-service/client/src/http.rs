@@ -1,6 +1,7 @@
 //! The default [`Exchange`]: sends requests over HTTP/1.1, with TLS for https endpoints. It repeats a request only if
 //! the access token was rejected and the access token file now contains a different one.
 
+use std::collections::HashMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use lock_api::{ErrorCode, JSON_CONTENT_TYPE, TIMEOUT_HEADER, TRACE_PARENT_HEADER, path};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 use tower::ServiceExt;
 use tower::timeout::error::Elapsed;
@@ -34,9 +35,12 @@ use crate::{Endpoint, Error};
 /// How long idle connections are kept for the next call.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
+type Pool = Client<Connector, Full<Bytes>>;
+
 pub(crate) struct Http {
     connector: Connector,
-    client: RwLock<Client<Connector, Full<Bytes>>>,
+    /// Each endpoint has its own pool of connections, which can be dropped alone.
+    pools: Mutex<HashMap<Endpoint, Pool>>,
     authorization: RwLock<Option<HeaderValue>>,
     token_file: Option<PathBuf>,
     /// Whether the user named the CAs to trust.
@@ -67,7 +71,7 @@ impl Http {
             return Err(Error::SetUp(why.to_owned()));
         }
         Ok(Self {
-            client: RwLock::new(new_client(&connector)),
+            pools: Mutex::default(),
             connector,
             authorization: RwLock::new(authorization),
             token_file,
@@ -147,7 +151,7 @@ impl Http {
         let request = self
             .request(endpoint, request, authorization)
             .map_err(|error| not_sent(error.to_string()))?;
-        let client = Decompression::new(self.client.read().clone());
+        let client = Decompression::new(self.pool(endpoint));
         let sending: BoxFuture<'_, Result<_, ClientError>> = Box::pin(client.oneshot(request));
         match sending.await {
             Ok(response) if response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED => {
@@ -165,6 +169,12 @@ impl Http {
                 reason: describe_lost_connection(&error),
             }),
         }
+    }
+
+    fn pool(&self, endpoint: &Endpoint) -> Pool {
+        let mut pools = self.pools.lock();
+        let pool = pools.entry(endpoint.clone());
+        pool.or_insert_with(|| new_client(&self.connector)).clone()
     }
 
     fn describe_connect_error(&self, error: &(dyn std::error::Error + 'static)) -> String {
@@ -198,7 +208,7 @@ impl Http {
 }
 
 /// Creates an HTTP client with an empty pool of connections.
-fn new_client(connector: &Connector) -> Client<Connector, Full<Bytes>> {
+fn new_client(connector: &Connector) -> Pool {
     Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_TIMEOUT)
@@ -237,7 +247,11 @@ impl Exchange for Http {
     }
 
     fn discard_connections(&self) {
-        *self.client.write() = new_client(&self.connector);
+        self.pools.lock().clear();
+    }
+
+    fn discard_connections_to(&self, endpoint: &Endpoint) {
+        self.pools.lock().remove(endpoint);
     }
 
     fn send<'a>(

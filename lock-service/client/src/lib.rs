@@ -1,7 +1,7 @@
 //! The async Rust client of Palisade, the lock service.
 //!
-//! [`Client::lock`] acquires a lock and returns a [`LockGuard`]. The guard renews the lease in the background and knows
-//! how long the lock is safe to use. [`Session`] holds many locks with one lease, [`Election`] elects leaders, and
+//! [`Client::lock`] acquires a lock and returns a [`LockGuard`]. One task renews all leases of the client, and each guard
+//! knows how long its lock is safe to use. [`Session`] holds many locks with one lease, [`Election`] elects leaders, and
 //! [`Client::watch_lock`] reports events. [`Client::renew`] and the other methods are the calls of the HTTP API.
 //!
 //! ```no_run
@@ -62,6 +62,8 @@ mod local_deadline;
 mod nodes;
 mod observer;
 mod periods;
+mod renewal_loop;
+mod renewer;
 mod resolver;
 mod retry;
 mod session;
@@ -90,7 +92,7 @@ pub use keep_alive::HoldState;
 pub use local_deadline::{CLOCK_RATE_DIFFERENCE_PERCENT, fits, smallest_ttl};
 pub use lock_api::{
     EventType, FencingToken, LeaseHold, LeaseId, LeaseSecret, LockEvent, LockName, LockValue,
-    Owner, Problem, RequestId, TraceParent,
+    Metadata, Owner, Problem, RequestId, TraceParent,
 };
 pub use observer::{LockObservation, ObservationKind};
 pub use session::{Session, SessionRequest};

@@ -39,7 +39,7 @@ const BUSY_TIMEOUT_FACTOR: u32 = 4;
 /// A repeat with less time than this would most likely time out, and hide why the earlier attempts failed.
 const SHORTEST_REPEAT: Duration = Duration::from_millis(50);
 /// If nodes say this often that [`NORMAL_ATTEMPT`] was too short, the cluster is slow, and not one node dead. Further
-/// attempts then get at least [`SLOW_ATTEMPT`].
+/// attempts then get at least [`SLOW_ATTEMPT`]. The first goes to the node that said it last, because it is not silent.
 const SLOW_ANSWERS: u32 = 2;
 const NORMAL_ATTEMPT: Duration = Duration::from_secs(1);
 const SLOW_ATTEMPT: Duration = Duration::from_secs(3);
@@ -49,11 +49,19 @@ const SLOW_ATTEMPT: Duration = Duration::from_secs(3);
 pub(crate) enum Effect {
     /// Nothing: it only reads.
     Read,
-    /// The repeat has no second effect, however late it comes. This holds for renewals, releases and cancels.
+    /// The repeat has no second effect, however late it comes. This holds for releases, cancels and revocations.
     Repeatable,
+    /// The same for a renewal, which must never wait behind other calls.
+    Renewal,
     /// The repeat has no second effect while the cluster remembers the request. That is certain for `wait` plus
     /// [`REPEAT_WINDOW`] after the request was first sent.
     OnceFor { wait: Duration },
+}
+
+impl Effect {
+    fn is_repeatable(self) -> bool {
+        matches!(self, Self::Repeatable | Self::Renewal)
+    }
 }
 
 /// The request's ids, for [`Error::Unknown`].
@@ -153,6 +161,7 @@ pub(crate) struct Call<'a> {
     rounds: u32,
     /// How many attempts of at least [`NORMAL_ATTEMPT`] have ended with `deadline_exceeded`.
     slow_answers: u32,
+    ask_again: Option<usize>,
     last_endpoint: usize,
     /// The bound of the next pause.
     next_pause: Duration,
@@ -217,6 +226,7 @@ impl<'a> Call<'a> {
             asked: Vec::new(),
             rounds: 0,
             slow_answers: 0,
+            ask_again: None,
             last_endpoint: 0,
             next_pause: FIRST_PAUSE,
         }
@@ -233,10 +243,10 @@ impl<'a> Call<'a> {
 
     /// Waits until the first attempt may begin.
     async fn wait_for_turn(&mut self) -> Result<(), Error> {
-        let places = if self.effect == Effect::Repeatable {
-            &self.transport.repeatable_calls
-        } else {
-            &self.transport.calls
+        let places = match self.effect {
+            Effect::Renewal => &self.transport.renewals,
+            Effect::Repeatable => &self.transport.repeatable_calls,
+            Effect::Read | Effect::OnceFor { .. } => &self.transport.calls,
         };
         let turn = self.transport.wait_for_turn(places, self.timeout).await;
         self.turn = Some(turn.map_err(|failures| Error::Unavailable { failures })?);
@@ -285,7 +295,7 @@ impl<'a> Call<'a> {
         self.authenticated = true;
         self.token_rejected = None;
         self.asked.clear();
-        self.rounds = 0;
+        (self.rounds, self.slow_answers) = (0, 0);
         self.next_pause = FIRST_PAUSE;
     }
 
@@ -311,7 +321,8 @@ impl<'a> Call<'a> {
                 if remaining.is_zero() || too_short {
                     return Err(self.give_up());
                 }
-                let next = self.transport.choose_endpoint(&self.asked);
+                let next = self.ask_again.take();
+                let next = next.or_else(|| self.transport.choose_endpoint(&self.asked));
                 let endpoint = next.unwrap_or_default();
                 self.last_endpoint = endpoint;
                 let (local, server) = limit.adapted_to(self);
@@ -385,6 +396,7 @@ impl<'a> Call<'a> {
         let uncertain = problem.outcome == Outcome::Unknown && self.effect != Effect::Read;
         if problem.code == ErrorCode::DeadlineExceeded && limit >= NORMAL_ATTEMPT {
             self.slow_answers += 1;
+            self.ask_again = (self.slow_answers == SLOW_ANSWERS).then_some(self.last_endpoint);
         }
         if problem.retryable {
             // Another node may know a leader. But if one node is overloaded, the other nodes are overloaded too.
@@ -416,7 +428,7 @@ impl<'a> Call<'a> {
     fn wait(&self) -> Duration {
         match self.effect {
             Effect::OnceFor { wait } => wait,
-            Effect::Read | Effect::Repeatable => Duration::ZERO,
+            Effect::Read | Effect::Repeatable | Effect::Renewal => Duration::ZERO,
         }
     }
 
@@ -458,6 +470,9 @@ impl<'a> Call<'a> {
         if !self.contacted && rejected.count() == count {
             return Err(self.give_up());
         }
+        if self.ask_again.is_some() {
+            return Ok(());
+        }
         // Ask the next node at once, unless all have failed or would answer the same.
         self.asked.push(endpoint);
         if self.asked.len() == count {
@@ -475,7 +490,7 @@ impl<'a> Call<'a> {
         // Keep half of the remaining time for the attempt.
         tokio::time::sleep(jittered.min(remaining / 2).max(failure.retry_after)).await;
         // Renewals and releases do not use the budget, because each lease sends only one of them at a time.
-        if self.effect != Effect::Repeatable {
+        if !self.effect.is_repeatable() {
             self.transport.wait_for_retry(self.remaining() / 2).await;
         }
         Ok(())
@@ -487,7 +502,7 @@ impl<'a> Call<'a> {
 
     fn deadline(&self) -> BootTime {
         let mut began = self.began.unwrap_or_else(|| self.now());
-        if self.effect != Effect::Repeatable {
+        if !self.effect.is_repeatable() {
             // If the cluster has served other calls since this call began, it is slow but available. So count the
             // timeout from the cluster's last answer.
             let latest = began + 2 * self.timeout;

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::{
-    CreateLeaseRequest, DEFAULT_TTL_MS, LeaseCreatedResponse, LeaseSecret, Owner,
+    CreateLeaseRequest, DEFAULT_TTL_MS, LeaseCreatedResponse, LeaseSecret, Metadata, Owner,
     RevokeLeaseResponse, path,
 };
 use scopeguard::ScopeGuard;
 
 use crate::client::whole_milliseconds;
-use crate::keep_alive::{KeepAlive, NewLease, View, check_ttl, revoke_in_background};
+use crate::keep_alive::{KeepAlive, View, check_ttl, revoke_in_background};
+use crate::renewer::NewLease;
 use crate::retry::{Effect, Ids};
 use crate::transport::WireRequest;
 use crate::{BootTime, Client, Error, Loss};
@@ -30,6 +31,7 @@ pub struct SessionRequest {
     pub(crate) ttl: Duration,
     pub(crate) stop_time: Duration,
     pub(crate) owner: Option<Owner>,
+    pub(crate) metadata: Metadata,
 }
 
 /// A lease that is renewed in the background and can hold and wait for many locks.
@@ -62,6 +64,7 @@ impl Client {
             ttl: Duration::from_millis(DEFAULT_TTL_MS),
             stop_time: DEFAULT_STOP_TIME,
             owner: None,
+            metadata: Metadata::default(),
         }
     }
 }
@@ -76,6 +79,12 @@ impl SessionRequest {
     /// The session's name, for people.
     pub fn owner(mut self, owner: Owner) -> Self {
         self.owner = Some(owner);
+        self
+    }
+
+    /// Keys and values that describe the holder, for people and tools.
+    pub fn metadata(mut self, metadata: Metadata) -> Self {
+        self.metadata = metadata;
         self
     }
 
@@ -101,7 +110,7 @@ impl SessionRequest {
             lease: Some(secret.clone()),
             ttl_ms: Some(whole_milliseconds(ttl)),
             owner: self.owner.clone(),
-            ..CreateLeaseRequest::default()
+            metadata: self.metadata,
         };
         let request = WireRequest::post(path::LEASES, &body)?;
         let ids = Ids {
@@ -125,7 +134,7 @@ impl SessionRequest {
             owner: self.owner,
             holds: Vec::new(),
             is_fresh: client.now() <= sent + ttl / 3 && created.remaining_ms >= created.ttl_ms,
-            revoke_on_drop: true,
+            is_explicit: true,
         };
         let keep_alive = KeepAlive::start(&client, lease).await?;
         ScopeGuard::into_inner(revoke);

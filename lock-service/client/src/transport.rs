@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt};
 use lock_api::{Problem, ResponseBody, TraceParent};
 use parking_lot::Mutex;
@@ -24,8 +24,8 @@ use crate::{AttemptFailure, Clock, Endpoint, Error};
 
 /// The longest answer that is read, in bytes. A full page of locks with the largest values fits.
 const MAX_ANSWER_BYTES: usize = 16 * 1024 * 1024;
-/// The limit for concurrent calls, and so for their connections. Further calls wait inside the client. Repeatable calls
-/// and other calls each have this limit.
+/// The limit for concurrent calls, and so for their connections. Further calls wait inside the client. Renewals,
+/// releases and other calls each have this limit.
 const MAX_CALLS: usize = 32;
 /// After this time without an answer, the client assumes that a request waits in a queue, if the request allows that.
 /// The request then no longer counts for [`MAX_CALLS`].
@@ -140,6 +140,10 @@ pub trait Exchange: Send + Sync + 'static {
     /// another request. Exchanges that have begun go on. By default, does nothing.
     fn discard_connections(&self) {}
 
+    /// The same for one endpoint, because an exchange with it has timed out. A balancer may have forgotten all its
+    /// connections. By default, does nothing.
+    fn discard_connections_to(&self, _endpoint: &Endpoint) {}
+
     /// Sends the request and returns once the answer's headers have arrived. The caller sets the timeout.
     fn send<'a>(
         &'a self,
@@ -207,8 +211,9 @@ pub(crate) struct Transport {
     recovered: Notify,
     /// Limits the concurrent reads, acquires and operations of administrators.
     pub(crate) calls: Semaphore,
-    /// Limits the concurrent renewals, releases, cancels and revocations, so that they never wait behind other calls.
+    /// Limits the concurrent releases, cancels and revocations, so that they never wait behind other calls.
     pub(crate) repeatable_calls: Semaphore,
+    pub(crate) renewals: Semaphore,
 }
 
 impl Transport {
@@ -230,6 +235,7 @@ impl Transport {
             recovered: Notify::new(),
             calls: Semaphore::new(MAX_CALLS),
             repeatable_calls: Semaphore::new(MAX_CALLS),
+            renewals: Semaphore::new(MAX_CALLS),
             clock,
             endpoints,
         })
@@ -330,7 +336,8 @@ impl Transport {
 
     async fn passes_check(&self, endpoint: usize, check: Check) -> bool {
         let checked = self.exchange.check(&self.endpoints[endpoint], check);
-        tokio::time::timeout(LIVENESS_INTERVAL, checked).await == Ok(true)
+        let checked = self.with_time_limit(endpoint, LIVENESS_INTERVAL, checked.map(Ok));
+        checked.await.unwrap_or(false)
     }
 
     /// Returns when the node fails a liveness check. Call this method while a request waits at the node. Only one of
@@ -368,7 +375,7 @@ impl Transport {
                     reply => Reply::read(reply).await.map(Err),
                 }
             };
-            let reason = match with_time_limit(limit, opening).await {
+            let reason = match self.with_time_limit(number, limit, opening).await {
                 Ok(Ok(pieces)) => {
                     self.record_recovery(number);
                     return Ok((number, pieces));
@@ -406,7 +413,7 @@ impl Transport {
             server_timeout: Some(server_limit),
             ..request.clone()
         };
-        let exchange = with_time_limit(limit, async {
+        let exchange = self.with_time_limit(endpoint, limit, async {
             let reply = self.exchange.send(&self.endpoints[endpoint], &request);
             Reply::read(reply.await?).await
         });
@@ -428,15 +435,21 @@ impl Transport {
             }),
         }
     }
-}
 
-async fn with_time_limit<T>(
-    limit: Duration,
-    exchange: impl Future<Output = Result<T, NoReply>>,
-) -> Result<T, NoReply> {
-    let in_time = tokio::time::timeout(limit, exchange).await;
-    in_time.map_err(|_| NoReply {
-        may_have_arrived: true,
-        reason: format!("no answer within {} ms", limit.as_millis()),
-    })?
+    async fn with_time_limit<T>(
+        &self,
+        endpoint: usize,
+        limit: Duration,
+        exchange: impl Future<Output = Result<T, NoReply>>,
+    ) -> Result<T, NoReply> {
+        let in_time = tokio::time::timeout(limit, exchange).await;
+        in_time.map_err(|_| {
+            self.exchange
+                .discard_connections_to(&self.endpoints[endpoint]);
+            NoReply {
+                may_have_arrived: true,
+                reason: format!("no answer within {} ms", limit.as_millis()),
+            }
+        })?
+    }
 }

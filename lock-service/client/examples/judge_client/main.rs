@@ -14,7 +14,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use lock_api::ErrorCode;
-use lock_client::{BootTime, BootTimer, Client, Clock, Error, HoldState, LockGuard, Timer};
+use lock_client::{
+    BootTime, BootTimer, Client, Clock, Error, FencingToken, HoldState, LockGuard, LockName,
+    LockValue, Metadata, Owner, Timer,
+};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -65,8 +68,17 @@ struct Request {
     #[serde(default)]
     headers: BTreeMap<String, String>,
     path_prefix: Option<String>,
+    request_timeout_ms: Option<u64>,
     #[serde(default)]
     name: String,
+    #[serde(default)]
+    and: Vec<String>,
+    one_of: Option<Vec<String>>,
+    owner: Option<Owner>,
+    #[serde(default)]
+    metadata: Metadata,
+    value: Option<LockValue>,
+    token: Option<FencingToken>,
     #[serde(default)]
     ttl_ms: u64,
     timeout_ms: Option<u64>,
@@ -88,6 +100,10 @@ fn usage(why: &str) -> (&'static str, String) {
 /// Reads a function's own fields.
 fn arguments<T: DeserializeOwned>(request: &Request) -> Result<T, (&'static str, String)> {
     serde_json::from_str(&request.line).map_err(|error| usage(&error.to_string()))
+}
+
+fn lock_name(request: &Request) -> Result<LockName, (&'static str, String)> {
+    LockName::new(&request.name).map_err(|error| usage(&error.to_string()))
 }
 
 fn kind(error: &Error) -> &'static str {
@@ -151,6 +167,27 @@ impl User {
             "cancel" => {
                 self.interrupt.lock().cancel();
                 Ok(json!({}))
+            }
+            "set_value" => {
+                let held = self.held.lock().take();
+                let held = held.ok_or_else(|| usage("there is no lock"))?;
+                let set = held.guard.set_value(request.value.clone()).await;
+                *self.held.lock() = Some(held);
+                set.map(|()| json!({})).map_err(|error| failed(&error))
+            }
+            "fence" => {
+                let token = request.token.ok_or_else(|| usage("there is no token"))?;
+                let answer = self.client()?.fence(&lock_name(request)?, token).await;
+                Ok(json!({"verdict": answer.map_err(|error| failed(&error))?.verdict}))
+            }
+            "holders" => {
+                let view = self.client()?.lock_view(&lock_name(request)?).await;
+                let holders = view.map_err(|error| failed(&error))?.lock.holders;
+                Ok(json!({"tokens": holders.iter().map(|it| it.token).collect::<Vec<_>>()}))
+            }
+            "count_held" => {
+                let taken = self.taken.lock();
+                Ok(json!({"held": taken.iter().filter(|it| it.is_held()).count()}))
             }
             "cycles" => self.cycles(request).await,
             "plain_cycles" => {
@@ -224,6 +261,9 @@ impl User {
         if let Some(prefix) = &request.path_prefix {
             builder = builder.path_prefix(prefix);
         }
+        if let Some(ms) = request.request_timeout_ms {
+            builder = builder.request_timeout(Duration::from_millis(ms));
+        }
         if self.bug == "renews-too-late" {
             builder = builder.clock(SlowClock(BootTime::now()));
         }
@@ -242,7 +282,20 @@ impl User {
         let interrupt = CancellationToken::new();
         *self.interrupt.lock() = interrupt.clone();
         let ttl = Duration::from_millis(request.ttl_ms);
-        let wanted = client.lock(&request.name).ttl(ttl);
+        let mut wanted = match &request.one_of {
+            Some(names) => client.lock_one_of(names),
+            None => client.lock(&request.name),
+        };
+        for name in &request.and {
+            wanted = wanted.and(name);
+        }
+        if let Some(owner) = &request.owner {
+            wanted = wanted.owner(owner.clone());
+        }
+        if let Some(value) = &request.value {
+            wanted = wanted.value(value.clone());
+        }
+        let wanted = wanted.ttl(ttl).metadata(request.metadata.clone());
         // The default stop time is too long for a short TTL.
         let wanted = wanted.stop_time((ttl / 8).min(Duration::from_secs(1)));
         // Nobody waits for longer than an hour.

@@ -6,9 +6,10 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures::future::BoxFuture;
-use lock_api::{AcquireRequest, ErrorCode, LeaseSecret, RequestId, path};
+use lock_api::{AcquireRequest, CancelRequest, ErrorCode, LeaseSecret, Problem, RequestId, path};
 use parking_lot::Mutex;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -24,8 +25,9 @@ const LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this time, a wait ends, and the client asks again.
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A cluster for unit tests, without a process or a socket. It imitates exclusive locks, which never expire. Waiters
-/// are served in no particular order. It refuses other requests; use a [`TestNode`](super::TestNode) for them.
+/// A cluster for unit tests, without a process or a socket. It imitates exclusive locks, which never expire. A minimum
+/// hold follows tokio's clock. Waiters are served in no particular order.
+/// It refuses other requests; use a [`TestNode`](super::TestNode) for them.
 #[derive(Clone, Default)]
 pub struct FakeCluster(Arc<Shared>);
 
@@ -100,16 +102,16 @@ impl FakeCluster {
         self.0.freed.notify_waiters();
     }
 
-    /// Takes this lock away from the program, with all other locks of its request. When this returns, the guard reports
-    /// the loss, and the locks are free.
+    /// Takes this lock away from the program, with all other locks of its lease. When this returns, the guards report
+    /// the loss, and the locks are free, except for a minimum hold.
     ///
     /// # Panics
     /// If the program does not hold the lock.
     pub async fn lose(&self, name: &str) {
-        let token = self.0.table.lock().end_lease_of(name);
-        assert!(token.is_some(), "the program does not hold {name:?}");
+        let tokens = self.0.table.lock().end_lease_of(name).unwrap_or_default();
+        assert!(!tokens.is_empty(), "the program does not hold {name:?}");
         let deadline = Instant::now() + LOSS_TIMEOUT;
-        while token.is_some_and(|token| self.0.guards.lock().contains(&token)) {
+        while tokens.iter().any(|it| self.0.guards.lock().contains(it)) {
             assert!(
                 Instant::now() < deadline,
                 "the guard of {name:?} does not renew"
@@ -126,34 +128,42 @@ impl FakeCluster {
     }
 
     async fn answer(&self, request: &WireRequest) -> Answer {
+        fn read<T: DeserializeOwned>(request: &WireRequest) -> Result<T, Box<Problem>> {
+            serde_json::from_slice(request.body.as_deref().unwrap_or_default())
+                .map_err(|error| Problem::new(ErrorCode::InvalidRequest, error.to_string()).into())
+        }
         #[derive(Deserialize)]
         struct OfLease {
             lease: LeaseSecret,
+            ttl_ms: Option<u64>,
             token: Option<u64>,
             tokens: Option<Vec<u64>>,
         }
-        let body = request.body.as_deref().unwrap_or_default();
-        if request.path == path::ACQUIRE
-            && let Ok(acquire) = serde_json::from_slice(body)
-        {
-            return self.acquire(&acquire, request.server_timeout).await;
+        if request.path == path::ACQUIRE {
+            return self.acquire(&read(request)?, request.server_timeout).await;
         }
         let mut table = self.0.table.lock();
-        let answer = match (&*request.path, serde_json::from_slice(body)) {
-            (path::RENEW, Ok(OfLease { lease, .. })) => table.renew(&lease),
-            (
-                path::RELEASE,
-                Ok(OfLease {
-                    lease,
-                    token,
-                    tokens,
-                }),
-            ) => Ok(table.release(&lease, tokens.as_deref().unwrap_or(token.as_slice()))),
-            (path::CANCEL, Ok(OfLease { lease, .. })) => Ok(table.cancel(&lease)),
-            (path, _) => refuse_to_imitate(path),
+        let answer = match &*request.path {
+            path::RENEW => return table.renew(&read(request)?),
+            path::UPDATE => return table.update(&read(request)?),
+            path::LEASES if request.body.is_some() => {
+                let OfLease { lease, ttl_ms, .. } = read(request)?;
+                return table.create_lease(&lease, ttl_ms);
+            }
+            path::RELEASE => {
+                let body: OfLease = read(request)?;
+                let tokens = body.tokens.as_deref().unwrap_or(body.token.as_slice());
+                table.release(body.lease.id(), tokens)
+            }
+            path::CANCEL => {
+                let CancelRequest { lease, request_id } = read(request)?;
+                table.cancel(lease.id(), request_id)
+            }
+            path::REVOKE_LEASE => table.revoke(read::<OfLease>(request)?.lease.id()),
+            path => return refuse_to_imitate(path),
         };
         self.0.freed.notify_waiters();
-        answer
+        Ok(answer)
     }
 
     /// Waits for the locks for at most `limit`. The client then repeats the request, until its wait is over.
@@ -172,8 +182,10 @@ impl FakeCluster {
                 Err(problem) if problem.code == ErrorCode::LockHeld && request.wait_ms > 0 => {}
                 answer => return answer,
             }
-            match timeout_at(end, freed).await {
+            let unblocked = self.0.table.lock().next_unblocking().filter(|at| *at < end);
+            match timeout_at(unblocked.unwrap_or(end), freed).await {
                 Ok(()) => {}
+                Err(_) if unblocked.is_some() => {}
                 Err(_) if end < wait_end => {
                     return refuse(ErrorCode::StillWaiting, "still waiting");
                 }

@@ -191,14 +191,14 @@ async fn react(
 /// hold without a name gets the name of the lock that this lease asked for last. The position `9.0` grows with each
 /// request.
 fn fill_in(answer: &mut Value, request: &Request, log: &Log) {
+    if answer["position"] == "9.0" && request.body.is_object() {
+        answer["position"] = json!(format!("9.{}", log.requests.lock().unwrap().len()));
+    }
     let Some(lease) = request.body["lease"].as_str() else {
         return;
     };
     if answer["lease_id"] == "0".repeat(32) {
         answer["lease_id"] = json!(lease.parse::<lock_api::LeaseSecret>().unwrap().id());
-    }
-    if answer["position"] == "9.0" {
-        answer["position"] = json!(format!("9.{}", log.requests.lock().unwrap().len()));
     }
     if let Some(name @ Value::Null) = answer.pointer_mut("/holds/0/lock") {
         let requests = log.requests.lock().unwrap();

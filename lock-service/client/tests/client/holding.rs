@@ -81,18 +81,6 @@ async fn check_fails_in_time_if_the_runtime_is_blocked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_returns_if_the_lease_no_longer_holds_the_lock() {
-    let server = server(|_| {
-        answer(json!({
-            "lease_id": "0".repeat(32), "ttl_ms": 3_000, "renew_after_ms": 300,
-            "remaining_ms": 3_000, "position": "9.0", "holds": [],
-        }))
-    });
-    let held = take(&server).await;
-    assert_eq!(held.lost().await, Loss::NotHeld);
-}
-
-#[tokio::test(start_paused = true)]
 async fn failed_renewals_are_tried_again_until_one_is_confirmed() {
     let server = server(|n| match n % 3 {
         0 => Reaction::Drop,

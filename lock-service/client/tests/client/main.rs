@@ -8,6 +8,7 @@ mod fake_server;
 mod holding;
 mod one_holder;
 mod outages;
+mod renewal_loop;
 mod retries;
 mod simulation;
 mod support;

@@ -172,8 +172,8 @@ async fn lost_returns_if_a_renewal_names_another_lock() {
     let server = server("/v1/renew", |renewal| {
         renewal["holds"] = json!([{"lock": "b", "mode": "exclusive", "token": TOKEN}])
     });
-    let (client, session) = open(&server, 6_000).await;
-    let own = client.lock("a").acquire().await.unwrap();
+    let (_, session) = open(&server, 6_000).await;
+    let own = self::client(&[&server]).lock("a").acquire().await.unwrap();
     let of_session = session.lock("a").acquire().await;
     assert_eq!(timeout(PATIENCE, own.lost()).await, Ok(Loss::NotHeld));
     match of_session {

@@ -71,20 +71,6 @@ async fn acquire_repeats_with_the_same_ids_and_renews_old_grants() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn acquire_gives_a_slow_cluster_more_time() {
-    let servers = [(); 5].map(|()| {
-        server(|_, request| match request.timeout_ms {
-            2_000.. => granted(request, true),
-            _ => problem("deadline_exceeded"),
-        })
-    });
-    let client = builder(&servers.each_ref()).build().unwrap();
-    let _guard = take(&client).await.unwrap();
-    let attempts = servers.iter().flat_map(|it| it.requests("/v1/acquire"));
-    assert_eq!(attempts.count(), 3);
-}
-
-#[tokio::test(start_paused = true)]
 async fn acquire_repeats_a_wait_that_ended_early() {
     let server = server(|n, request| match n {
         0 => problem("lease_ended"),

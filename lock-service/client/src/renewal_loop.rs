@@ -1,0 +1,197 @@
+//! Renews the leases of a client in one task, with one timer and few requests. The task also reports the local
+//! deadlines that have passed. What an answer means for a lease is decided by [`Renewer`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use lock_api::{ErrorCode, MAX_BATCH};
+use parking_lot::Mutex;
+use tokio::runtime::{self, Handle};
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender, WeakUnboundedSender};
+use tokio::sync::oneshot;
+
+use crate::renewer::{RenewalResult, Renewer};
+use crate::{BootTime, Client, Error, LeaseId, Timer};
+
+/// The loop wakes after this time at the latest.
+const LONGEST_SLEEP: Duration = Duration::from_secs(3_600);
+
+/// The loops of a client. A task ends with its runtime, so each runtime that holds locks has its own.
+#[derive(Default)]
+pub(crate) struct RenewalLoops(Mutex<Vec<(runtime::Id, WeakUnboundedSender<Message>)>>);
+
+/// A handle of a loop, which runs until all its handles are dropped.
+#[derive(Debug, Clone)]
+pub(crate) struct RenewalLoop(UnboundedSender<Message>);
+
+#[derive(Debug)]
+enum Message {
+    Add(Box<Renewer>),
+    Remove(LeaseId),
+    RenewNow(LeaseId),
+    Wake(BootTime, oneshot::Sender<()>),
+}
+
+impl RenewalLoop {
+    /// Returns the client's loop on the current runtime, and starts it if necessary.
+    pub(crate) fn of(client: &Client) -> Result<Self, Error> {
+        let runtime = Handle::current().id();
+        let mut loops = client.renewal_loops.0.lock();
+        loops.retain(|(_, sender)| sender.upgrade().is_some_and(|sender| !sender.is_closed()));
+        let running = loops.iter().find(|(id, _)| *id == runtime);
+        if let Some(sender) = running.and_then(|(_, sender)| sender.upgrade()) {
+            return Ok(Self(sender));
+        }
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "each acquire sends a few messages at most, and a drop cannot wait for room"
+        )]
+        let (sender, messages) = mpsc::unbounded_channel();
+        let task = Task {
+            // Renewals do not belong to the caller's trace, because they may continue for days.
+            client: client.with_trace(None),
+            leases: BTreeMap::new(),
+            sleepers: Vec::new(),
+            requests: FuturesUnordered::new(),
+            batch_size: MAX_BATCH,
+            wake_at: client.now() + LONGEST_SLEEP,
+        };
+        tokio::spawn(task.run(messages, client.timer()?));
+        loops.push((runtime, sender.downgrade()));
+        Ok(Self(sender))
+    }
+
+    pub(crate) fn add(&self, renewer: Renewer) {
+        self.send(Message::Add(Box::new(renewer)));
+    }
+
+    pub(crate) fn remove(&self, lease: LeaseId) {
+        self.send(Message::Remove(lease));
+    }
+
+    pub(crate) fn renew_now(&self, lease: LeaseId) {
+        self.send(Message::RenewNow(lease));
+    }
+
+    /// Sleeps on the client's clock. Returns `false` at once if the loop's runtime stops.
+    pub(crate) async fn sleep_until(&self, time: BootTime) -> bool {
+        let (sender, woken) = oneshot::channel();
+        self.send(Message::Wake(time, sender));
+        woken.await.is_ok()
+    }
+
+    fn send(&self, message: Message) {
+        // This fails if the runtime has stopped. The renewers are then dropped, which their holders see as a loss.
+        let _ = self.0.send(message);
+    }
+}
+
+/// The leases of a request, and its result for each.
+type Answer = (Vec<LeaseId>, Result<Vec<RenewalResult>, Error>);
+
+struct Task {
+    client: Client,
+    leases: BTreeMap<LeaseId, Renewer>,
+    sleepers: Vec<(BootTime, oneshot::Sender<()>)>,
+    /// Requests run side by side, so that a short TTL never waits for a slow request.
+    requests: FuturesUnordered<BoxFuture<'static, Answer>>,
+    batch_size: usize,
+    /// Nothing is due before this time.
+    wake_at: BootTime,
+}
+
+impl Task {
+    async fn run(mut self, mut messages: UnboundedReceiver<Message>, mut timer: Box<dyn Timer>) {
+        loop {
+            tokio::select! {
+                message = messages.recv() => match message {
+                    Some(message) => self.handle_message(message),
+                    None => return,
+                },
+                Some(answer) = self.requests.next() => self.handle_answer(answer),
+                () = timer.sleep_until(self.wake_at) => {
+                    let now = self.client.now();
+                    if now < self.wake_at {
+                        // A timer that ends early may be broken. So renew now, and let other tasks run.
+                        self.leases.values_mut().for_each(|lease| lease.renew_now(now));
+                        tokio::task::yield_now().await;
+                    }
+                    self.handle_time();
+                }
+            }
+        }
+    }
+
+    fn handle_message(&mut self, message: Message) {
+        match message {
+            Message::Add(lease) => {
+                self.wake_at = self.wake_at.min(lease.next_event());
+                self.leases.insert(lease.id, *lease);
+            }
+            Message::Remove(id) => drop(self.leases.remove(&id)),
+            Message::RenewNow(id) => {
+                if let Some(lease) = self.leases.get_mut(&id) {
+                    lease.renew_now(self.client.now());
+                    self.wake_at = self.wake_at.min(lease.next_event());
+                }
+            }
+            Message::Wake(time, sender) => {
+                self.wake_at = self.wake_at.min(time);
+                self.sleepers.push((time, sender));
+            }
+        }
+    }
+
+    /// Does all that is due.
+    fn handle_time(&mut self) {
+        let now = self.client.now();
+        self.leases.retain(|_, lease| lease.is_needed(now));
+        let is_over =
+            |(time, sender): &mut (_, oneshot::Sender<()>)| *time <= now || sender.is_closed();
+        for (_, sender) in self.sleepers.extract_if(.., is_over) {
+            // The sleeper may have gone.
+            let _ = sender.send(());
+        }
+        if self.leases.values().any(|lease| lease.is_due(now)) {
+            // The leases that are nearly due come along. From then on, they are due together.
+            let leases = self.leases.values_mut();
+            let mut due: Vec<_> = leases.filter(|lease| lease.is_half_due(now)).collect();
+            due.sort_by_key(|lease| lease.ttl_class);
+            let classes = due.chunk_by_mut(|one, other| one.ttl_class == other.ttl_class);
+            for batch in classes.flat_map(|class| class.chunks_mut(self.batch_size)) {
+                let ids = batch.iter().map(|lease| lease.id).collect();
+                let request = Renewer::begin_request(&self.client, batch);
+                self.requests.push(Box::pin(async { (ids, request.await) }));
+            }
+        }
+        let events = self.leases.values().map(Renewer::next_event);
+        let sleepers = self.sleepers.iter().map(|(time, _)| *time);
+        self.wake_at = events.chain(sleepers).fold(now + LONGEST_SLEEP, Ord::min);
+    }
+
+    fn handle_answer(&mut self, (ids, answer): Answer) {
+        if answer.is_ok() {
+            self.batch_size = self.batch_size.max(2 * ids.len()).min(MAX_BATCH);
+        }
+        let results = answer.unwrap_or_else(|error| {
+            tracing::debug!(%error, "renewal failed");
+            // A node refuses to list too many locks in one answer.
+            if error.code() == Some(&ErrorCode::InvalidRequest) && ids.len() > 1 {
+                self.batch_size = self.batch_size.min(ids.len() / 2);
+            }
+            vec![RenewalResult::Failed(error.to_string()); ids.len()]
+        });
+        for (id, result) in ids.into_iter().zip(results) {
+            let Some(lease) = self.leases.get_mut(&id) else {
+                continue;
+            };
+            if lease.handle_result(result, self.client.now()) {
+                self.wake_at = self.wake_at.min(lease.next_event());
+            } else {
+                self.leases.remove(&id);
+            }
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! The renewals of one lease: when the next is due, and what its answer means for the local deadline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lock_api::{
+    ErrorCode, LeaseHold, LeaseId, LeaseSecret, Owner, Position, Problem, RenewManyResponse,
+    RenewRequest, RenewResponse, path,
+};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::local_deadline::local_deadline;
+use crate::retry::{Effect, Ids};
+use crate::session_grants::{SessionGrants, names_all};
+use crate::transport::WireRequest;
+use crate::{BootTime, Client, Error, Loss, Renewed};
+
+#[derive(Debug, Clone)]
+pub(crate) struct LiveLease {
+    /// The local deadline. The lease lives at least until then.
+    pub(crate) deadline: BootTime,
+    /// When the last confirmed renewal was sent.
+    pub(crate) sent: BootTime,
+}
+
+pub(crate) type LeaseState = Result<LiveLease, Loss>;
+
+/// A lease that the cluster has just created, with the settings for its renewals.
+#[derive(Debug)]
+pub(crate) struct NewLease {
+    pub(crate) secret: LeaseSecret,
+    /// How long its holder needs to stop.
+    pub(crate) stop_time: Duration,
+    /// When the client sent the request that created the lease.
+    pub(crate) sent: BootTime,
+    /// The position of its answer.
+    pub(crate) position: Position,
+    pub(crate) ttl: Duration,
+    pub(crate) renew_after_ms: u64,
+    pub(crate) owner: Option<Owner>,
+    /// The locks that each renewal must name. Empty for a session, whose locks come and go.
+    pub(crate) holds: Vec<LeaseHold>,
+    /// Whether the deadline can be counted from `sent`. If not, the lease is renewed before anybody relies on it.
+    pub(crate) is_fresh: bool,
+    /// Whether the lease lives on without locks, and so must be revoked when nobody needs it any more.
+    pub(crate) is_explicit: bool,
+}
+
+/// What a request has achieved for one of its leases.
+#[derive(Debug, Clone)]
+pub(crate) enum RenewalResult {
+    Renewed(Renewed),
+    Ended(Box<Problem>),
+    /// It is worth trying again.
+    Failed(String),
+}
+
+impl RenewalResult {
+    fn of_problem(problem: Box<Problem>) -> Self {
+        if has_ended(&problem) {
+            Self::Ended(problem)
+        } else {
+            Self::Failed(problem.to_string())
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Renewer {
+    pub(crate) id: LeaseId,
+    /// Only leases with similar TTLs share a request, so that the time limits of one do not harm another.
+    pub(crate) ttl_class: Option<u32>,
+    secret: LeaseSecret,
+    stop_time: Duration,
+    attempt_timeout: Duration,
+    request_timeout: Duration,
+    holds: Vec<LeaseHold>,
+    live: LiveLease,
+    /// When the next renewal is due. `None` while a request runs, unless somebody has asked for a later renewal.
+    renew_at: Option<BootTime>,
+    is_in_request: bool,
+    last_failure: Option<String>,
+    pub(crate) state: watch::Sender<LeaseState>,
+    pub(crate) grants: Arc<Mutex<SessionGrants>>,
+    pub(crate) position: Arc<Mutex<Position>>,
+    pub(crate) stopped: CancellationToken,
+}
+
+impl Renewer {
+    /// Unless `lease.is_fresh`, renews it once, and fails with [`Error::Unknown`] if no node confirms that in time.
+    pub(crate) async fn start(client: &Client, lease: &NewLease) -> Result<Self, Error> {
+        let (sent, ttl) = (lease.sent, lease.ttl);
+        let deadline = local_deadline(sent, ttl, lease.stop_time);
+        let live = LiveLease { deadline, sent };
+        let mut renewer = Self {
+            id: lease.secret.id(),
+            ttl_class: ttl.as_millis().checked_ilog2(),
+            secret: lease.secret.clone(),
+            stop_time: lease.stop_time,
+            attempt_timeout: (ttl / 6).min(client.attempt_timeout),
+            request_timeout: client.request_timeout,
+            holds: lease.holds.clone(),
+            renew_at: Some(sent + renewal_period(ttl, lease.renew_after_ms)),
+            is_in_request: false,
+            last_failure: None,
+            state: watch::Sender::new(Ok(live.clone())),
+            live,
+            grants: Arc::default(),
+            position: Arc::new(Mutex::new(lease.position)),
+            stopped: CancellationToken::new(),
+        };
+        // The age of the answer is unknown. Only a renewal can tell how long the lease will live.
+        if !lease.is_fresh {
+            renewer.renew_first(client, ttl).await?;
+        }
+        if client.now() >= renewer.live.deadline {
+            return Err(Error::LostBeforeUse(renewer.not_renewed()));
+        }
+        Ok(renewer)
+    }
+
+    async fn renew_first(&mut self, client: &Client, ttl: Duration) -> Result<(), Error> {
+        let client = Client {
+            attempt_timeout: self.attempt_timeout,
+            ..client.with_timeout(self.request_timeout.min(ttl))
+        };
+        let last = *self.position.lock();
+        match client.renew_checked(&self.secret, |it| it > last).await {
+            Ok(renewed) => {
+                self.renew_at = None;
+                self.confirm(&renewed, client.now())
+                    .map_err(Error::LostBeforeUse)
+            }
+            Err(Error::Refused { problem }) if has_ended(&problem) => {
+                Err(Error::LostBeforeUse(Loss::LeaseEnded(problem)))
+            }
+            // The grant may still exist. `Unavailable` would wrongly say that the request had no effect.
+            Err(Error::Unavailable { failures } | Error::Unknown { failures, .. }) => {
+                Err(Error::Unknown {
+                    lease: Some(self.secret.clone()),
+                    request_id: None,
+                    failures,
+                })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn due_at(&self) -> Option<BootTime> {
+        self.renew_at.filter(|_| !self.is_in_request)
+    }
+
+    /// When the loop must next look at this lease.
+    pub(crate) fn next_event(&self) -> BootTime {
+        let deadline = self.live.deadline;
+        self.due_at().map_or(deadline, |due| due.min(deadline))
+    }
+
+    pub(crate) fn is_due(&self, now: BootTime) -> bool {
+        self.due_at().is_some_and(|due| due <= now)
+    }
+
+    pub(crate) fn is_half_due(&self, now: BootTime) -> bool {
+        let age = now.saturating_since(self.live.sent);
+        self.is_due(now + age)
+    }
+
+    /// Makes a renewal due now, or right after the request that runs.
+    pub(crate) fn renew_now(&mut self, now: BootTime) {
+        self.renew_at = Some(now);
+    }
+
+    /// Whether to go on renewing. Reports the loss if the local deadline has passed.
+    pub(crate) fn is_needed(&self, now: BootTime) -> bool {
+        if self.stopped.is_cancelled() {
+            return false;
+        }
+        if now >= self.live.deadline {
+            self.report_loss(self.not_renewed());
+        }
+        now < self.live.deadline
+    }
+
+    /// Returns a future that renews these leases in one request.
+    pub(crate) fn begin_request(
+        client: &Client,
+        leases: &mut [&mut Self],
+    ) -> impl Future<Output = Result<Vec<RenewalResult>, Error>> + use<> {
+        let (now, mut named) = (client.now(), Vec::new());
+        let mut client = Client {
+            attempt_timeout: Duration::MAX,
+            ..client.with_timeout(Duration::ZERO)
+        };
+        for lease in leases {
+            (lease.renew_at, lease.is_in_request) = (None, true);
+            // The call usually ends before the local deadline, so that the loss can name a reason.
+            let left = lease.live.deadline.saturating_since(now);
+            client.request_timeout = client.request_timeout.max(lease.request_timeout.min(left));
+            client.attempt_timeout = client.attempt_timeout.min(lease.attempt_timeout);
+            named.push((lease.secret.clone(), lease.id, Arc::clone(&lease.position)));
+        }
+        async move { send_renewals(&client, &named).await }
+    }
+
+    /// Returns whether to go on renewing.
+    pub(crate) fn handle_result(&mut self, result: RenewalResult, now: BootTime) -> bool {
+        self.is_in_request = false;
+        let confirmed = match result {
+            RenewalResult::Failed(reason) => {
+                self.last_failure = Some(reason);
+                self.renew_at.get_or_insert(now + self.attempt_timeout / 4);
+                Ok(())
+            }
+            // Once the deadline has passed the lease is lost, even if a confirmation arrives.
+            RenewalResult::Renewed(_) if now >= self.live.deadline => Err(self.not_renewed()),
+            RenewalResult::Renewed(renewed) => self.confirm(&renewed, now),
+            RenewalResult::Ended(problem) => Err(Loss::LeaseEnded(problem)),
+        };
+        confirmed.map_err(|loss| self.report_loss(loss)).is_ok()
+    }
+
+    /// Moves the deadline after an executed renewal, unless the answer came too late.
+    fn confirm(&mut self, renewed: &Renewed, now: BootTime) -> Result<(), Loss> {
+        let (renewal, sent) = (&renewed.response.renewal, renewed.sent);
+        if !names_all(renewed, &self.holds) {
+            return Err(Loss::NotHeld);
+        }
+        self.grants.lock().record_renewal(renewed);
+        *self.position.lock() = renewed.response.position;
+        let ttl = Duration::from_millis(renewal.ttl_ms.min(renewal.remaining_ms));
+        let deadline = local_deadline(sent, ttl, self.stop_time);
+        if now >= deadline {
+            return Err(self.not_renewed());
+        }
+        // The deadline can move back: a lease that the cluster has made anew may have a shorter TTL.
+        self.live = LiveLease { deadline, sent };
+        let period = renewal_period(ttl, renewal.renew_after_ms);
+        self.renew_at.get_or_insert(sent + period);
+        self.last_failure = None;
+        drop(self.state.send_replace(Ok(self.live.clone())));
+        Ok(())
+    }
+
+    fn report_loss(&self, loss: Loss) {
+        tracing::debug!(%loss, "lease lost");
+        drop(self.state.send_replace(Err(loss)));
+    }
+
+    fn not_renewed(&self) -> Loss {
+        Loss::NotRenewed {
+            last_failure: self.last_failure.clone(),
+        }
+    }
+}
+
+/// Renews leases, each given with the position of its last answer. Returns a result for each, in their order.
+async fn send_renewals(
+    client: &Client,
+    leases: &[(LeaseSecret, LeaseId, Arc<Mutex<Position>>)],
+) -> Result<Vec<RenewalResult>, Error> {
+    if let [(secret, _, last)] = leases {
+        return match client.renew_checked(secret, |it| it > *last.lock()).await {
+            Ok(renewed) => Ok(vec![RenewalResult::Renewed(renewed)]),
+            Err(Error::Refused { problem }) => Ok(vec![RenewalResult::of_problem(problem)]),
+            Err(error) => Err(error),
+        };
+    }
+    let body = RenewRequest {
+        lease: None,
+        leases: Some(leases.iter().map(|(secret, ..)| secret.clone()).collect()),
+    };
+    // After a restore, some leases have positions that the cluster has not reached. They must not harm the others.
+    let belongs = |answer: &RenewManyResponse| {
+        let ids = answer.leases.iter().map(|result| result.lease_id);
+        let mut results = answer.leases.iter().zip(leases);
+        ids.eq(leases.iter().map(|(_, id, _)| *id))
+            && results.any(|(result, (.., last))| {
+                result.problem.is_some() || answer.position > *last.lock()
+            })
+    };
+    let request = WireRequest::post(path::RENEW, &body)?;
+    let sending = client.send(request, Effect::Renewal, Ids::default(), &[], belongs);
+    let (answer, sent) = sending.await?;
+    let position = answer.position;
+    let results = answer.leases.into_iter().zip(leases);
+    let results = results.map(
+        |(result, (.., last))| match (result.problem, result.renewal) {
+            (Some(problem), _) => RenewalResult::of_problem(Box::new(problem)),
+            (None, Some(renewal)) if position > *last.lock() => {
+                let response = RenewResponse {
+                    lease_id: result.lease_id,
+                    renewal,
+                    position,
+                };
+                RenewalResult::Renewed(Renewed { response, sent })
+            }
+            (None, _) => RenewalResult::Failed("the answer belongs to another request".to_owned()),
+        },
+    );
+    Ok(results.collect())
+}
+
+fn has_ended(problem: &Problem) -> bool {
+    matches!(
+        problem.code,
+        ErrorCode::LeaseEnded | ErrorCode::LeaseNotFound
+    )
+}
+
+/// Returns the time between two renewals: what the cluster asks for, but from a twentieth to a third of the TTL.
+fn renewal_period(ttl: Duration, renew_after_ms: u64) -> Duration {
+    Duration::from_millis(renew_after_ms).clamp(ttl / 20, ttl / 3)
+}

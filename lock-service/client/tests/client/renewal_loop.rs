@@ -1,0 +1,90 @@
+//! Tests the loop that renews all leases of a client. `tests/clients/protocol` has the cases that all languages share.
+
+use std::time::Duration;
+
+use lock_api::LeaseSecret;
+use lock_client::{Client, LockGuard};
+use serde_json::{Value, json};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::sleep;
+
+use crate::fake_server::{Reaction, Request, TOKEN, answer, cluster, healthy, problem, renewed};
+use crate::support::{client, http_builder, wait_until};
+
+const TTL: Duration = Duration::from_secs(15);
+
+fn count_leases(request: &Request) -> usize {
+    request.body["leases"].as_array().map_or(1, Vec::len)
+}
+
+/// Renews leases that each hold the lock `a`.
+fn renew_all(request: &Request) -> Reaction {
+    let Some(leases) = request.body["leases"].as_array() else {
+        return renewed(15_000);
+    };
+    let result = |lease: &Value| {
+        let lease: LeaseSecret = lease.as_str().unwrap().parse().unwrap();
+        let holds = json!([{"lock": "a", "mode": "exclusive", "token": TOKEN}]);
+        let renewal = json!({"ttl_ms": 15_000, "renew_after_ms": 5_000, "remaining_ms": 15_000, "holds": holds});
+        json!({"lease_id": lease.id(), "renewal": renewal})
+    };
+    answer(json!({"leases": leases.iter().map(result).collect::<Value>(), "position": "9.0"}))
+}
+
+async fn take(client: &Client, count: usize) -> Vec<LockGuard> {
+    let mut guards = Vec::new();
+    for _ in 0..count {
+        guards.push(client.lock("a").acquire().await.unwrap());
+    }
+    guards
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_locks_are_renewed_in_few_requests() {
+    let server = cluster(renew_all);
+    let guards = take(&client(&[&server]), 1_500).await;
+    sleep(TTL).await;
+    let before = server.requests("/v1/renew").len();
+    sleep(TTL).await;
+    assert!(guards.iter().all(LockGuard::is_held));
+    let requests = &server.requests("/v1/renew")[before..];
+    assert!(requests.len() <= 9, "{} requests", requests.len());
+    assert!(requests.iter().all(|it| count_leases(it) <= 1_024));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_shrink_until_a_node_accepts_them() {
+    let server = cluster(|request| match count_leases(request) {
+        ..=10 => renew_all(request),
+        _ => problem("invalid_request"),
+    });
+    let guards = take(&client(&[&server]), 100).await;
+    sleep(2 * TTL).await;
+    assert!(guards.iter().all(LockGuard::is_held));
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_lock_is_left_out_of_later_renewals() {
+    let server = cluster(renew_all);
+    let mut guards = take(&client(&[&server]), 3).await;
+    guards.pop().unwrap().abandon();
+    sleep(TTL).await;
+    let requests = server.requests("/v1/renew");
+    assert!(!requests.is_empty() && requests.iter().all(|it| count_leases(it) == 2));
+}
+
+#[test]
+fn client_renews_after_the_runtime_of_an_earlier_lock_has_ended() {
+    let start = || -> Runtime { Builder::new_current_thread().enable_all().build().unwrap() };
+    let (first, second, server) = (start(), start(), healthy());
+    let client = http_builder(&[&server.endpoint]).build().unwrap();
+    let earlier = first.block_on(take(&client, 1));
+    drop(first);
+    second.block_on(async {
+        let guards = take(&client, 1).await;
+        let lease = server.requests("/v1/acquire").pop().unwrap().body["lease"].clone();
+        let is_renewed = |request: &Request| request.body["lease"] == lease;
+        wait_until(|| server.requests("/v1/renew").iter().any(is_renewed)).await;
+        assert!(guards[0].is_held() && !earlier[0].is_held());
+    });
+}
