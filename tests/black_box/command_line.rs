@@ -82,6 +82,37 @@ async fn held_locks_are_listed_checked_watched_and_released_by_force() {
 }
 
 #[tokio::test]
+async fn lock_publishes_metadata_and_follows_its_value_file() {
+    let cluster = Cluster::pooled().await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("progress");
+    std::fs::write(&file, "begun\n").unwrap();
+    let options = format!("--metadata zone=b=c --value-file {}", file.display());
+    let line = format!("lock job {options} -- cat");
+    let mut holder = cluster
+        .palisade(&line)
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let until_value = async |value: Value| {
+        eventually(&format!("the value is {value}"), async || {
+            let holder = cluster.http(0).lock("job").await["holders"][0].clone();
+            (holder.is_object() && holder["value"] == value).then_some(holder)
+        })
+        .await
+    };
+    let first = until_value("begun".into()).await;
+    let leases = json(&cluster, "leases").await.to_string();
+    assert!(leases.contains(r#""metadata":{"zone":"b=c"}"#), "{leases}");
+    std::fs::write(&file, "half").unwrap();
+    assert_eq!(until_value("half".into()).await["token"], first["token"]);
+    std::fs::remove_file(&file).unwrap();
+    until_value(Value::Null).await;
+    drop(holder.stdin.take());
+    assert_eq!(status_of(holder).await, Some(0));
+}
+
+#[tokio::test]
 async fn shared_locks_and_permits_are_held_together() {
     let cluster = Cluster::pooled().await;
     let hold = |options| {

@@ -1,5 +1,6 @@
 //! Defines the commands and options. Clap turns their doc comments into the help text.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,8 +12,10 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use lock_api::{MembershipVersion, Principal, TokenRole};
 use lock_client::{
-    DEFAULT_ENDPOINTS, Endpoint, FencingToken, LeaseId, LockName, LockValue, Owner, parse_endpoints,
+    DEFAULT_ENDPOINTS, Endpoint, FencingToken, LeaseId, LockName, LockValue, Metadata, Owner,
+    parse_endpoints,
 };
+use user_input::unquote;
 
 use crate::duration;
 
@@ -232,12 +235,16 @@ Example: palisade lock reports/nightly --ttl 30s -- ./make-report
 
 Exit status: that of the command (128+N if signal N ended it), or
   2    wrong arguments          69   cluster unreachable
-  70   lock lost while the command ran
+  70   lock lost while the command ran, or its output cut off after --linger
   75   lock not acquired in time (or --conflict-exit-code)
   126  command cannot be run    127  command not found
 
 If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. When the lock
-expires, the command is killed. Palisade never stops daemons, which leave the session (setsid).")]
+expires, the command is killed. Palisade never stops daemons, which leave the session (setsid).
+
+Palisade cannot stop work that a server does for the command, as with ssh, docker run, systemd-run, or
+sudo on a terminal. It can go on beside the next holder. Use ssh -tt or systemd-run --scope, or stop it
+with --on-lost, and let the work check its fencing token.")]
 pub(crate) struct LockArguments {
     /// Name of the lock. Quote it if it contains spaces
     #[arg(required_unless_present = "one_of")]
@@ -252,11 +259,10 @@ pub(crate) struct LockArguments {
     #[arg(
         long,
         value_name = "NAMES",
-        value_delimiter = ',',
-        value_parser = |name: &str| LockName::new(name.trim()),
+        value_parser = parse_names,
         conflicts_with_all = ["name", "others", "shared", "permits", "limit"]
     )]
-    pub(crate) one_of: Vec<LockName>,
+    one_of: Vec<Names>,
 
     /// Share the locks with other shared holders
     #[arg(long, short, conflicts_with_all = ["permits", "limit"])]
@@ -274,17 +280,17 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration::parse)]
     pub(crate) ttl: Duration,
 
-    /// How long to wait for the lock
+    /// How long to wait for the lock, also while the cluster is down. Without this option, palisade waits 30s for
+    /// the lock, and 5s for the cluster
     #[arg(
         long,
         short,
         visible_alias = "timeout",
         value_name = "DURATION",
-        default_value = "30s",
         value_parser = duration::parse,
         conflicts_with = "try_once"
     )]
-    pub(crate) wait: Duration,
+    pub(crate) wait: Option<Duration>,
 
     /// Do not wait: fail if the lock is not free
     #[arg(long = "try", short = 'n', visible_alias = "nonblock")]
@@ -323,6 +329,22 @@ pub(crate) struct LockArguments {
     #[arg(long, value_name = "TEXT", value_parser = parse_owner)]
     pub(crate) owner: Option<Owner>,
 
+    /// A fact about the holder, for people and tools. Can be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_entry)]
+    metadata: Vec<(String, String)>,
+
+    /// Text to publish while the lock is held, such as an address
+    #[arg(long, value_name = "TEXT", conflicts_with = "value_file")]
+    pub(crate) value: Option<LockValue>,
+
+    /// Publish the text of this file instead, and follow its changes, such as the command's progress
+    #[arg(long, value_name = "FILE")]
+    pub(crate) value_file: Option<PathBuf>,
+
+    /// How long processes that outlive the command may go on under the lock, before palisade stops them
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
+    pub(crate) linger: Duration,
+
     /// Time between SIGTERM and SIGKILL when palisade stops the command [default: 2s, but at most a fifth of the
     /// TTL]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
@@ -336,7 +358,20 @@ pub(crate) struct LockArguments {
 impl LockArguments {
     /// The names of all locks, in the order of the command line.
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
-        self.name.iter().chain(&self.others).chain(&self.one_of)
+        self.name.iter().chain(&self.others).chain(self.one_of())
+    }
+
+    pub(crate) fn one_of(&self) -> Vec<&LockName> {
+        self.one_of.iter().flat_map(|names| &names.0).collect()
+    }
+
+    pub(crate) fn metadata(&self) -> anyhow::Result<Metadata> {
+        let mut entries = BTreeMap::new();
+        for (key, value) in &self.metadata {
+            let earlier = entries.insert(key.clone(), value.clone());
+            ensure!(earlier.is_none(), "--metadata has the key {key:?} twice");
+        }
+        Metadata::new(entries).context("--metadata")
     }
 }
 
@@ -753,6 +788,33 @@ fn parse_token_prefix(text: &str) -> anyhow::Result<LockName> {
         "the prefix is empty; omit --prefixes to allow all names"
     );
     Ok(LockName::new(prefix)?)
+}
+
+#[derive(Debug, Clone)]
+struct Names(Vec<LockName>);
+
+/// Splits at commas and line ends. Quotes may stand around the list, or around each name.
+fn parse_names(list: &str) -> anyhow::Result<Names> {
+    let inside = unquote(list);
+    let list = if inside.contains(['"', '\'']) {
+        list.trim()
+    } else {
+        inside
+    };
+    let lines = list
+        .lines()
+        .map(|line| line.trim_end().trim_end_matches(','));
+    let names = lines
+        .flat_map(|line| line.split(','))
+        .map(|name| LockName::new(unquote(name)));
+    let names = names.collect::<Result<Vec<_>, _>>()?;
+    ensure!(!names.is_empty(), "the list is empty");
+    Ok(Names(names))
+}
+
+fn parse_entry(text: &str) -> anyhow::Result<(String, String)> {
+    let (key, value) = text.split_once('=').context("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 fn parse_owner(text: &str) -> anyhow::Result<Owner> {

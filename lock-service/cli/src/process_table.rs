@@ -6,6 +6,7 @@
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -54,6 +55,18 @@ pub(crate) fn is_zombie(id: Pid) -> bool {
     proc_id(id)
         .and_then(state_and_parent)
         .is_some_and(|(state, _)| state == 'Z')
+}
+
+/// The name of a process's program. It is empty if the process has ended.
+pub(crate) fn name(id: Pid) -> String {
+    let name = proc_id(id).and_then(|id| fs::read(format!("/proc/{id}/comm")).ok());
+    String::from_utf8_lossy(name.unwrap_or_default().trim_ascii_end()).into_owned()
+}
+
+/// Identifies the pipe that a process has open with this descriptor, if it is one.
+pub(crate) fn pipe(id: Pid, descriptor: i32) -> Option<u64> {
+    let file = fs::metadata(format!("/proc/{}/fd/{descriptor}", proc_id(id)?)).ok()?;
+    file.file_type().is_fifo().then(|| file.ino())
 }
 
 fn children_of_threads(parent: ProcId) -> Vec<ProcId> {

@@ -102,6 +102,12 @@ impl Work {
                 .all(|process| kill(process.id, None) == Err(Errno::EPERM))
     }
 
+    /// The processes that have not ended.
+    pub(crate) fn running(&self) -> Vec<Pid> {
+        let ids = self.processes().into_iter().map(|process| process.id);
+        ids.filter(|id| !is_zombie(*id)).sorted().collect()
+    }
+
     pub(crate) fn contains(&self, id: Pid) -> bool {
         self.processes().iter().any(|process| process.id == id)
     }

@@ -9,9 +9,11 @@
 //! lost. `watchdog` does so if this process cannot. `relay` and `witness` pass signals on.
 
 mod interpreter;
+mod leftovers;
 mod relay;
 mod supervisor;
 mod terminal;
+mod value_file;
 pub(crate) mod watchdog;
 pub(crate) mod witness;
 
@@ -20,12 +22,14 @@ use std::time::Duration;
 
 use anyhow::bail;
 use itertools::Itertools;
-use lock_api::{BlockReason, END_EARLIER, ErrorCode};
+use lock_api::{BlockReason, END_EARLIER, EndReason, ErrorCode};
 use lock_client::{
-    Client, Error, LeaseId, LockGuard, LockName, LockRequest, Owner, fits, smallest_ttl,
+    Client, Error, LeaseId, LockGuard, LockName, LockRequest, LockValue, Loss, Metadata, Owner,
+    fits, smallest_ttl,
 };
 use tokio::time::Instant;
 
+use self::terminal::Terminal;
 use crate::arguments::LockArguments;
 use crate::exit::{Failure, Outcome, outside_limits};
 use crate::signals::{self, Signals};
@@ -49,8 +53,9 @@ const SIGNALS: [i32; 9] = [
 const MAX_DEFAULT_GRACE: Duration = Duration::from_secs(2);
 /// How long to wait until the cluster confirms that an abandoned request is cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait before asking again for a lock that is in use in another mode.
-const MISMATCH_PAUSE: Duration = Duration::from_millis(500);
+const DEFAULT_WAIT: Duration = Duration::from_secs(30);
+/// How long to wait before asking again for a lock that is in use in another mode, or during an outage.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout for looking up who holds a lock. The result is only used in messages.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The smallest TTL that a cluster allows by default. Only used in advice, because a cluster can allow shorter TTLs.
@@ -61,9 +66,16 @@ pub(crate) async fn run(client: Client, arguments: LockArguments) -> Outcome {
     // A program that traces passes its trace context to its children in this variable. The command inherits it.
     let trace_parent = std::env::var("TRACEPARENT").ok();
     let client = client.with_trace(trace_parent.and_then(|text| text.parse().ok()));
+    warn_of_unsplit_names(&arguments);
+    let value = match &arguments.value_file {
+        Some(path) => value_file::read(path).await.map_err(Failure::usage)?,
+        None => arguments.value.clone(),
+    };
+    let metadata = arguments.metadata().map_err(Failure::usage)?;
+    let request = request(&client, &arguments, grace, value.clone(), metadata);
     let mut signals = Signals::catch(&SIGNALS)?;
-    match acquire(&client, &arguments, grace, &mut signals).await {
-        Ok(held) => supervisor::run(&client, held, &arguments, grace, signals).await,
+    match acquire(&client, request, &arguments, &mut signals).await {
+        Ok(held) => supervisor::run(&client, held, value, &arguments, grace, signals).await,
         Err(status) => Ok(status),
     }
 }
@@ -98,19 +110,27 @@ fn grace(ttl: Duration, asked: Option<Duration>) -> anyhow::Result<Duration> {
     )
 }
 
-/// Acquires the lock. If that fails, prints the reason and returns the exit status.
-async fn acquire(
+/// A lock's name may contain spaces and semicolons, so they do not separate names.
+fn warn_of_unsplit_names(arguments: &LockArguments) {
+    let is_suspect = |name: &&LockName| {
+        let name = name.as_str();
+        name.contains([';', '"']) || (arguments.one_of().len() == 1 && name.contains(' '))
+    };
+    if let Some(name) = arguments.one_of().into_iter().find(is_suspect) {
+        exit::say(format_args!(
+            "warning: --one-of takes {:?} as the name of one lock. Separate names with commas",
+            name.as_str()
+        ));
+    }
+}
+
+fn request(
     client: &Client,
     arguments: &LockArguments,
     grace: Duration,
-    signals: &mut Signals,
-) -> Result<LockGuard, ExitCode> {
-    let name = quote_names(arguments);
-    let wait = if arguments.try_once {
-        Duration::ZERO
-    } else {
-        arguments.wait
-    };
+    value: Option<LockValue>,
+    metadata: Metadata,
+) -> LockRequest {
     let with_mode =
         |request: LockRequest| match (arguments.shared, arguments.permits, arguments.limit) {
             (true, ..) => request.shared(),
@@ -119,20 +139,42 @@ async fn acquire(
         };
     let mut request = match &arguments.name {
         Some(name) => with_mode(client.lock(name.as_str())),
-        None => client.lock_one_of(arguments.one_of.iter().map(LockName::as_str)),
+        None => client.lock_one_of(arguments.one_of().into_iter().map(LockName::as_str)),
     };
     for other in &arguments.others {
         request = with_mode(request.and(other.as_str()));
     }
     request = request
         .ttl(arguments.ttl)
-        .wait(wait)
+        .metadata(metadata)
         .minimum_hold(arguments.at_least)
         .stop_time(grace + KILL_ALLOWANCE);
     if let Some(owner) = arguments.owner.clone().or_else(default_owner) {
         request = request.owner(owner);
     }
-    let lock = acquire_with_retries(request, wait);
+    match value {
+        Some(value) => request.value(value),
+        None => request,
+    }
+}
+
+/// Acquires the lock. If that fails, prints the reason and returns the exit status.
+async fn acquire(
+    client: &Client,
+    request: LockRequest,
+    arguments: &LockArguments,
+    signals: &mut Signals,
+) -> Result<LockGuard, ExitCode> {
+    let name = quote_names(arguments);
+    let wait = if arguments.try_once {
+        Duration::ZERO
+    } else {
+        arguments.wait.unwrap_or(DEFAULT_WAIT)
+    };
+    // A wait that the user has asked for lasts, through outages and through signals that are meant to reload the app.
+    let is_standby = arguments.wait.is_some();
+    let has_terminal = Terminal::open().is_some();
+    let lock = acquire_with_retries(request, wait, is_standby);
     let waiting = output::explain_wait(async {
         let why = match why_waiting(client, arguments).await {
             Some(why) => format!(": {why}"),
@@ -146,6 +188,8 @@ async fn acquire(
             let signal = signals.next().await;
             match signal {
                 libc::SIGCHLD | libc::SIGWINCH => {}
+                libc::SIGUSR1 | libc::SIGUSR2 if is_standby => {}
+                libc::SIGHUP if is_standby && !has_terminal => {}
                 signal => return signal,
             }
         }
@@ -188,24 +232,45 @@ async fn acquire(
 /// while other clients use the lock in another mode or with another limit, as during a rolling deployment. Retrying
 /// instead of queueing is not unfair: clients with the new limit can only begin when the last holder with the old limit
 /// has gone, and then they share the permits.
-async fn acquire_with_retries(request: LockRequest, wait: Duration) -> Result<LockGuard, Error> {
+async fn acquire_with_retries(
+    request: LockRequest,
+    wait: Duration,
+    through_outages: bool,
+) -> Result<LockGuard, Error> {
     let end = Instant::now() + wait;
+    let mut has_told = false;
     loop {
         let left = end.saturating_duration_since(Instant::now());
-        match request.clone().wait(left).acquire().await {
-            Err(error)
-                if error.code() == Some(&ErrorCode::ModeMismatch) && left > MISMATCH_PAUSE =>
-            {
-                tokio::time::sleep(MISMATCH_PAUSE).await;
-            }
+        let error = match request.clone().wait(left).acquire().await {
+            Err(error) if Instant::now() + RETRY_PAUSE < end => error,
             result => return result,
+        };
+        if through_outages && is_outage(&error) {
+            if !std::mem::replace(&mut has_told, true) {
+                exit::say(format_args!("{error}. Trying again until --wait is over"));
+            }
+        } else if error.code() != Some(&ErrorCode::ModeMismatch) {
+            return Err(error);
         }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn is_outage(error: &Error) -> bool {
+    match error {
+        Error::Unavailable { .. } => !error.is_rejected_certificate(),
+        Error::Unknown { .. } | Error::LostBeforeUse(Loss::NotRenewed { .. }) => true,
+        Error::LostBeforeUse(Loss::LeaseEnded(problem)) => {
+            problem.lease_end != Some(EndReason::LeaseRevokedById)
+        }
+        Error::Refused { problem } => problem.retryable,
+        _ => false,
     }
 }
 
 fn quote_names(arguments: &LockArguments) -> String {
-    if let [first, .., last] = arguments.one_of.as_slice() {
-        let between = if arguments.one_of.len() > 2 {
+    if let [first, .., last] = arguments.one_of().as_slice() {
+        let between = if arguments.one_of().len() > 2 {
             "..., "
         } else {
             ""
@@ -226,7 +291,7 @@ fn is_held_by_others(error: &Error) -> bool {
 }
 
 async fn why_waiting(client: &Client, arguments: &LockArguments) -> Option<String> {
-    if arguments.one_of.len() > 1 {
+    if arguments.one_of().len() > 1 {
         return None;
     }
     let lookup = async {
@@ -269,7 +334,7 @@ fn describe_error(error: &Error, arguments: &LockArguments, wait: Duration) -> S
             // After the first semicolon, the detail has advice for users of the HTTP API. Leave that out.
             let detail = || problem.detail.split(';').take(1).collect();
             let reason = reason.unwrap_or_else(detail);
-            if let (count @ 2.., Some(lock)) = (arguments.one_of.len(), &problem.lock) {
+            if let (count @ 2.., Some(lock)) = (arguments.one_of().len(), &problem.lock) {
                 let when = if wait.is_zero() {
                     "is free".to_owned()
                 } else {

@@ -9,15 +9,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use itertools::Itertools;
-use lock_client::{BootTime, BootTimer, Client, Error, HoldState, LockGuard, Loss};
+use lock_client::{BootTime, BootTimer, Client, Error, HoldState, LockGuard, LockValue, Loss};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
 use tokio::process::Child;
 
-use super::interpreter;
 use super::relay::Relay;
 use super::terminal::{self, Terminal};
 use super::watchdog::{Ended, Plan, ROLE, Report};
+use super::{interpreter, leftovers, value_file};
 use crate::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::process_table;
@@ -26,14 +26,15 @@ use crate::signals::{self, END, Sender, Signals};
 use crate::watchdog::{self, Watchdog};
 use crate::work::{self, CHECK_INTERVAL, KILL_TIMEOUT, Work};
 
-/// After the command has ended, its descendants have this long to end by themselves.
-const LINGER: Duration = Duration::from_millis(100);
+/// After the command has ended, its descendants have at least this long to end by themselves.
+const SHORTEST_LINGER: Duration = Duration::from_millis(100);
 /// How long to wait for a cluster that does not confirm a release at once.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(7);
 
 pub(super) async fn run(
     client: &Client,
     held: LockGuard,
+    value: Option<LockValue>,
     arguments: &LockArguments,
     grace: Duration,
     mut signals: Signals,
@@ -45,7 +46,17 @@ pub(super) async fn run(
     }
     let error = match Supervisor::start(client, &held, arguments, grace, signals, terminal).await {
         Ok(Some(mut supervisor)) => {
-            supervisor.wait_until_gone(&held).await;
+            let follow_value = async {
+                match &arguments.value_file {
+                    Some(path) => value_file::follow(path, &held, value).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = supervisor.wait_until_gone(&held) => {}
+                never = follow_value => match never {},
+            }
             match supervisor.start_error.take() {
                 Some(error) => error,
                 None => return Ok(supervisor.finish(client, held).await),
@@ -98,6 +109,7 @@ struct Supervisor {
     relay: Relay,
     timer: BootTimer,
     grace: Duration,
+    linger: Duration,
     deadline: BootTime,
     stage: Stage,
     /// Why the command could not be run.
@@ -108,6 +120,8 @@ struct Supervisor {
     maximum_end: Option<BootTime>,
     /// Whether the command was stopped although the lock was held: after `--maximum-hold`, or without a watchdog.
     is_cut_short: bool,
+    /// Whether a process was stopped while it worked on the command's output.
+    is_output_cut: bool,
     environment: Vec<(&'static str, String)>,
     on_lost: Option<String>,
     /// The process of `--on-lost` while it runs, and the end of its grace period.
@@ -171,6 +185,7 @@ impl Supervisor {
             relay,
             timer,
             grace,
+            linger: arguments.linger,
             deadline,
             stage: Stage::Running,
             start_error: None,
@@ -178,6 +193,7 @@ impl Supervisor {
             lost: false,
             maximum_end: arguments.maximum_hold.map(|hold| BootTime::now() + hold),
             is_cut_short: false,
+            is_output_cut: false,
             environment,
             on_lost: arguments.on_lost.clone(),
             hook: None,
@@ -256,6 +272,9 @@ impl Supervisor {
     fn handle_signal(&mut self, number: i32) {
         if END.contains(&number) {
             self.explain_if_forbidden();
+            if let Stage::Lingering(end) = &mut self.stage {
+                *end = (BootTime::now() + self.grace).min(*end);
+            }
         }
         if number != libc::SIGCHLD
             && let Ok(signal) = Signal::try_from(number)
@@ -352,13 +371,23 @@ impl Supervisor {
                     self.work
                         .signal_groups(signal, |group| !self.relay.is_group_of_command(group));
                 }
-                self.stage = Stage::Lingering(BootTime::now() + LINGER.max(self.grace));
+                self.stage = Stage::Lingering(BootTime::now() + SHORTEST_LINGER.max(self.grace));
             }
             Stage::Running if self.ended.is_some() => {
-                self.stage = Stage::Lingering(BootTime::now() + LINGER);
+                // Nobody waits for the results of a command that was interrupted.
+                let is_interrupted = matches!(self.ended, Some(Ended::Signalled(_)))
+                    || self.signals.has_arrived(libc::SIGINT);
+                let now = BootTime::now();
+                let end = if is_interrupted {
+                    now
+                } else {
+                    now + self.linger
+                };
+                let end = self.maximum_end.map_or(end, |maximum| maximum.min(end));
+                self.stage = Stage::Lingering(end.max(now + SHORTEST_LINGER));
             }
             Stage::Lingering(end) if end.is_reached() => {
-                say("the command has exited but some of its processes still run; stopping them");
+                self.report_leftovers();
                 self.terminate();
             }
             Stage::Terminated(kill_at) if kill_at.is_reached() => {
@@ -382,6 +411,24 @@ impl Supervisor {
             Stage::Killed(_) | Stage::Stuck => self.work.signal(Signal::SIGKILL),
             _ => {}
         }
+    }
+
+    fn report_leftovers(&mut self) {
+        let processes = self.work.running();
+        if processes.is_empty() {
+            return;
+        }
+        self.is_output_cut = leftovers::has_unfinished_reader(&processes);
+        let warning = if self.is_output_cut {
+            " THE OUTPUT MAY BE INCOMPLETE."
+        } else {
+            ""
+        };
+        say(format_args!(
+            "the command has exited but some of its processes still run; stopping {}.{warning} Let the command wait \
+             for them, or change --linger",
+            leftovers::list(&processes)
+        ));
     }
 
     /// Tells the watchdog when to kill the work.
@@ -420,6 +467,7 @@ impl Supervisor {
         ExitCode::from(match self.ended {
             _ if lost || self.is_cut_short => exit::LOST,
             _ if is_script_interrupted => return signals::die_of(libc::SIGINT),
+            Some(Ended::Exited(0)) if self.is_output_cut => exit::LOST,
             Some(Ended::Exited(code)) => u8::try_from(code & 0xff).unwrap_or(u8::MAX),
             Some(Ended::Signalled(signal)) if self.signals.has_arrived(signal) => {
                 return signals::die_of(signal);
@@ -439,6 +487,8 @@ async fn give_back<T>(
 ) {
     let (name, ttl) = (held.name().to_owned(), held.ttl());
     let Err(error) = how(held).await else {
+        // A lease with metadata ends by a request of its own. If that fails, it expires without locks.
+        client.settle(super::CANCEL_TIMEOUT).await;
         return;
     };
     let is_retried = matches!(error, Error::Unknown { .. } | Error::Unavailable { .. });

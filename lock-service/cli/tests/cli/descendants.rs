@@ -176,7 +176,7 @@ fn sigterm_stops_all_steps_before_the_release() {
 
 #[test]
 fn end_of_command_stops_all_steps_before_the_release() {
-    let mut job = Job::start_steps(&[]);
+    let mut job = Job::start_steps(&["--linger=0"]);
     std::fs::write(job.file("end"), "").unwrap();
     job.assert_ends(0, &["still run"]);
     job.assert_released_after_steps();

@@ -1,11 +1,13 @@
 //! Tests `palisade lock` as its users see it: the command's environment, exit statuses and signals.
 
+use std::collections::HashSet;
 use std::fs::Permissions;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -13,8 +15,8 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::fake_server::{
-    FakeServer, TOKEN, cluster_with_handlers, granted, healthy, problem, problem_with, queued,
-    renewed,
+    FakeServer, Reaction, Request, TOKEN, cluster_with_handlers, granted, healthy, problem,
+    problem_with, queued, renewed,
 };
 use crate::support::{
     Family, assert_ends, descendants, is_alive, lock, palisade, send, skip, start, stderr, stdout,
@@ -33,6 +35,100 @@ fn lock_gives_the_command_its_environment() {
     let acquire = &server.requests("/v1/acquire")[0].body;
     assert_eq!(acquire["ttl_ms"], 15_000);
     assert_eq!(acquire["wait_ms"], 30_000);
+}
+
+#[test]
+fn lock_is_held_until_a_reader_of_the_output_has_finished() {
+    let server = healthy();
+    let script = "echo data > >(cat; sleep 0.5; echo end)";
+    let output = lock(&server, &["--linger", "10m"], &["bash", "-c", script]);
+    assert_ends(&output, 0, &[]);
+    assert_eq!((&*stdout(&output), &*stderr(&output)), ("data\nend\n", ""));
+}
+
+#[test]
+fn lock_fails_if_it_cuts_off_a_reader_but_not_for_background_processes() {
+    for (script, status) in [
+        (
+            "exec 3> >(read; touch ready; exec sleep 1000); echo >&3",
+            70,
+        ),
+        ("(touch ready; exec sleep 1000) &", 0),
+        (
+            "exec 2> >(exec cat >&2); (touch ready; exec sleep 1000) &",
+            0,
+        ),
+        ("sleep 1000 | (touch ready; exec sleep 1000) &", 0),
+    ] {
+        let (server, folder) = (healthy(), tempfile::tempdir().unwrap());
+        let folder = folder.path().display();
+        let script = format!("cd {folder}; {script}\nuntil [ -e ready ]; do sleep 0.01; done");
+        let output = lock(&server, &["--linger", "0"], &["bash", "-c", &script]);
+        assert_ends(&output, status, &["still run; stopping ", "--linger"]);
+    }
+}
+
+#[test]
+fn wait_that_was_asked_for_lasts_through_outages_and_reloads() {
+    let is_back = Arc::new(AtomicBool::new(false));
+    let is_seen_back = Arc::clone(&is_back);
+    let acquire = move |request: &Request| {
+        if is_seen_back.load(Ordering::SeqCst) {
+            granted(request, true)
+        } else {
+            Reaction::Drop
+        }
+    };
+    let server = cluster_with_handlers(acquire, |_| renewed(15_000));
+    let standby = start(&server, &["--wait", "1h"], &["echo", "active"]);
+    let count_leases = || {
+        let requests = server.requests("/v1/acquire");
+        requests
+            .iter()
+            .map(|it| it.body["lease"].to_string())
+            .collect::<HashSet<_>>()
+            .len()
+    };
+    wait_until("it waits", || count_leases() > 0);
+    send(Signal::SIGUSR1, standby.id());
+    wait_until("it has given up a request", || count_leases() > 1);
+    is_back.store(true, Ordering::SeqCst);
+    let output = standby.wait_with_output();
+    assert_ends(&output, 0, &["until --wait is over"]);
+    assert_eq!(stdout(&output), "active\n");
+}
+
+#[test]
+fn one_of_reads_quoted_lists_and_warns_of_other_separators() {
+    for (list, names, warns) in [
+        ("\"a, b\"\r", json!(["a", "b"]), false),
+        ("\u{feff}'a','b'", json!(["a", "b"]), false),
+        ("a,\r\nb\nc\n", json!(["a", "b", "c"]), false),
+        ("room 1,room 2", json!(["room 1", "room 2"]), false),
+        ("a b", json!(["a b"]), true),
+        ("a;b", json!(["a;b"]), true),
+    ] {
+        let server = cluster_with_handlers(|_| problem("lock_held"), |_| renewed(15_000));
+        let arguments = ["lock", "--try", "--one-of", list, "--", "true"];
+        let output = palisade(&server.endpoint).args(arguments).output().unwrap();
+        assert_eq!(server.requests("/v1/acquire")[0].body["one_of"], names);
+        assert_eq!(stderr(&output).contains("warning"), warns, "{list}");
+    }
+}
+
+#[test]
+fn lock_refuses_wrong_metadata_and_value_files() {
+    let server = healthy();
+    for (options, words) in [
+        ("--metadata zone", "KEY=VALUE"),
+        ("--metadata =b", "--metadata"),
+        ("--metadata a=1 --metadata a=2", "twice"),
+        ("--value-file /", "not a regular file"),
+    ] {
+        let options: Vec<_> = options.split(' ').collect();
+        assert_ends(&lock(&server, &options, &["true"]), 2, &[words]);
+    }
+    assert!(server.requests("/v1/acquire").is_empty());
 }
 
 #[test]
@@ -72,7 +168,7 @@ fn lock_works_with_a_closed_stderr() {
             (&healthy(), &["sh", "-c", "kill -KILL $$"], 137),
         ] {
             let mut palisade = palisade(&server.endpoint);
-            palisade.args(["lock", "a", "--try", "--ttl", "3s", "--"]);
+            palisade.args(["lock", "a", "--try", "--ttl", "3s", "--linger=0", "--"]);
             let output = palisade.args(command).stderr(stderr()).output();
             assert_eq!(output.unwrap().status.code(), Some(status));
         }
@@ -221,7 +317,7 @@ fn lock_ends_the_group_before_the_release() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pid");
     let script = format!("sleep 1000 >/dev/null 2>&1 & echo $! > {}", file.display());
-    let output = lock(&server, &[], &["sh", "-c", &script]);
+    let output = lock(&server, &["--linger=0"], &["sh", "-c", &script]);
     assert_ends(&output, 0, &["still run"]);
     let pid = std::fs::read_to_string(&file).unwrap();
     let is_alive = is_alive(pid.trim().parse().unwrap());
