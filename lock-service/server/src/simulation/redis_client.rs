@@ -2,7 +2,7 @@
 //! its connection and goes on at the next node.
 //!
 //! The client keeps its value from hold to hold, so a late command of an earlier hold would match. It acquires only when
-//! the nodes can know that its old connections are closed, because `docs/recipes/from-redis.md` promises nothing before.
+//! the nodes can know that its old connections are closed, because `docs/reference/redis.md` promises nothing before.
 
 use std::io;
 use std::sync::Arc;
