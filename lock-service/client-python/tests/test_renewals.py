@@ -87,12 +87,12 @@ class Renewals(unittest.TestCase):
         def answer(_: int, path: str, body: Request) -> Any:
             if "leases" in body:
                 return None
-            return 200, {**LONG, "ttl_ms": 9_000} if body.get("ttl_ms") == 9_000 else LONG
+            return 200, {**LONG, "ttl_ms": 9_000} if body.get("owner") == "short" else LONG
 
         client, losses = palisade.Client(Nodes(self, 1, answer).urls, timeout=PATIENCE), []
         kept = self.hold(client, "a")
         first, kept._lease.may_renew_at = kept._lease.deadline, 0
-        short = self.hold(client, "a", ttl=9, lost=losses.append)
+        short = self.hold(client, "a", owner="short", lost=losses.append)
         eventually("the other is renewed", lambda: kept._lease.deadline > first and losses)
         self.assertEqual((kept.held, short.held), (True, False))
 

@@ -21,7 +21,7 @@ from ._call import ATTEMPT
 from ._connections import close_idle_connections
 from ._errors import PalisadeError
 from ._nodes import NoAnswer, Node, Nodes
-from ._renewal import Renewal, Ticket, split_into_batches
+from ._renewal import Renewal, Ticket, gather_batches
 from ._request import Request
 from ._threads import Threads
 
@@ -123,12 +123,8 @@ class Keeper:
         self._next_check = self._next_probe
         leases = list(self.leases.values())
         next_check = min([self._next_probe, *[lease.poll(time) for lease in leases]])
-        if any(lease.renew_at <= time for lease in leases):
-            # Take along the leases that will soon be due, so that all leases gather in few requests.
-            due = [lease for lease in leases if lease.may_renew_at <= time or lease.renew_at <= time]
-            tickets = [ticket for lease in due if (ticket := lease.begin_renewal())]
-            for batch in split_into_batches(tickets):
-                start_or_call(functools.partial(self._renew, batch))
+        for batch in gather_batches(leases, time):
+            start_or_call(functools.partial(self._renew, batch))
         self._next_check = min([next_check, *[lease.renew_at for lease in leases]])
 
     def _renew(self, batch: list[Ticket]) -> None:

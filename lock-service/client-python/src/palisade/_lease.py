@@ -99,6 +99,9 @@ class Lease:
         self.deadline = 0.0
         # When a renewal is due, and from when on the lease joins the renewal of others. Infinite during a renewal.
         self.renew_at = self.may_renew_at = math.inf
+        # Only similar TTLs share a request. On a slow cluster, the time limits of a short TTL would otherwise cut off
+        # every renewal of a long one.
+        self.ttl_group = math.ceil(options.ttl * 1000).bit_length()
         # At most how much the lease's locks add to the reply to a renewal.
         self.held_bytes = sum(
             len(str(lock.get("name")).encode(errors="replace")) + HOLD_BYTES for lock in options.locks

@@ -28,7 +28,18 @@ class Ticket(NamedTuple):
     until: float
 
 
-def split_into_batches(tickets: list[Ticket]) -> list[list[Ticket]]:
+def gather_batches(leases: list[Lease], time: float) -> list[list[Ticket]]:
+    """Begins the renewals that are due, and those that will soon be due, so that all leases gather in few requests."""
+    groups: dict[int, list[Ticket]] = {lease.ttl_group: [] for lease in leases if lease.renew_at <= time}
+    if groups:
+        for lease in leases:
+            is_half_due = lease.may_renew_at <= time or lease.renew_at <= time
+            if is_half_due and lease.ttl_group in groups and (ticket := lease.begin_renewal()):
+                groups[lease.ttl_group].append(ticket)
+    return [batch for group in sorted(groups) for batch in _split(groups[group])]
+
+
+def _split(tickets: list[Ticket]) -> list[list[Ticket]]:
     """Returns as few batches as the nodes allow, the most urgent first."""
     batches: list[list[Ticket]] = []
     held_bytes = 0
