@@ -136,7 +136,8 @@ class RenewalsTest {
             }
             return true;
         });
-        try (var fake = new FakeCluster()) {
+        var fake = new FakeCluster();
+        try {
             PalisadeClient client = fake.client();
             client.lock("logged").maximumHold(ofMillis(50)).acquire();
             eventually("the logger blocks", isBlocked::get);
@@ -145,6 +146,7 @@ class RenewalsTest {
         } finally {
             end.countDown();
             logger.setFilter(null);
+            fake.close();
         }
     }
 }

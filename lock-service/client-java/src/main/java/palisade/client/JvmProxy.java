@@ -32,6 +32,7 @@ final class JvmProxy {
     private final HealthCheck health;
     private final CountDownLatch firstCheck = new CountDownLatch(1);
     private boolean isChecking;
+    private volatile boolean hasLookedForProxy;
     private volatile boolean isNeeded;
 
     JvmProxy(Node node, HostNames names, Executor threads, HealthCheck health) {
@@ -47,7 +48,9 @@ final class JvmProxy {
         if (proxy == null) {
             return null;
         }
-        checkOnce();
+        if (firstCheck.getCount() > 0) {
+            check();
+        }
         if (!firstCheck.await(limit, TimeUnit.MILLISECONDS)) {
             throw new Exchange.NotConnected(new IOException("no answer in time, directly or through the JVM's proxy"));
         }
@@ -55,7 +58,8 @@ final class JvmProxy {
     }
 
     void checkOnce() {
-        if (firstCheck.getCount() > 0) {
+        if (!hasLookedForProxy) {
+            hasLookedForProxy = true;
             check();
         }
     }
