@@ -8,7 +8,7 @@
 import { now, sleep } from "./clock.js";
 import { RefusedError, RefusedForNowError, UnavailableError, type Problem } from "./errors.js";
 import type { Json } from "./json.js";
-import { NoAnswer, readObject, type Node } from "./node.js";
+import { NoAnswer, type Node } from "./node.js";
 import { PROXY_PASSWORD_HINT } from "./proxy.js";
 import { Question, type Expected } from "./question.js";
 import type { Credentials } from "./settings.js";
@@ -207,12 +207,12 @@ export class Cluster {
     const [node, sent, token] = [this.chooseNode([]), now(), this.credentials.read()];
     const request = { path: `/v1/events?${query.toString()}`, headers: authorization(token), signal };
     try {
-      const { status, text } = await node.open({ ...request, limit: ATTEMPT_TIMEOUT }, MAX_SILENCE);
-      if (status === 200) {
-        yield* text;
+      const response = await node.openEvents({ ...request, limit: ATTEMPT_TIMEOUT }, MAX_SILENCE);
+      if ("text" in response) {
+        yield* response.text;
         return;
       }
-      const problem = await readObject(text);
+      const { status, reply: problem } = response;
       const isFinal = isProblem(problem) && !problem.retryable;
       if (isFinal && !(problem.code === "unauthenticated" && this.mayAccept(token))) throw new RefusedError(problem);
       throw new NoAnswer(`HTTP ${status}`, false);

@@ -1,5 +1,7 @@
 /** Sends requests to one node, and remembers the node's failures. Nothing here retries. */
 
+import { finished, type Readable } from "node:stream";
+
 import { inBackground, now, timers } from "./clock.js";
 import type { Problem, RefusedError } from "./errors.js";
 import type { Json } from "./json.js";
@@ -54,13 +56,13 @@ export interface Request {
   readonly signal?: AbortSignal | undefined;
 }
 
-export interface Response {
-  readonly status: number;
-  /** The body. The caller must loop over it. Leaving the loop early closes the connection. */
-  readonly text: AsyncIterable<string>;
-  /** Closes the connection, even if the body has been read. */
-  readonly discard: () => void;
-}
+/** Either the text of a stream of events, or the reply that came instead. */
+export type EventsResponse =
+  | {
+      /** The caller must loop over it. Leaving the loop early closes the connection. */
+      readonly text: AsyncIterable<string>;
+    }
+  | { readonly status: number; readonly reply: Json };
 
 /** One node: its address, its recent failures, and the way to it. */
 export class Node {
@@ -106,26 +108,32 @@ export class Node {
 
   /** Sends a request and reads the whole answer. */
   async request(request: Request): Promise<{ status: number; reply: Json }> {
-    const { status, text, discard } = await this.open(request);
-    const reply = await readObject(text);
+    const attempt = new Attempt(request.signal);
+    const response = await this.send(request, attempt);
+    const reply = await this.readReply(response, attempt);
     if (request.question && !request.question.isAnsweredBy(reply)) {
-      discard(); // The true answer may still arrive on this connection.
+      response.discard(); // The true answer may still arrive on this connection.
       const isFromPalisade = "position" in reply || "code" in reply || "granted" in reply;
       if (isFromPalisade) throw new NoAnswer("no answer (the reply belongs to another request)", true);
     }
-    return { status, reply };
+    return { status: response.status, reply };
   }
 
-  /**
-   * Sends a request, and returns as soon as the response begins. With `maxSilence`, the body may take any time, as long
-   * as it never pauses for so long.
-   */
-  async open({ path, body, headers, limit, isWait, signal }: Request, maxSilence?: number): Promise<Response> {
-    const attempt = new Attempt(signal);
+  /** Opens a stream of events. It may take any time, as long as it never pauses for `maxSilence`. */
+  async openEvents(request: Request, maxSilence: number): Promise<EventsResponse> {
+    const attempt = new Attempt(request.signal);
+    const response = await this.send(request, attempt);
+    if (response.status === 200) return { text: this.readStream(response, attempt, maxSilence) };
+    return { status: response.status, reply: await this.readReply(response, attempt) };
+  }
+
+  /** Sends a request, and returns as soon as the response begins. */
+  private async send({ path, body, headers, limit, isWait }: Request, attempt: Attempt): Promise<HttpResponse> {
     attempt.allow(Math.min(limit, CONNECT_TIMEOUT));
     if (isWait) this.startHealthChecks(attempt);
     try {
-      const response = await this.transport.send({
+      if (attempt.abortReason) throw attempt.abortReason;
+      return await this.transport.send({
         path: this.pathPrefix + path,
         headers: {
           ...this.headers,
@@ -135,32 +143,42 @@ export class Node {
           "palisade-timeout-ms": String(Math.max(Math.floor(limit * 0.9), 1)),
         },
         body,
-        signal: attempt.signal,
+        onAbort: (abort) => {
+          attempt.abortRequest = abort;
+        },
         onConnected: () => {
           attempt.isConnected = true;
           attempt.allow(limit);
         },
       });
-      const discard = response.discard.bind(response);
-      return { status: response.status, text: this.readBody(response, attempt, maxSilence), discard };
     } catch (error) {
       this.endAttempt(attempt);
       throw toNoAnswer(error, attempt.isConnected);
     }
   }
 
-  private async *readBody(response: HttpResponse, attempt: Attempt, maxSilence?: number): AsyncGenerator<string> {
+  private async readReply(response: HttpResponse, attempt: Attempt): Promise<Json> {
+    try {
+      return parseObject(await readText(response.body));
+    } catch (error) {
+      throw new NoAnswer(`no answer (${describeError(attempt.abortReason ?? error)})`, true);
+    } finally {
+      this.endAttempt(attempt);
+    }
+  }
+
+  private async *readStream(response: HttpResponse, attempt: Attempt, maxSilence: number): AsyncGenerator<string> {
     const decoder = new TextDecoder();
     try {
-      if (maxSilence) attempt.allow(maxSilence);
+      attempt.allow(maxSilence);
       for await (const piece of response.body) {
         // The program may be slow, or never ask for the next event. Neither is the node's silence.
-        if (maxSilence) attempt.allow(Infinity);
-        yield decoder.decode(piece, { stream: true });
-        if (maxSilence) attempt.allow(maxSilence);
+        attempt.allow(Infinity);
+        yield decoder.decode(piece as Uint8Array, { stream: true });
+        attempt.allow(maxSilence);
       }
     } catch (error) {
-      throw new NoAnswer(`no answer (${describeError(attempt.signal.reason ?? error)})`, true);
+      throw new NoAnswer(`no answer (${describeError(attempt.abortReason ?? error)})`, true);
     } finally {
       this.endAttempt(attempt);
     }
@@ -185,21 +203,23 @@ export class Node {
       if (!this.isCheckingHealth) return;
       inBackground(HEALTH_CHECK_INTERVAL, check);
       this.request({ path: "/healthz", limit: HEALTH_CHECK_INTERVAL }).catch(() => {
-        for (const each of waits) if (this.waits.has(each)) each.abort("the node gives no sign of life");
+        for (const each of waits) if (this.waits.has(each)) each.abort(new Error("the node gives no sign of life"));
       });
     };
     inBackground(HEALTH_CHECK_INTERVAL, check);
   }
 }
 
-/** One request to one node. Its `signal` is aborted when its time is up, or when the caller's signal is aborted. */
+/** One request to one node. It is aborted when its time is up, or when the caller's signal is aborted. */
 class Attempt {
   /** Whether the request has had a connection, so that the node may have received it. */
   isConnected = false;
-  private readonly aborting = new AbortController();
-  readonly signal = this.aborting.signal;
+  abortReason: Error | undefined;
+  abortRequest: ((reason: Error) => void) | undefined;
   private timer: NodeJS.Timeout | undefined;
-  private readonly cancel = this.aborting.abort.bind(this.aborting, undefined);
+  private readonly cancel = (): void => {
+    this.abort(new DOMException("it was aborted", "AbortError"));
+  };
 
   constructor(private readonly caller: AbortSignal | undefined) {
     caller?.addEventListener("abort", this.cancel);
@@ -211,18 +231,20 @@ class Attempt {
     const { setTimeout, clearTimeout, setImmediate } = timers();
     clearTimeout(this.timer);
     this.timer = undefined;
-    if (milliseconds === Infinity || this.signal.aborted) return;
+    if (milliseconds === Infinity || this.abortReason) return;
     const timer = setTimeout(() => {
       // Let Node.js read pending data first. If the event loop was blocked, the answer may have arrived already.
       setImmediate(() => {
-        if (this.timer === timer) this.abort("it took too long");
+        if (this.timer === timer) this.abort(new Error("it took too long"));
       });
     }, milliseconds);
     this.timer = timer;
   }
 
-  abort(reason: string): void {
-    this.aborting.abort(new Error(reason));
+  abort(reason: Error): void {
+    if (this.abortReason) return;
+    this.abortReason = reason;
+    this.abortRequest?.(reason);
   }
 
   end(): void {
@@ -231,13 +253,23 @@ class Attempt {
   }
 }
 
-/** Reads a JSON object. Returns an empty object for any other text, such as the error page of a proxy. */
-export async function readObject(pieces: AsyncIterable<string>): Promise<Json> {
-  let text = "";
-  for await (const piece of pieces) {
-    text += piece;
-    if (text.length > MAX_ANSWER_LENGTH) throw new NoAnswer("no answer (it is too long)", true);
-  }
+/** Reads a whole body. It uses events, because an async iterator costs many promises for each request. */
+function readText(body: Readable): Promise<string> {
+  return new Promise((resolve, reject) => {
+    let text = "";
+    body.setEncoding("utf8").on("data", (piece: string) => {
+      text += piece;
+      if (text.length > MAX_ANSWER_LENGTH) body.destroy(new Error("it is too long"));
+    });
+    finished(body, (error) => {
+      if (error) reject(error);
+      else resolve(text.replace(/^\ufeff/, ""));
+    });
+  });
+}
+
+/** Returns an empty object for any text but a JSON object, such as the error page of a proxy. */
+function parseObject(text: string): Json {
   try {
     const value: unknown = JSON.parse(text);
     return typeof value === "object" && value !== null ? (value as Json) : {};

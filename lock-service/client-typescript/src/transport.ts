@@ -23,15 +23,18 @@ export interface HttpRequest {
   readonly headers: Readonly<Record<string, string>>;
   /** A request with a body is a POST. */
   readonly body: string | undefined;
-  /** Aborts the request and the body of its response, and closes the connection. */
-  readonly signal: AbortSignal;
+  /**
+   * Takes the function that aborts the request and the body of its response, and closes the connection. An
+   * `AbortSignal` for each request would cost more.
+   */
+  readonly onAbort: (abort: (reason: Error) => void) => void;
   /** Called when the request has a connection. Until then, the node has certainly received nothing. */
   readonly onConnected: () => void;
 }
 
 export interface HttpResponse {
   readonly status: number;
-  readonly body: AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+  readonly body: Readable;
   /** Closes the connection, even if the body has been read. */
   discard(): void;
 }
@@ -67,16 +70,17 @@ export class HttpTransport implements Transport {
     else this.agent = new https.Agent({ ...POOL, ...secure, lookup });
   }
 
-  send({ path, headers, body, signal, onConnected }: HttpRequest): Promise<HttpResponse> {
+  send({ path, headers, body, onAbort, onConnected }: HttpRequest): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
-      signal.throwIfAborted();
       const options = { ...this.route(path, headers), method: body === undefined ? "GET" : "POST", agent: this.agent };
       const request = (this.endpoint.isHttps ? https : http).request(options);
-      signal.addEventListener("abort", () => {
+      let isCancelled = false;
+      onAbort((reason) => {
+        isCancelled = reason.name === "AbortError";
         // With an error as argument, a socket that is on its way back to the pool would emit it to nobody.
         request.destroy();
         // A request that still waits for its agent reports no error yet.
-        reject(signal.reason as Error);
+        reject(reason);
       });
       request.on("socket", (socket) => {
         whenConnected(socket, onConnected);
@@ -87,7 +91,6 @@ export class HttpTransport implements Transport {
       });
       request.on("error", (error) => {
         // The other old connections are probably dead too, and each would cost an attempt.
-        const isCancelled = (signal.reason as Error | undefined)?.name === "AbortError";
         if (request.reusedSocket && !isCancelled) this.closeIdle();
         reject(error);
       });

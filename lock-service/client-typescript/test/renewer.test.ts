@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { Readable } from "node:stream";
 import { json } from "node:stream/consumers";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -114,11 +113,11 @@ void test("the fake has a result for each lease of a renewal", async () => {
   const request = {
     path: "/v1/renew",
     headers: {},
-    signal: new AbortController().signal,
+    onAbort: () => undefined,
     onConnected: () => undefined,
   };
   const { body } = await new FakeTransport(table).send({ ...request, body: JSON.stringify({ leases }) });
-  const reply = (await json(Readable.from(body))) as Json;
+  const reply = (await json(body)) as Json;
   const renewed = leases.map((secret = "") => ({ id: leaseId(secret), after: undefined }));
   assert.ok(new Question("/v1/renew", { leases }, { renewed }).isAnsweredBy(reply));
 });

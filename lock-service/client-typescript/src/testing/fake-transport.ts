@@ -1,5 +1,7 @@
 /** Answers the requests of a client as a node would. */
 
+import { Readable } from "node:stream";
+
 import { now, sleep } from "../clock.js";
 import type { Json } from "../json.js";
 import { leaseId } from "../question.js";
@@ -29,13 +31,15 @@ export class FakeTransport implements Transport {
 
   constructor(private readonly table: Table) {}
 
-  async send({ path, body, signal, onConnected }: HttpRequest): Promise<HttpResponse> {
-    signal.throwIfAborted();
+  async send({ path, body, onAbort, onConnected }: HttpRequest): Promise<HttpResponse> {
+    const aborting = new AbortController();
+    const { signal } = aborting;
+    onAbort(aborting.abort.bind(aborting));
     onConnected();
     const answer = await this.answer(new URL(path, "http://fake.invalid"), JSON.parse(body ?? "{}") as Body, signal);
     this.lastPosition += 1;
     const text = JSON.stringify({ ...answer, position: `${this.lastPosition}.0` });
-    return { status: "code" in answer ? 409 : 200, body: [Buffer.from(text)], discard: () => undefined };
+    return { status: "code" in answer ? 409 : 200, body: Readable.from([Buffer.from(text)]), discard: () => undefined };
   }
 
   closeIdle(): void {
