@@ -243,7 +243,8 @@ impl LockRequest {
         let acquired = if self.lease.metadata.is_empty() {
             self.acquire_with_own_lease(body).await
         } else {
-            self.acquire_in_own_session(body).await
+            // This rare case must not make every caller's future larger.
+            Box::pin(self.acquire_in_own_session(body)).await
         };
         end_wait(wait, acquired)
     }

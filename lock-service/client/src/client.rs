@@ -7,18 +7,19 @@ use std::time::Duration;
 use lock_api::{
     CancelRequest, CancelResponse, FenceQuery, FenceResponse, FencingToken, LeaseId, LeasePage,
     LeaseQuery, LeaseResponse, LeaseSecret, LeasesQuery, LockName, LockPage, LockResponse,
-    LocksQuery, Position, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, RequestId,
-    ResponseBody, RevokeLeaseRequest, RevokeLeaseResponse, TraceParent, VersionResponse, path,
+    LocksQuery, ReleaseRequest, ReleaseResponse, RequestId, ResponseBody, RevokeLeaseRequest,
+    RevokeLeaseResponse, TraceParent, VersionResponse, path,
 };
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
 use crate::observer::Observer;
+use crate::renewal::{RenewalCall, Renewed};
 use crate::renewal_loop::RenewalLoops;
-use crate::retry::{AttemptLimit, Call, Effect, Ids};
+use crate::retry::{Call, Effect, Ids};
 use crate::transport::{Transport, WireRequest};
-use crate::{BootTime, Endpoint, Error, Timer};
+use crate::{BootTime, Endpoint, Error};
 
 /// A client of one cluster. Cloning is cheap; clones share their connections.
 ///
@@ -46,24 +47,9 @@ impl fmt::Debug for Client {
     }
 }
 
-/// A renewal that the cluster has confirmed.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Renewed {
-    /// The cluster's answer.
-    pub response: RenewResponse,
-    /// The start time of the attempt that the cluster answered. The client counts its deadlines from this time.
-    pub sent: BootTime,
-}
-
 impl Client {
     pub(crate) fn now(&self) -> BootTime {
         self.transport.clock.now()
-    }
-
-    pub(crate) fn timer(&self) -> Result<Box<dyn Timer>, Error> {
-        let timer = self.transport.clock.timer();
-        timer.map_err(|error| Error::SetUp(format!("cannot create a timer: {error}")))
     }
 
     /// Returns a clone of this client whose calls have a different timeout.
@@ -152,8 +138,7 @@ impl Client {
         Call::new(&self.transport, request, effect, ids, self.request_timeout)
     }
 
-    /// Sends a request that does not wait in a queue. Returns the response, and the start time of the attempt that was
-    /// answered. For `accepted`, see [`Call::next_answer`]. For `belongs`, see [`Call::decode`].
+    /// Sends a request that does not wait in a queue. See [`Call::finish`].
     pub(crate) async fn send<T: ResponseBody>(
         &self,
         request: WireRequest,
@@ -162,13 +147,16 @@ impl Client {
         accepted: &[u16],
         belongs: impl Fn(&T) -> bool,
     ) -> Result<(T, BootTime), Error> {
-        let mut call = self.call(request, effect, ids);
-        loop {
-            let limit = AttemptLimit::for_quick_call(self.attempt_timeout);
-            let answer = call.next_answer(limit, accepted).await?;
-            if let Some(body) = call.decode(&answer, &belongs).await? {
-                return Ok((body, answer.sent));
-            }
+        let call = self.call(request, effect, ids);
+        call.finish(self.attempt_timeout, accepted, belongs).await
+    }
+
+    pub(crate) fn renewal_call(&self) -> RenewalCall {
+        RenewalCall {
+            transport: Arc::clone(&self.transport),
+            request_timeout: self.request_timeout,
+            attempt_timeout: self.attempt_timeout,
+            trace_parent: self.trace_parent,
         }
     }
 
@@ -242,29 +230,7 @@ impl Client {
     /// [`Error::Refused`] with `lease_ended` or `lease_not_found` if there is nothing left to renew.
     /// After [`Error::Unknown`] the lease may have been renewed; do not rely on it.
     pub async fn renew(&self, lease: &LeaseSecret) -> Result<Renewed, Error> {
-        self.renew_checked(lease, |_| true).await
-    }
-
-    /// Renews a lease. Only its position tells an answer from that of an earlier renewal, so `is_new` must accept it.
-    pub(crate) async fn renew_checked(
-        &self,
-        lease: &LeaseSecret,
-        is_new: impl Fn(Position) -> bool,
-    ) -> Result<Renewed, Error> {
-        let body = RenewRequest {
-            lease: Some(lease.clone()),
-            leases: None,
-        };
-        let ids = Ids {
-            lease: Some(lease.clone()),
-            request_id: None,
-        };
-        let belongs =
-            |renewed: &RenewResponse| renewed.lease_id == lease.id() && is_new(renewed.position);
-        let request = WireRequest::post(path::RENEW, &body)?;
-        let sending = self.send(request, Effect::Renewal, ids, &[], belongs);
-        let (response, sent) = sending.await?;
-        Ok(Renewed { response, sent })
+        self.renewal_call().renew_one(lease, |_| true).await
     }
 
     /// Releases all of these grants, or none of them. A repeated release reports `was_held: false`, even if the client

@@ -52,8 +52,8 @@ impl KeepAlive {
     /// no node confirms this renewal in time.
     pub(crate) async fn start(client: &Client, lease: NewLease) -> Result<Self, Error> {
         check_ttl(lease.ttl, lease.stop_time)?;
-        let renewal_loop = RenewalLoop::of(client)?;
-        let renewer = Renewer::start(client, &lease).await?;
+        let renewal_loop = client.renewal_loops.current(&client.transport)?;
+        let renewer = Renewer::start(client.renewal_call(), &lease).await?;
         let keep_alive = Self {
             client: client.clone(),
             id: renewer.id,

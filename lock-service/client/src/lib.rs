@@ -62,6 +62,7 @@ mod local_deadline;
 mod nodes;
 mod observer;
 mod periods;
+mod renewal;
 mod renewal_loop;
 mod renewer;
 mod resolver;
@@ -81,7 +82,7 @@ pub use access_token::{read_token, token_in};
 pub use acquire::{LockRequest, SessionLease};
 pub use boot_time::{BootTime, BootTimer};
 pub use builder::ClientBuilder;
-pub use client::{Client, Renewed};
+pub use client::Client;
 pub use clock::{BootClock, Clock, Timer};
 pub use clusters::{StoredCluster, StoredClusters};
 pub use election::{Candidate, Election, Leader, Leadership, Observation};
@@ -95,6 +96,7 @@ pub use lock_api::{
     Metadata, Owner, Problem, RequestId, TraceParent,
 };
 pub use observer::{LockObservation, ObservationKind};
+pub use renewal::Renewed;
 pub use session::{Session, SessionRequest};
 pub use tls::tls_config;
 pub use transport::{Check, Exchange, NoReply, WireReply, WireRequest};

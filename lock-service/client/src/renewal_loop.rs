@@ -2,6 +2,7 @@
 //! deadlines that have passed. What an answer means for a lease is decided by [`Renewer`].
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -12,8 +13,10 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender, WeakUnboundedSender};
 use tokio::sync::oneshot;
 
-use crate::renewer::{RenewalResult, Renewer};
-use crate::{BootTime, Client, Error, LeaseId, Timer};
+use crate::renewal::RenewalResult;
+use crate::renewer::Renewer;
+use crate::transport::Transport;
+use crate::{BootTime, Error, LeaseId, Timer};
 
 /// The loop wakes after this time at the latest.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3_600);
@@ -34,15 +37,15 @@ enum Message {
     Wake(BootTime, oneshot::Sender<()>),
 }
 
-impl RenewalLoop {
-    /// Returns the client's loop on the current runtime, and starts it if necessary.
-    pub(crate) fn of(client: &Client) -> Result<Self, Error> {
+impl RenewalLoops {
+    /// Returns the loop on the current runtime, and starts it if necessary.
+    pub(crate) fn current(&self, transport: &Arc<Transport>) -> Result<RenewalLoop, Error> {
         let runtime = Handle::current().id();
-        let mut loops = client.renewal_loops.0.lock();
+        let mut loops = self.0.lock();
         loops.retain(|(_, sender)| sender.upgrade().is_some_and(|sender| !sender.is_closed()));
         let running = loops.iter().find(|(id, _)| *id == runtime);
         if let Some(sender) = running.and_then(|(_, sender)| sender.upgrade()) {
-            return Ok(Self(sender));
+            return Ok(RenewalLoop(sender));
         }
         #[expect(
             clippy::disallowed_methods,
@@ -50,19 +53,24 @@ impl RenewalLoop {
         )]
         let (sender, messages) = mpsc::unbounded_channel();
         let task = Task {
-            // Renewals do not belong to the caller's trace, because they may continue for days.
-            client: client.with_trace(None),
+            transport: Arc::clone(transport),
             leases: BTreeMap::new(),
             sleepers: Vec::new(),
             requests: FuturesUnordered::new(),
             batch_size: MAX_BATCH,
-            wake_at: client.now() + LONGEST_SLEEP,
+            wake_at: transport.clock.now() + LONGEST_SLEEP,
         };
-        tokio::spawn(task.run(messages, client.timer()?));
+        let timer = transport
+            .clock
+            .timer()
+            .map_err(|error| Error::SetUp(format!("cannot create a timer: {error}")))?;
+        tokio::spawn(task.run(messages, timer));
         loops.push((runtime, sender.downgrade()));
-        Ok(Self(sender))
+        Ok(RenewalLoop(sender))
     }
+}
 
+impl RenewalLoop {
     pub(crate) fn add(&self, renewer: Renewer) {
         self.send(Message::Add(Box::new(renewer)));
     }
@@ -92,7 +100,7 @@ impl RenewalLoop {
 type Answer = (Vec<LeaseId>, Result<Vec<RenewalResult>, Error>);
 
 struct Task {
-    client: Client,
+    transport: Arc<Transport>,
     leases: BTreeMap<LeaseId, Renewer>,
     sleepers: Vec<(BootTime, oneshot::Sender<()>)>,
     /// Requests run side by side, so that a short TTL never waits for a slow request.
@@ -112,7 +120,7 @@ impl Task {
                 },
                 Some(answer) = self.requests.next() => self.handle_answer(answer),
                 () = timer.sleep_until(self.wake_at) => {
-                    let now = self.client.now();
+                    let now = self.transport.clock.now();
                     if now < self.wake_at {
                         // A timer that ends early may be broken. So renew now, and let other tasks run.
                         self.leases.values_mut().for_each(|lease| lease.renew_now(now));
@@ -133,7 +141,7 @@ impl Task {
             Message::Remove(id) => drop(self.leases.remove(&id)),
             Message::RenewNow(id) => {
                 if let Some(lease) = self.leases.get_mut(&id) {
-                    lease.renew_now(self.client.now());
+                    lease.renew_now(self.transport.clock.now());
                     self.wake_at = self.wake_at.min(lease.next_event());
                 }
             }
@@ -146,7 +154,7 @@ impl Task {
 
     /// Does all that is due.
     fn handle_time(&mut self) {
-        let now = self.client.now();
+        let now = self.transport.clock.now();
         self.leases.retain(|_, lease| lease.is_needed(now));
         let is_over =
             |(time, sender): &mut (_, oneshot::Sender<()>)| *time <= now || sender.is_closed();
@@ -162,7 +170,7 @@ impl Task {
             let classes = due.chunk_by_mut(|one, other| one.ttl_class == other.ttl_class);
             for batch in classes.flat_map(|class| class.chunks_mut(self.batch_size)) {
                 let ids = batch.iter().map(|lease| lease.id).collect();
-                let request = Renewer::begin_request(&self.client, batch);
+                let request = Renewer::begin_request(&self.transport, batch);
                 self.requests.push(Box::pin(async { (ids, request.await) }));
             }
         }
@@ -187,7 +195,7 @@ impl Task {
             let Some(lease) = self.leases.get_mut(&id) else {
                 continue;
             };
-            if lease.handle_result(result, self.client.now()) {
+            if lease.handle_result(result, self.transport.clock.now()) {
                 self.wake_at = self.wake_at.min(lease.next_event());
             } else {
                 self.leases.remove(&id);

@@ -3,19 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lock_api::{
-    ErrorCode, LeaseHold, LeaseId, LeaseSecret, Owner, Position, Problem, RenewManyResponse,
-    RenewRequest, RenewResponse, path,
-};
+use lock_api::{LeaseHold, LeaseId, LeaseSecret, Owner, Position};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::local_deadline::local_deadline;
-use crate::retry::{Effect, Ids};
+use crate::renewal::{RenewalCall, RenewalResult, has_ended};
 use crate::session_grants::{SessionGrants, names_all};
-use crate::transport::WireRequest;
-use crate::{BootTime, Client, Error, Loss, Renewed};
+use crate::transport::Transport;
+use crate::{BootTime, Error, Loss, Renewed};
 
 #[derive(Debug, Clone)]
 pub(crate) struct LiveLease {
@@ -48,25 +45,6 @@ pub(crate) struct NewLease {
     pub(crate) is_explicit: bool,
 }
 
-/// What a request has achieved for one of its leases.
-#[derive(Debug, Clone)]
-pub(crate) enum RenewalResult {
-    Renewed(Renewed),
-    Ended(Box<Problem>),
-    /// It is worth trying again.
-    Failed(String),
-}
-
-impl RenewalResult {
-    fn of_problem(problem: Box<Problem>) -> Self {
-        if has_ended(&problem) {
-            Self::Ended(problem)
-        } else {
-            Self::Failed(problem.to_string())
-        }
-    }
-}
-
 #[derive(Debug)]
 pub(crate) struct Renewer {
     pub(crate) id: LeaseId,
@@ -90,7 +68,8 @@ pub(crate) struct Renewer {
 
 impl Renewer {
     /// Unless `lease.is_fresh`, renews it once, and fails with [`Error::Unknown`] if no node confirms that in time.
-    pub(crate) async fn start(client: &Client, lease: &NewLease) -> Result<Self, Error> {
+    pub(crate) async fn start(call: RenewalCall, lease: &NewLease) -> Result<Self, Error> {
+        let clock = Arc::clone(&call.transport.clock);
         let (sent, ttl) = (lease.sent, lease.ttl);
         let deadline = local_deadline(sent, ttl, lease.stop_time);
         let live = LiveLease { deadline, sent };
@@ -99,8 +78,8 @@ impl Renewer {
             ttl_class: ttl.as_millis().checked_ilog2(),
             secret: lease.secret.clone(),
             stop_time: lease.stop_time,
-            attempt_timeout: (ttl / 6).min(client.attempt_timeout),
-            request_timeout: client.request_timeout,
+            attempt_timeout: (ttl / 6).min(call.attempt_timeout),
+            request_timeout: call.request_timeout,
             holds: lease.holds.clone(),
             renew_at: Some(sent + renewal_period(ttl, lease.renew_after_ms)),
             is_in_request: false,
@@ -113,24 +92,22 @@ impl Renewer {
         };
         // The age of the answer is unknown. Only a renewal can tell how long the lease will live.
         if !lease.is_fresh {
-            renewer.renew_first(client, ttl).await?;
+            renewer.renew_first(call, ttl).await?;
         }
-        if client.now() >= renewer.live.deadline {
+        if clock.now() >= renewer.live.deadline {
             return Err(Error::LostBeforeUse(renewer.not_renewed()));
         }
         Ok(renewer)
     }
 
-    async fn renew_first(&mut self, client: &Client, ttl: Duration) -> Result<(), Error> {
-        let client = Client {
-            attempt_timeout: self.attempt_timeout,
-            ..client.with_timeout(self.request_timeout.min(ttl))
-        };
+    async fn renew_first(&mut self, mut call: RenewalCall, ttl: Duration) -> Result<(), Error> {
+        call.attempt_timeout = self.attempt_timeout;
+        call.request_timeout = self.request_timeout.min(ttl);
         let last = *self.position.lock();
-        match client.renew_checked(&self.secret, |it| it > last).await {
+        match call.renew_one(&self.secret, |it| it > last).await {
             Ok(renewed) => {
                 self.renew_at = None;
-                self.confirm(&renewed, client.now())
+                self.confirm(&renewed, call.transport.clock.now())
                     .map_err(Error::LostBeforeUse)
             }
             Err(Error::Refused { problem }) if has_ended(&problem) => {
@@ -185,23 +162,26 @@ impl Renewer {
 
     /// Returns a future that renews these leases in one request.
     pub(crate) fn begin_request(
-        client: &Client,
+        transport: &Arc<Transport>,
         leases: &mut [&mut Self],
     ) -> impl Future<Output = Result<Vec<RenewalResult>, Error>> + use<> {
-        let (now, mut named) = (client.now(), Vec::new());
-        let mut client = Client {
+        let (now, mut named) = (transport.clock.now(), Vec::new());
+        let mut call = RenewalCall {
+            transport: Arc::clone(transport),
+            request_timeout: Duration::ZERO,
             attempt_timeout: Duration::MAX,
-            ..client.with_timeout(Duration::ZERO)
+            // Renewals do not belong to the caller's trace, because they may continue for days.
+            trace_parent: None,
         };
         for lease in leases {
             (lease.renew_at, lease.is_in_request) = (None, true);
             // The call usually ends before the local deadline, so that the loss can name a reason.
             let left = lease.live.deadline.saturating_since(now);
-            client.request_timeout = client.request_timeout.max(lease.request_timeout.min(left));
-            client.attempt_timeout = client.attempt_timeout.min(lease.attempt_timeout);
+            call.request_timeout = call.request_timeout.max(lease.request_timeout.min(left));
+            call.attempt_timeout = call.attempt_timeout.min(lease.attempt_timeout);
             named.push((lease.secret.clone(), lease.id, Arc::clone(&lease.position)));
         }
-        async move { send_renewals(&client, &named).await }
+        async move { call.renew_all(&named).await }
     }
 
     /// Returns whether to go on renewing.
@@ -253,60 +233,6 @@ impl Renewer {
             last_failure: self.last_failure.clone(),
         }
     }
-}
-
-/// Renews leases, each given with the position of its last answer. Returns a result for each, in their order.
-async fn send_renewals(
-    client: &Client,
-    leases: &[(LeaseSecret, LeaseId, Arc<Mutex<Position>>)],
-) -> Result<Vec<RenewalResult>, Error> {
-    if let [(secret, _, last)] = leases {
-        return match client.renew_checked(secret, |it| it > *last.lock()).await {
-            Ok(renewed) => Ok(vec![RenewalResult::Renewed(renewed)]),
-            Err(Error::Refused { problem }) => Ok(vec![RenewalResult::of_problem(problem)]),
-            Err(error) => Err(error),
-        };
-    }
-    let body = RenewRequest {
-        lease: None,
-        leases: Some(leases.iter().map(|(secret, ..)| secret.clone()).collect()),
-    };
-    // After a restore, some leases have positions that the cluster has not reached. They must not harm the others.
-    let belongs = |answer: &RenewManyResponse| {
-        let ids = answer.leases.iter().map(|result| result.lease_id);
-        let mut results = answer.leases.iter().zip(leases);
-        ids.eq(leases.iter().map(|(_, id, _)| *id))
-            && results.any(|(result, (.., last))| {
-                result.problem.is_some() || answer.position > *last.lock()
-            })
-    };
-    let request = WireRequest::post(path::RENEW, &body)?;
-    let sending = client.send(request, Effect::Renewal, Ids::default(), &[], belongs);
-    let (answer, sent) = sending.await?;
-    let position = answer.position;
-    let results = answer.leases.into_iter().zip(leases);
-    let results = results.map(
-        |(result, (.., last))| match (result.problem, result.renewal) {
-            (Some(problem), _) => RenewalResult::of_problem(Box::new(problem)),
-            (None, Some(renewal)) if position > *last.lock() => {
-                let response = RenewResponse {
-                    lease_id: result.lease_id,
-                    renewal,
-                    position,
-                };
-                RenewalResult::Renewed(Renewed { response, sent })
-            }
-            (None, _) => RenewalResult::Failed("the answer belongs to another request".to_owned()),
-        },
-    );
-    Ok(results.collect())
-}
-
-fn has_ended(problem: &Problem) -> bool {
-    matches!(
-        problem.code,
-        ErrorCode::LeaseEnded | ErrorCode::LeaseNotFound
-    )
 }
 
 /// Returns the time between two renewals: what the cluster asks for, but from a twentieth to a third of the TTL.

@@ -366,6 +366,23 @@ impl<'a> Call<'a> {
         })
     }
 
+    /// Runs a call that does not wait in a queue. Returns the response, and the start time of the attempt that was
+    /// answered. For `accepted`, see [`Call::next_answer`]. For `belongs`, see [`Call::decode`].
+    pub(crate) async fn finish<T: ResponseBody>(
+        mut self,
+        attempt_timeout: Duration,
+        accepted: &[u16],
+        belongs: impl Fn(&T) -> bool,
+    ) -> Result<(T, BootTime), Error> {
+        loop {
+            let limit = AttemptLimit::for_quick_call(attempt_timeout);
+            let answer = self.next_answer(limit, accepted).await?;
+            if let Some(body) = self.decode(&answer, &belongs).await? {
+                return Ok((body, answer.sent));
+            }
+        }
+    }
+
     fn record_answer(&self, endpoint: usize, sent: BootTime) {
         let time = self.now().saturating_since(sent);
         self.transport

@@ -254,8 +254,9 @@ def grant_counts_only_with_its_remaining_time(user: User) -> None:
 
 
 def spoil_renewals(user: User, foreign: Script) -> None:
-    user.open(always(RENEW, foreign))
+    user.open(healthy)
     user.hold(ttl_ms=SHORT_TTL_MS)
+    user.nodes.script = always(RENEW, foreign)
     why = user.wait_for_loss()
     assert "no node confirmed" in why, why
 
