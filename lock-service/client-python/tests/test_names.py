@@ -86,6 +86,23 @@ class Names(unittest.TestCase):
         with self.assertRaisesRegex(palisade.Unavailable, "no such name"):
             palisade.Client(self.urls, timeout=2).holders("a")
 
+    def test_a_call_does_not_wait_for_a_resolver_that_hangs_on_the_name_of_the_proxy(self) -> None:
+        self.answers.clear()
+        with self.assertRaisesRegex(palisade.Unavailable, "through the proxy .no address within"):
+            palisade.Client(self.nodes.urls[1], proxy=self.urls[0], timeout=2).holders("a")
+        self.assertEqual(self.resolved, [])
+
+    def test_each_address_of_the_proxy_is_tried(self) -> None:
+        def getaddrinfo(host: str, port: int, *_: object, **options: Any) -> Any:
+            hosts = ["127.0.0.2", host] if host == "node0.test" else [host]
+            return [found for each in hosts for found in self.getaddrinfo(each, port, **options)]
+
+        proxy = Nodes(self, 1, lambda *_: (200, {"lock": "a", "holders": [], "position": "1.0"}))
+        url = proxy.urls[0].replace("127.0.0.1", "node0.test")
+        with mock.patch("socket.getaddrinfo", getaddrinfo):
+            self.assertEqual(palisade.Client(self.urls[1], proxy=url, timeout=PATIENCE).holders("a"), [])
+        self.assertEqual(set(self.lookups), {"node0.test"})
+
     def test_a_changed_address_is_used(self) -> None:
         self.address = "127.0.0.2"
         client = palisade.Client(self.urls, timeout=PATIENCE)

@@ -14,7 +14,7 @@ from cluster import PATIENCE, eventually
 from palisade import _call, _renewal
 from palisade._lease import Lease
 from palisade.testing import FakeCluster, TestNode
-from test_retries import GRANT, LEASE, Nodes, Request
+from test_retries import GRANT, LEASE, NO_LEADER, Nodes, Request
 
 LONG = {**GRANT, "ttl_ms": 600_000, "renew_after_ms": 200_000}
 
@@ -96,6 +96,55 @@ class Renewals(unittest.TestCase):
         eventually("the other is renewed", lambda: kept._lease.deadline > first and losses)
         self.assertEqual((kept.held, short.held), (True, False))
 
+    def test_a_lock_that_is_lost_in_a_request_does_not_cut_it_off_and_names_the_failure(self) -> None:
+        def answer(_: int, path: str, body: Request) -> Any:
+            if "leases" in body and len(nodes.bodies(path)) == 1:
+                return 503, NO_LEADER
+            if "leases" in body:
+                short._lease.deadline = 0
+                eventually("the loss is reported", lambda: losses)
+            return 200, LONG
+
+        nodes, losses = Nodes(self, 1, answer), []
+        client = palisade.Client(nodes.urls, timeout=PATIENCE)
+        kept, short = self.hold(client, "a"), self.hold(client, "a", lost=losses.append)
+        first = kept._lease.deadline
+        make_due(kept, short)
+        eventually("the other is renewed", lambda: kept._lease.deadline > first and losses)
+        self.assertIn("no leader", str(losses[0]))
+
+    def test_a_request_lasts_as_long_as_any_of_its_leases_has_time(self) -> None:
+        client = palisade.Client(Nodes(self, 1, lambda *_: (200, LONG)).urls, timeout=PATIENCE)
+        # A lease that waits has only the client's timeout, and one that holds has the time until its deadline.
+        early, late = (self.hold(client, "a")._lease.begin_renewal() for _ in range(2))
+        renewal = _renewal.Renewal([early._replace(until=_call.now()), late])
+        first = late.lease.deadline
+        renewal.record(client._cluster.local.background.call(renewal.request))
+        self.assertGreater(late.lease.deadline, first)
+
+    def test_a_lock_that_no_thread_can_renew_is_logged(self) -> None:
+        client = palisade.Client(Nodes(self, 1, lambda *_: (200, LONG)).urls, timeout=PATIENCE)
+        has_ended = mock.patch.object(threading.main_thread(), "is_alive", lambda: False)
+        with has_ended, mock.patch("palisade._keeper.start", return_value=False), self.assertLogs("palisade") as logs:
+            self.hold(client, "a")
+        self.assertIn("a will not be renewed", "".join(logs.output))
+
+    def test_a_long_wait_for_ones_own_lock_is_logged(self) -> None:
+        def release() -> None:
+            try:
+                eventually("it is logged", lambda: "waits for mine, which it has acquired" in "".join(logs.output))
+            finally:
+                first.release()
+
+        client = FakeCluster().client(timeout=PATIENCE)
+        first = self.hold(client, "mine")
+        with mock.patch("palisade._acquisition.LONG_WAIT_FOR_ONESELF", 0), self.assertLogs("palisade") as logs:
+            with ThreadPoolExecutor() as pool:
+                released = pool.submit(release)
+                client.lock("mine", ttl=600).acquire().release()
+                released.result()
+        self.assertEqual(sum("waits for mine" in line for line in logs.output), 1)
+
     def test_a_cycle_does_not_check_the_other_locks(self) -> None:
         client, checks = FakeCluster().client(timeout=PATIENCE), []
         held, began = self.hold(client, "held"), _call.now()
@@ -134,6 +183,15 @@ class Values(unittest.TestCase):
             lock.set_value("2")
             older.result()
         self.assertEqual(self.values()[-1], "2")
+
+    def test_a_refusal_says_whether_a_value_may_have_changed(self) -> None:
+        refusal = 403, {"code": "permission_denied", "detail": "no"}
+        for updates, expected in (([refusal], False), ([None, refusal], True), ([(200, LEASE), refusal], True)):
+            nodes = Nodes(self, 1, lambda _, path, __, left=updates: left.pop(0) if "update" in path else (200, LONG))
+            with palisade.Client(nodes.urls, timeout=PATIENCE).lock("a", "b", ttl=600) as lock:
+                with self.assertRaises(palisade.Refused) as refused:
+                    lock.set_value("1")
+            self.assertEqual(refused.exception.maybe_applied, expected)
 
     def test_asyncio_keeps_the_same_order(self) -> None:
         async def main() -> None:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import importlib.util
 import signal
+import subprocess
 import sys
 import threading
 import time
 import unittest
 from concurrent import futures
+from pathlib import Path
 from typing import Callable
 
 import palisade
@@ -106,6 +109,14 @@ class Interrupted(unittest.TestCase):
         with palisade.Client(self.cluster.urls).lock(self.name, ttl=3600), self.assertRaises(TimeoutError):
             threading.Thread(target=interrupt_the_wait).start()
             self.client.lock(self.name, ttl=3600, timeout=PATIENCE).acquire()
+
+    @unittest.skipUnless(importlib.util.find_spec("gevent"), "only the environment of the tools has gevent")
+    def test_an_exception_of_another_greenlet_is_not_taken_for_that_of_a_socket(self) -> None:
+        program = Path(__file__).with_name("programs") / "killed_greenlet.py"
+        with self.client.lock(self.name, ttl=3600):
+            command = [sys.executable, program, self.cluster.urls[0], self.name]
+            output = subprocess.check_output(command, text=True, timeout=5 * PATIENCE)
+        self.assertEqual(output.split(), ["TimeoutError", "ConnectionResetError"])
 
 
 class Keeper(unittest.TestCase):

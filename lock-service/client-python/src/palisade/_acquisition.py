@@ -11,6 +11,7 @@ import asyncio
 import math
 import os
 import random
+from typing import Callable
 
 from ._background import CHECK_INTERVAL, now, warn
 from ._errors import LockHeld, Refused, Stopped, Unavailable
@@ -22,6 +23,8 @@ from ._request import LEASE_IS_GONE, Json, Request
 LONGEST_WAIT = 24 * 3600.0
 # The longest time that one HTTP request waits at a node. A longer wait consists of several HTTP requests.
 LONGEST_POLL = 50.0
+# After this time, a caller that waits for a lock that it has acquired itself gets a warning.
+LONG_WAIT_FOR_ONESELF = 5.0
 IS_TAKEN = ("lock_held", "held_back")
 # The codes of a wait that ended early, because of an outage or because the cluster's settings limit its length.
 WAIT_IS_OVER = (*LEASE_IS_GONE, "grant_ended", "wait_timeout")
@@ -47,6 +50,7 @@ class Acquisition:
         self._began = self._sent = self._resume_at = 0.0
         # Confirms a grant whose reply may be old.
         self._renewal: Renewal | None = None
+        self._warn_at = now() + LONG_WAIT_FOR_ONESELF
         lease.begin_wait()
 
     def pause(self) -> float:
@@ -159,11 +163,25 @@ class Acquisition:
             raise Stopped(f"{self._options.names}: the program has stopped waiting")
         if not self._lease.is_wanted:
             raise self._lease.loss_error("it is no longer wanted")
+        if now() >= self._warn_at:
+            self._warn_at = math.inf
+            if name := self._own_obstacle(_is_acquired_by):
+                message = "a %s waits for %s, which it has acquired itself; it waits until another one releases that"
+                warn(message, self._kind_of_caller(), name)
 
     def _refuse_to_wait_for_oneself(self) -> None:
         """Raises `LockHeld` if only the caller could free what it would wait for."""
+        if name := self._own_obstacle(_is_kept_by):
+            detail = f"this {self._kind_of_caller()} already holds {name}; release it first, or use that lock"
+            raise LockHeld({"code": "already_held", "detail": detail}) from None
+
+    def _kind_of_caller(self) -> str:
+        return "task" if isinstance(self._lease.caller, asyncio.Task) else "thread"
+
+    def _own_obstacle(self, is_own: Callable[[Lease, object], bool]) -> str | None:
+        """Returns the name of a lock if the caller's own leases are enough to prevent the grant."""
         leases = list(self._lease.cluster.local.keeper.leases.values())
-        held = [lock for other in leases if _is_kept_by(other, self._lease.caller) for lock in other.options.locks]
+        held = [lock for other in leases if is_own(other, self._lease.caller) for lock in other.options.locks]
         blocked = []
         for lock in self._options.locks:
             # A lock without permits counts as infinitely many.
@@ -174,10 +192,7 @@ class Acquisition:
             )
             if own and own + lock.get("permits", 1) > lock.get("limit", 0):
                 blocked.append(lock["name"])
-        if len(blocked) >= (len(self._options.locks) if self._options.is_one_of else 1):
-            caller = "task" if isinstance(self._lease.caller, asyncio.Task) else "thread"
-            detail = f"this {caller} already holds {blocked[0]}; release it first, or use that lock"
-            raise LockHeld({"code": "already_held", "detail": detail}) from None
+        return blocked[0] if len(blocked) >= (len(self._options.locks) if self._options.is_one_of else 1) else None
 
     def _explain(self, error: Refused) -> Refused:
         """Rewrites an error of the HTTP API so that it uses the terms of this client."""
@@ -195,6 +210,10 @@ class Acquisition:
             advice = "the cluster's version does not know minimum_hold: upgrade its nodes, or take the lock without it"
             return Refused({**problem, "detail": advice})
         return error
+
+
+def _is_acquired_by(lease: Lease, caller: object) -> bool:
+    return lease.caller is caller and bool(lease.tokens) and lease.is_wanted and not lease.is_lost
 
 
 def _is_kept_by(lease: Lease, caller: object) -> bool:

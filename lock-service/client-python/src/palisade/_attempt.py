@@ -52,7 +52,7 @@ class Attempt:
 
     def __init__(self, nodes: Nodes, node: Node, request: Request, headers: dict[str, str], limit: float) -> None:
         self.node, self.request, self.route, self.limit = node, request, nodes.route, limit
-        self.is_long, self.began = request.is_long, now()
+        self.is_long, self.began, self.names = request.is_long, now(), nodes.names
         self.method = "GET" if request.body is None else "POST"
         self.scheme = "https" if node.endpoint.is_https else "http"
         self.path = self.route.path_prefix + request.path

@@ -132,6 +132,7 @@ class Call:
         if attempt.limit >= self._allowed() or node not in failures:
             # Do not overwrite an earlier failure with that of a short attempt, which says less about the node.
             failures[node] = failure
+        self._request.failure = self._unavailable()
         if len(failures) == count and all(it.is_permanent for it in failures.values()) and not is_wait:
             raise self._unavailable() from None
         if is_wait and not self._has_warned and now() > self._called + self._nodes.timeout:

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import contextlib
 import math
+import re
 import ssl
 import sys
+import time
 import traceback
 import warnings
 import weakref
@@ -24,6 +26,7 @@ from ._attempt import Attempt, Response, Target, append_piece, causes_of, stream
 from ._background import CHECK_INTERVAL, now
 from ._event_body import EventBody
 from ._httpx import build_request, failure_of
+from ._names import HostNames
 from ._nodes import Address, Node
 from ._route import LONGEST_IDLE
 
@@ -31,6 +34,7 @@ from ._route import LONGEST_IDLE
 # thread waits for the interpreter at each step, which is not the node's fault.
 LONGEST_OVERTIME = 2.0
 ERRORS = (httpx.RequestError, httpx.InvalidURL)
+SOCKET_TIMEOUT = re.compile(r"(The (read|write|handshake) operation )?timed out")
 
 # Not a `WeakSet`: its callbacks can run in any thread, and swallow the exceptions of signal handlers.
 _all: list[weakref.ref[Connections]] = []
@@ -92,8 +96,9 @@ class _Connection(httpx.HTTPTransport):
     """A transport with one connection. It inherits `handle_request`, which instrumentations of httpx wrap."""
 
     def __init__(self, attempt: Attempt, url: httpx.URL) -> None:
-        self.generation, self._backend = attempt.node.generation, _Backend()
         tls, proxy = attempt.route.tls, attempt.route.proxy
+        self.generation = attempt.node.generation
+        self._backend = _Backend() if proxy is None else _ProxyBackend(attempt.names)
         options: dict[str, Any] = {
             "ssl_context": tls,
             "keepalive_expiry": LONGEST_IDLE,
@@ -134,6 +139,31 @@ class _Backend(httpcore.SyncBackend):
         return _Stream(super().connect_tcp(*arguments, **options), self)
 
 
+class _ProxyBackend(_Backend):
+    """Resolves the proxy's name within the time for connecting. A socket would wait for DNS without a limit."""
+
+    def __init__(self, names: HostNames) -> None:
+        super().__init__()
+        self._names = names
+
+    def connect_tcp(self, *_: Any, **options: Any) -> httpcore.NetworkStream:
+        lookup = self._names.look_up(options["host"], options["timeout"])
+        while pause := lookup.pause():
+            time.sleep(pause)
+        try:
+            *hosts, last = lookup.addresses()
+        except LookupError as error:
+            raise httpcore.ConnectError(str(error)) from None
+        options["timeout"] /= len(hosts) + 1
+        for host in hosts:
+            try:
+                return super().connect_tcp(**{**options, "host": host})
+            except (httpcore.ConnectError, httpcore.ConnectTimeout) as error:
+                if _interruption_in(error):
+                    raise
+        return super().connect_tcp(**{**options, "host": last})
+
+
 class _Stream(httpcore.NetworkStream):
     def __init__(self, stream: httpcore.NetworkStream, backend: _Backend) -> None:
         self._stream, self._backend = stream, backend
@@ -165,9 +195,14 @@ class _Stream(httpcore.NetworkStream):
 
 
 def _interruption_in(error: BaseException) -> BaseException | None:
-    """Returns the exception of a signal handler, such as a `TimeoutError`, that httpcore has taken for the socket's."""
-    cause = causes_of(error)[-1]
+    """Returns the exception of a signal handler or of another greenlet that httpcore has taken for the socket's."""
+    causes = causes_of(error)
+    cause = next((each for each in causes if isinstance(each, OSError)), causes[-1])
     frames = [frame for frame, _ in traceback.walk_tb(cause.__traceback__)]
+    # gevent throws exceptions into a greenlet where it has switched away. It does the same with a socket's timeout.
+    is_thrown = any("_greenlet_primitives" in frame.f_code.co_filename for frame in frames)
+    if is_thrown and not SOCKET_TIMEOUT.fullmatch(str(cause)):
+        return cause
     # Only a signal handler gets the frame that calls it as an argument.
     for caller, called in zip(frames, frames[1:]):
         for value in list(called.f_locals.values()):

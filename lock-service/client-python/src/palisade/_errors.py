@@ -8,12 +8,12 @@ from typing import Any
 class PalisadeError(Exception):
     """The base of all errors of this package, except `ValueError` for arguments that are wrong."""
 
-    # Whether the request may have had its effect, because an answer was lost.
+    # Whether the request may have had its effect, because an answer was lost or only a part of it failed.
     maybe_applied = False
 
 
 class Refused(PalisadeError):
-    """The cluster rejected the request, which had no effect.
+    """The cluster rejected the request, which had no effect unless `maybe_applied` is set.
 
     `code` is one of the codes in the HTTP API's reference; `problem` is the cluster's whole error reply. A test
     can pass a message instead: `LockHeld("busy")`.

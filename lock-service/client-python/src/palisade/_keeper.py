@@ -16,7 +16,7 @@ import time
 from typing import TYPE_CHECKING, Protocol
 
 from ._attempt import PROBE, Attempt
-from ._background import CHECK_INTERVAL, now, start, start_or_call, wait_for_threads, warn
+from ._background import CHECK_INTERVAL, log, now, start, start_or_call, wait_for_threads, warn
 from ._call import ATTEMPT
 from ._connections import close_idle_connections
 from ._errors import PalisadeError
@@ -35,6 +35,7 @@ LONGEST_END = 3.0
 PROBE_INTERVAL = 1.0
 # The shortest pause between two checks. Thousands of leases could otherwise leave little time for the requests.
 SHORTEST_PAUSE = 0.04
+NO_THREAD = "cannot start the thread that renews locks"
 
 
 class Pausable(Protocol):
@@ -72,10 +73,13 @@ class Keeper:
         self.leases[secret] = lease
         _keepers.add(self)
         _is_paused = False
-        # While Python exits, it may start no thread. A lock then lasts until its first deadline.
-        if not self.resume() and threading.main_thread().is_alive():
-            del self.leases[secret]
-            raise RuntimeError("cannot start the thread that renews locks")
+        if not self.resume():
+            if threading.main_thread().is_alive():
+                del self.leases[secret]
+                raise RuntimeError(NO_THREAD)
+            # While Python exits, it may start no thread. A lock then lasts until its first deadline. `warn` would need
+            # a thread too.
+            log.warning("%s, so %s will not be renewed", NO_THREAD, lease.options.names)
 
     def resume(self) -> bool:
         """Starts the thread if it is needed. Returns False if that is impossible."""
@@ -175,7 +179,8 @@ def _resume() -> None:
     global _is_paused
     _is_paused = False
     for keeper in _keepers.copy():
-        keeper.resume()
+        if not keeper.resume():
+            log.warning("%s after a fork, so they will be lost", NO_THREAD)
     for each in pausables.copy():
         each.resume()
 

@@ -13,6 +13,7 @@ from typing import Any, Callable
 
 from ._background import CHECK_INTERVAL, call_in_thread, now, warn
 from ._cluster import Cluster
+from ._connections import LONGEST_OVERTIME
 from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._keeper import unfinished
 from ._observer import Observer, Reporter
@@ -21,8 +22,9 @@ from ._request import LEASE_IS_GONE, Json, Position, Request, position_of
 from ._statement import WithStatement
 from ._threads import Threads
 
-# How long a caller waits for a release. After this time, the client keeps trying in the background.
-LONGEST_RELEASE = 2.0
+# How long a caller waits for a release, unless the client's timeout is shorter. After this time, the client keeps
+# trying in the background.
+LONGEST_RELEASE = 5.0
 # A renewal gives up this long before the deadline, so that `LockLost` can say why it failed.
 REPORT_TIME = 0.05
 # What a lock adds to the reply to a renewal besides its name, in bytes. Counting it keeps the reply small.
@@ -310,8 +312,13 @@ class Lease:
 
     def record_failure(self, ticket: Ticket, error: Exception | str, retry_at: float) -> None:
         if self._is_current(ticket):
-            self._failure = f" ({error})"
+            self.note_failure(ticket, error)
             self._schedule_renewal(retry_at, retry_at)
+
+    def note_failure(self, ticket: Ticket, error: Exception | str) -> None:
+        """Keeps the reason for error messages. The renewal may still go on."""
+        if self._is_current(ticket):
+            self._failure = f" ({error})"
 
     def _is_current(self, ticket: Ticket) -> bool:
         return ticket.secret == self.secret and ticket.granted is self._granted
@@ -352,11 +359,17 @@ class Lease:
     def record_update(self, reply: Json) -> None:
         self._value_position = position_of(reply)
 
-    def record_refused_update(self, error: Refused) -> None:
-        """Raises `LockLost` if the error says that the lock is not held."""
-        if error.code in (*LEASE_IS_GONE, "token_stale"):
+    def record_failed_update(self, error: PalisadeError, requests: list[Request]) -> None:
+        """The last of `requests` has failed. Raises `LockLost` if the error says that the lock is not held."""
+        failure = requests[-1].failure
+        error.maybe_applied |= len(requests) > 1 or (failure is not None and failure.maybe_applied)
+        if isinstance(error, Refused) and error.code in (*LEASE_IS_GONE, "token_stale"):
             self.end_grant(f"the cluster refused to change its value ({error})")
-            self.check()
+            try:
+                self.check()
+            except LockLost as loss:
+                loss.maybe_applied = error.maybe_applied
+                raise
 
     # The end.
 
@@ -370,8 +383,8 @@ class Lease:
             yield []
             return
         self._loss = self._loss or RELEASED
-        until = now() + LONGEST_RELEASE
-        self._caller_ends_until = until + LONGEST_RELEASE
+        until = now() + min(LONGEST_RELEASE, self.cluster.nodes.timeout)
+        self._caller_ends_until = until + LONGEST_OVERTIME
         try:
             yield _end_requests(self.secret, self.undecided, until, self.options.traceparent)
             self.forget_secret()

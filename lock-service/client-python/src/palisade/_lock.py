@@ -19,7 +19,7 @@ from typing import Any, Callable, TypeVar, cast
 
 from ._acquisition import Acquisition
 from ._background import call_in_thread, is_background
-from ._errors import LockLost, Refused, Unavailable
+from ._errors import LockLost, PalisadeError, Refused, Unavailable
 from ._lease import Lease
 from ._statement import WithStatement
 
@@ -150,16 +150,18 @@ class Lock(BaseLock):
     def set_value(self, value: str | None) -> None:
         """Changes the text that others read with `holders`, for each lock of this object. None removes the text.
 
-        Raises `LockLost` if the lock is not held. After `Unavailable`, each lock has the old or the new value.
+        Raises `LockLost` if the lock is not held. After any error, each lock has the old or the new value. The error's
+        `maybe_applied` says whether a lock may have the new one.
         """
         self._check_value(value)
         with self._is_updating:  # Otherwise, the retry of an older value could replace a newer one.
+            requests = []
             try:
                 for name in self._lease.tokens:
-                    request = self._lease.update_request(name, value, self.check)
+                    requests.append(request := self._lease.update_request(name, value, self.check))
                     self._lease.record_update(self._lease.cluster.threads().call(request))
-            except Refused as error:
-                self._lease.record_refused_update(error)
+            except PalisadeError as error:
+                self._lease.record_failed_update(error, requests)
                 raise
 
     def __enter__(self) -> Lock:
@@ -249,12 +251,13 @@ class AsyncLock(BaseLock):
         self._check_value(value)
         self._is_updating = self._is_updating or asyncio.Lock()
         async with self._is_updating:
+            requests = []
             try:
                 for name in self._lease.tokens:
-                    request = self._lease.update_request(name, value, self.check)
+                    requests.append(request := self._lease.update_request(name, value, self.check))
                     self._lease.record_update(await self._lease.cluster.tasks().call(request))
-            except Refused as error:
-                self._lease.record_refused_update(error)
+            except PalisadeError as error:
+                self._lease.record_failed_update(error, requests)
                 raise
 
     async def __aenter__(self) -> AsyncLock:

@@ -1,4 +1,4 @@
-"""Resolves the host names of nodes, and keeps their last addresses for the time when DNS fails."""
+"""Resolves the host names of nodes or of a proxy, and keeps their last addresses for the time when DNS fails."""
 
 from __future__ import annotations
 

@@ -87,7 +87,8 @@ class Nodes:
 
     def __init__(self, endpoints: list[Endpoint], credentials: Credentials, route: Route, timeout: float) -> None:
         self.credentials, self.route, self.timeout = credentials, route, timeout
-        self.names = HostNames([endpoint.host for endpoint in endpoints])
+        # The hosts to which the client connects.
+        self.names = HostNames([route.proxy.url.raw_host.decode()] if route.proxy else [it.host for it in endpoints])
         self.all = [Node(endpoint) for endpoint in endpoints]
         # Clients begin with different nodes, which spreads the load. Each client uses its node until that node fails.
         self._preferred = random.randrange(len(self.all))

@@ -24,7 +24,7 @@ class Ticket(NamedTuple):
     secret: str
     granted: dict[str, int] | None
     position: Position
-    # When the renewal must give up.
+    # From when on a renewal is of no use to this lease.
     until: float
 
 
@@ -58,10 +58,11 @@ class Renewal:
     def __init__(self, tickets: list[Ticket]) -> None:
         self._tickets = tickets
         # The time counts from the first attempt, because a faulty proxy could deliver its answer to a later one.
-        self._sent, self._until = now(), min(ticket.until for ticket in tickets)
+        self._sent = now()
         self.request = Request(
             "/v1/renew",
-            until=self._until,
+            # A lease that has little time left must not cut off the renewal of the others.
+            until=max(ticket.until for ticket in tickets),
             attempt=min(ticket.lease.options.ttl for ticket in tickets) / 6,
             check_stop=self._fill_request,
             after=min(ticket.position for ticket in tickets),
@@ -81,8 +82,7 @@ class Renewal:
                 ticket.lease.record_renewal(ticket, self._sent, position, result["renewal"])
 
     def record_error(self, error: Exception) -> None:
-        # If the time of one lease has run out, the others have not used theirs yet.
-        retry_at = now() if now() >= self._until else self._sent + RETRY_INTERVAL
+        retry_at = self._sent + RETRY_INTERVAL
         for ticket in self._tickets:
             if isinstance(error, Refused) and len(self._tickets) == 1:
                 ticket.lease.record_refusal(ticket, error, retry_at)
@@ -91,6 +91,10 @@ class Renewal:
 
     def _fill_request(self) -> None:
         """Runs before each attempt, and leaves out the leases that were released or lost meanwhile."""
+        if self.request.failure is not None:
+            # A lock can be lost before the request gives up, and `LockLost` should say why.
+            for ticket in self._tickets:
+                ticket.lease.note_failure(ticket, self.request.failure)
         self._tickets = [ticket for ticket in self._tickets if ticket.lease.needs_renewal(ticket)]
         secrets = [ticket.secret for ticket in self._tickets]
         if not secrets:

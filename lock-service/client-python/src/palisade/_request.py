@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from typing import Any, Callable
 from urllib.parse import parse_qsl
 
+from ._errors import Unavailable
+
 Json = dict[str, Any]
 Position = tuple[int, ...]
 
@@ -48,6 +50,8 @@ class Request:
     # The lock that the reply to an update must name.
     lock: str | None = None
     traceparent: str | None = None
+    # Set by the call after each failed attempt: its error if it gave up now.
+    failure: Unavailable | None = None
 
     @property
     def is_stream(self) -> bool:
