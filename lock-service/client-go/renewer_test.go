@@ -59,7 +59,7 @@ func TestManyLeasesAreRenewedInFewRequests(t *testing.T) {
 func TestLeasesWithManyLongNamesAreRenewed(t *testing.T) {
 	c, name := client(t)
 	var locks []*palisade.Lock
-	for lease := 0; lease < 24; lease++ {
+	for lease := 0; lease < 36; lease++ {
 		options := []palisade.Option{palisade.TTL(shortTTL)}
 		for lock := 0; lock < 100; lock++ {
 			options = append(options, palisade.And(fmt.Sprintf("%s/%d/%0450d", name, lease, lock)))
@@ -67,13 +67,13 @@ func TestLeasesWithManyLongNamesAreRenewed(t *testing.T) {
 		locks = append(locks, take(t, c, fmt.Sprint(name, lease), options...))
 	}
 	select {
-	case <-time.After(shortTTL):
+	case <-time.After(2 * shortTTL):
 	case <-locks[0].Context().Done():
 	}
 	unlock(t, locks...)
 }
 
-func TestALossInAHangingRequestDoesNotHarmTheOtherLeases(t *testing.T) {
+func TestALossOrAReleaseDuringARenewalDoesNotHarmTheOtherLeases(t *testing.T) {
 	t.Parallel()
 	var isBack atomic.Bool
 	s := nodes(t, 1, func(got received) (int, string) {

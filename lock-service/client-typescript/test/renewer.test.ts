@@ -49,11 +49,11 @@ void test("leases with many long names are renewed", async () => {
   await using node = await TestNode.start();
   const client = node.client(PATIENT);
   const locks: Lock[] = [];
-  while (locks.length < 24) {
+  while (locks.length < 36) {
     const names = Array.from({ length: 100 }, (_, number) => `${locks.length}/${number}/${"ä".repeat(230)}`);
     locks.push(await client.lock(names, { ttl: SHORT_TTL }));
   }
-  await sleep(SHORT_TTL);
+  await sleep(2 * SHORT_TTL);
   await releaseAll(locks);
 });
 
