@@ -9,7 +9,7 @@ import (
 func TestSplitIntoBatches(t *testing.T) {
 	leases := func(count, bytes int, timeLeft time.Duration) (ready []readyLease) {
 		for len(ready) < count {
-			ready = append(ready, readyLease{&lease{bytes: bytes}, timeLeft})
+			ready = append(ready, readyLease{&lease{bytes: bytes}, timeLeft, 14})
 		}
 		return ready
 	}
@@ -21,6 +21,7 @@ func TestSplitIntoBatches(t *testing.T) {
 		"long names":        {leases(5, maxBatchBytes/2, time.Minute), []int{2, 2, 1}},
 		"too long for one":  {leases(2, 2*maxBatchBytes, time.Minute), []int{1, 1}},
 		"similar deadlines": {append(leases(3, 70, 9*time.Second), leases(1, 70, 5*time.Second)...), []int{4}},
+		"a short TTL waits": {append(leases(3, 70, 9*time.Second), readyLease{&lease{}, 5 * time.Second, 11}), []int{1, 3}},
 		"one is almost out": {append(leases(3, 70, time.Second), leases(1, 70, time.Millisecond)...), []int{1, 3}},
 	} {
 		var sizes []int

@@ -253,15 +253,11 @@ type Holder struct {
 	Token int64
 	// Mode is "exclusive", "shared" or "permits".
 	Mode string
-	// Permits is the number of the holder's permits. It is 0 in other modes.
-	Permits int
 	// LeaseID identifies the holder's lease. An administrator can use it to end the lease.
 	LeaseID string `json:"lease_id"`
 	// AgeMS is the time since the grant. RemainingMS is the time until the TTL ends. Both are in milliseconds.
 	AgeMS       int64 `json:"age_ms"`
 	RemainingMS int64 `json:"remaining_ms"`
-	// TTLMS is the TTL of the holder's lease, in milliseconds.
-	TTLMS int64 `json:"ttl_ms"`
 }
 
 // Holders returns who holds the lock now. If the lock is used with [Client.Lead], its holder is the leader.

@@ -2,6 +2,7 @@ package palisade
 
 import (
 	"context"
+	"math/bits"
 	"sort"
 	"sync"
 	"time"
@@ -76,7 +77,7 @@ func (r *renewer) handleTimer() {
 			_ = l.checkLocked() // It reports the loss.
 		}
 		if t := now(); l.mayRenew() && t >= l.mayRenewAt {
-			ready = append(ready, readyLease{l, l.renewalTimeLimit() - t})
+			ready = append(ready, readyLease{l, l.renewalTimeLimit() - t, bits.Len64(uint64(l.order.ttl.Milliseconds()))})
 			isAnyDue = isAnyDue || t >= l.renewAt
 		}
 		l.mutex.Unlock()
@@ -127,16 +128,23 @@ func (r *renewer) startRenewal(batch []readyLease) {
 type readyLease struct {
 	*lease
 	timeLeft time.Duration
+	// Only similar TTLs share a request, because the shortest limits its attempts.
+	ttlClass int
 }
 
 // splitIntoBatches distributes leases among requests. A request gives up when the first of its leases has no time left.
 // So it takes no lease with more than twice that time. Otherwise, while deadlines pass one after the other, no request
 // would last long enough to save the remaining leases.
 func splitIntoBatches(ready []readyLease) (batches [][]readyLease) {
-	sort.Slice(ready, func(i, j int) bool { return ready[i].timeLeft < ready[j].timeLeft })
+	sort.Slice(ready, func(i, j int) bool {
+		if ready[i].ttlClass != ready[j].ttlClass {
+			return ready[i].ttlClass < ready[j].ttlClass
+		}
+		return ready[i].timeLeft < ready[j].timeLeft
+	})
 	for len(ready) > 0 {
 		count, bytes := 1, ready[0].bytes
-		for ; count < len(ready) && count < maxBatchLeases; count++ {
+		for ; count < len(ready) && count < maxBatchLeases && ready[count].ttlClass == ready[0].ttlClass; count++ {
 			if bytes += ready[count].bytes; bytes > maxBatchBytes || ready[count].timeLeft/2 > ready[0].timeLeft {
 				break
 			}

@@ -6,9 +6,9 @@ import (
 )
 
 // SetValue replaces the [Value] of the lock, or of all locks that were acquired together. An empty text removes it.
-// Calls for one Lock run one after the other, so an older value never replaces a newer one.
+// Calls for one Lock run one after the other, so none overtakes an earlier one.
 //
-// SetValue returns ErrLost if the lock is lost or unlocked. After ErrUnavailable, the lock has the old or the new
+// SetValue returns ErrLost if the lock is lost or unlocked. After another error, each lock has the old or the new
 // value.
 func (l *Lock) SetValue(ctx context.Context, text string) error {
 	if err := l.Check(); err != nil {

@@ -15,7 +15,7 @@ func TestMetadataAreInTheLease(t *testing.T) {
 	metadata := map[string]string{"version": "2"}
 	defer unlock(t, take(t, c, name, palisade.Metadata(metadata), palisade.Permits(2, 3)))
 	holders, err := c.Holders(background, name)
-	if err != nil || holders[0].Permits != 2 {
+	if err != nil || holders[0].Mode != "permits" {
 		t.Fatal(holders, err)
 	}
 	var lease struct{ Metadata map[string]string }

@@ -241,7 +241,7 @@ func TestSetValueChangesWhatHoldersShows(t *testing.T) {
 			expect(t, lock.SetValue(ctx, value), nil)
 			for _, name := range []string{"a", "b"} {
 				holders, err := client.Holders(ctx, name)
-				if err != nil || holders[0].Value != value || holders[0].Owner != "alice" || holders[0].TTLMS == 0 {
+				if err != nil || holders[0].Value != value || holders[0].Owner != "alice" {
 					t.Error(holders, err)
 				}
 			}

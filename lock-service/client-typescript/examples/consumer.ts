@@ -5,7 +5,8 @@
  *     node consumer.js http://127.0.0.1:7101 FOLDER
  *
  * The queue is a folder with one file for each job, `CUSTOMER-NUMBER.json`. Its results go into the folder `done`
- * inside it. For your own queue, replace `jobs`, `handle` and the call of `rm`.
+ * inside it, and must stay there. A job whose name was used before counts as done. For your own queue,
+ * replace `jobs`, `handle` and the call of `rm`.
  */
 
 import { randomUUID } from "node:crypto";
@@ -26,10 +27,13 @@ for (const name of ["SIGINT", "SIGTERM"] as const) {
   });
 }
 
+const customerOf = (job: string): string => job.replace(/[^-]*$/, "");
+
 /** Returns the file names of the waiting jobs. The jobs of each customer are sorted, the oldest first. */
-async function jobs(customer = ""): Promise<string[]> {
+async function jobs(customer?: string): Promise<string[]> {
   const files = await readdir(folder);
-  return files.filter((file) => file.startsWith(customer) && file.endsWith(".json")).sort();
+  const all = files.filter((file) => file.endsWith(".json")).sort();
+  return customer === undefined ? all : all.filter((file) => customerOf(file) === customer);
 }
 
 /**
@@ -53,7 +57,7 @@ async function handle(job: string, token: number, signal: AbortSignal): Promise<
 
 await mkdir(results, { recursive: true });
 while (!stopping.signal.aborted) {
-  const customers = new Set((await jobs()).map((file) => file.replace(/[^-]*$/, "")));
+  const customers = new Set((await jobs()).map(customerOf));
   for (const customer of customers) {
     try {
       await client.withLock(`customers/${customer}`, { timeout: 0 }, async (lock) => {

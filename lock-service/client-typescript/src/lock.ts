@@ -109,9 +109,9 @@ export class Lock {
 
   /**
    * Replaces the `value` of the lock, or of all locks that were acquired together. `null` removes it. Calls for one
-   * `Lock` run one after the other, so an older value never replaces a newer one.
+   * `Lock` run one after the other, so none overtakes an earlier one.
    *
-   * Throws `LockLostError` like `check`. After `UnavailableError`, the lock has the old or the new value.
+   * Throws `LockLostError` like `check`. After another error, each lock has the old or the new value.
    */
   async setValue(value: string | null): Promise<void> {
     if (typeof (value as unknown) !== "string" && value !== null)

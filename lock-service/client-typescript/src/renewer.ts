@@ -56,7 +56,10 @@ export class Renewer {
     const ready = [...this.leases].filter((lease) => !lease.renewal && time >= lease.mayRenewAt);
     if (ready.some((lease) => time >= lease.renewAt)) {
       const entries = ready.map((lease) => ({ lease, bytes: lease.bytes, timeLeft: lease.renewalTimeLimit - time }));
-      for (const batch of splitIntoBatches(entries))
+      // Only similar TTLs share a request, because the shortest limits its attempts.
+      const ttlClass = ({ lease }: { lease: Lease }): number => Math.floor(Math.log2(lease.options.ttl));
+      const groups = [...new Set(entries.map(ttlClass))].map((one) => entries.filter((it) => ttlClass(it) === one));
+      for (const batch of groups.flatMap((group) => splitIntoBatches(group)))
         void new Renewal(
           this.cluster,
           batch.map(({ lease }) => lease),

@@ -4,7 +4,7 @@ import { LEASE_GONE_CODES, type Lease } from "./lease.js";
 
 const NOT_HELD_CODES = [...LEASE_GONE_CODES, "token_stale"];
 
-/** Sends new values of a lease's locks, one after the other. So an older value never replaces a newer one. */
+/** Sends new values of a lease's locks, one after the other. So none overtakes an earlier one. */
 export class ValueSender {
   /** Settles when all values so far have been sent or given up. */
   private idle: Promise<unknown> = Promise.resolve();

@@ -178,6 +178,9 @@ class FencedLockTest {
         lock.lock();
         lock.unlock();
         assertFalse(cluster.isHeld("a"));
+        // If outer code had locked it before the loss, it still learns of that.
+        assertThrows(LockLostException.class, lock::unlock);
+        assertThrows(IllegalMonitorStateException.class, lock::unlock);
     }
 
     @Test

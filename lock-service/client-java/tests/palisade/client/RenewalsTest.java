@@ -43,11 +43,12 @@ class RenewalsTest {
 
     @Test
     void a_request_has_at_most_1024_leases_and_none_with_much_more_time_than_the_others() {
-        var entry = new Renewal.Entry(null, now() + HOUR, null, 100);
+        var entry = new Renewal.Entry(null, HOUR, now() + HOUR, null, 100);
         assertEquals(1, countRequests(Collections.nCopies(1_024, entry)));
         assertEquals(2, countRequests(Collections.nCopies(1_025, entry)));
-        assertEquals(1, countRequests(List.of(entry, new Renewal.Entry(null, now() + HOUR * 2 / 3, null, 100))));
-        assertEquals(2, countRequests(List.of(entry, new Renewal.Entry(null, now() + HOUR / 3, null, 100))));
+        assertEquals(1, countRequests(List.of(entry, new Renewal.Entry(null, HOUR, now() + HOUR * 2 / 3, null, 100))));
+        assertEquals(2, countRequests(List.of(entry, new Renewal.Entry(null, HOUR, now() + HOUR / 3, null, 100))));
+        assertEquals(2, countRequests(List.of(entry, new Renewal.Entry(null, HOUR / 3, now() + HOUR, null, 100))));
     }
 
     @Test

@@ -129,7 +129,12 @@ final class Cluster {
 
     /** Logs a warning in the background, because the program's logger may block. */
     void warn(String message) {
-        warnings.execute(() -> LOG.log(System.Logger.Level.WARNING, message));
+        Runnable log = () -> LOG.log(System.Logger.Level.WARNING, message);
+        try {
+            warnings.execute(log);
+        } catch (OutOfMemoryError noThread) {
+            log.run();
+        }
     }
 
     // Leases.

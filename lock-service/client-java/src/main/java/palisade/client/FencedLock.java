@@ -32,9 +32,12 @@ public final class FencedLock implements Lock {
         private int count = 1;
         /** Whether {@link #isHeldByCurrentThread} has denied the hold, so that the thread may never unlock it. */
         private boolean isDenied;
+        /** The denied hold that was there before, or null. Outer code that still unlocks it must learn of its loss. */
+        private final Hold outer;
 
-        private Hold(HeldLock lock) {
+        private Hold(HeldLock lock, Hold outer) {
             this.lock = lock;
+            this.outer = outer;
         }
     }
 
@@ -95,7 +98,7 @@ public final class FencedLock implements Lock {
         }
         if (hold != null) {
             try {
-                release(hold);
+                hold.lock.close();
             } catch (LockLostException threadKnowsIt) {
                 // The lease is ended all the same, so it does not block the new request.
             }
@@ -106,7 +109,7 @@ public final class FencedLock implements Lock {
         if (holds.get() == null) {
             holds.set(new HashMap<>());
         }
-        holds.get().put(name, new Hold(lock));
+        holds.get().put(name, new Hold(lock, hold));
     }
 
     /**
@@ -126,12 +129,15 @@ public final class FencedLock implements Lock {
     }
 
     private void release(Hold hold) {
-        holds.get().remove(name);
+        holds.get().compute(name, (same, released) -> hold.outer);
         if (holds.get().isEmpty()) {
             holds.remove();
         }
         RELEASES.incrementAndGet();
         hold.lock.close();
+        if (hold.isDenied) {
+            hold.lock.check(); // It may have been closed before, and then only this throws.
+        }
     }
 
     /**

@@ -11,7 +11,7 @@ import java.util.concurrent.locks.ReentrantLock;
 public final class HeldLock implements AutoCloseable {
     final Lease lease;
     final Map<String, Long> tokens;
-    /** Lets calls of {@link #setValue} run in their order, so that an older value never replaces a newer one. */
+    /** Lets calls of {@link #setValue} run in their order, so that no call overtakes an earlier one. */
     private final ReentrantLock updating = new ReentrantLock(true);
     /** The position of the grant or the last update. The answer to the next update must be later. */
     private String position;
@@ -67,7 +67,8 @@ public final class HeldLock implements AutoCloseable {
     }
 
     /**
-     * Changes the {@link LockRequest#value value} of each lock, one after the other. Null removes it.
+     * Changes the {@link LockRequest#value value} of each lock, one after the other. Null removes it. After an
+     * exception, some of several locks can have the new value, whatever {@code maybeApplied} says.
      *
      * @throws LockLostException if the lock is no longer held
      * @throws UnavailableException if no node answers. The value may have changed all the same.

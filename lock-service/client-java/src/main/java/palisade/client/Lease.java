@@ -305,7 +305,7 @@ class Lease {
         for (Map<String, Object> lock : locks) {
             bytes += Json.text(lock, "name").getBytes(StandardCharsets.UTF_8).length + BYTES_PER_LOCK;
         }
-        renewal = new Renewal.Entry(this, until, granted == null ? null : position, bytes);
+        renewal = new Renewal.Entry(this, ttl, until, granted == null ? null : position, bytes);
         return renewal;
     }
 

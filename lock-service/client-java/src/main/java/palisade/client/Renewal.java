@@ -23,7 +23,12 @@ final class Renewal {
      *     from the next.
      * @param bytes how much room its locks can take in the answer
      */
-    record Entry(Lease lease, long until, String after, long bytes) {}
+    record Entry(Lease lease, long ttl, long until, String after, long bytes) {
+        /** Only similar TTLs share a request, because the shortest limits its attempts. */
+        long ttlClass() {
+            return Long.highestOneBit(ttl);
+        }
+    }
 
     private final Cluster cluster;
     private final List<Entry> entries;
@@ -44,9 +49,10 @@ final class Renewal {
         List<List<Entry>> batches = new ArrayList<>();
         List<Entry> batch = List.of();
         long bytes = 0;
-        for (Entry entry : entries.stream().sorted(Comparator.comparingLong(Entry::until)).toList()) {
+        var order = Comparator.comparingLong(Entry::ttlClass).thenComparingLong(Entry::until);
+        for (Entry entry : entries.stream().sorted(order).toList()) {
             if (batch.isEmpty() || batch.size() == MAX_LEASES || bytes + entry.bytes > MAX_BYTES
-                    || (entry.until - now) / 2 > batch.get(0).until - now) {
+                    || entry.ttlClass() != batch.get(0).ttlClass() || (entry.until - now) / 2 > batch.get(0).until - now) {
                 batch = new ArrayList<>();
                 batches.add(batch);
                 bytes = 0;
@@ -60,7 +66,7 @@ final class Renewal {
     /** Sends the request, with retries, and tells each lease its result. */
     void send() throws InterruptedException {
         List<String> secrets = entries.stream().map(entry -> entry.lease.secret).toList();
-        long shortestTtl = entries.stream().mapToLong(entry -> entry.lease.ttl).min().orElseThrow();
+        long shortestTtl = entries.stream().mapToLong(Entry::ttl).min().orElseThrow();
         Map<String, Object> body = secrets.size() == 1 ? Map.of("lease", secrets.get(0)) : Map.of("leases", secrets);
         Call call = new Call(cluster, "/v1/renew", body).renewal(shortestTtl / 6).until(until).expecting(this::isAnsweredBy);
         try {

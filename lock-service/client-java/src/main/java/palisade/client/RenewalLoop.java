@@ -42,7 +42,7 @@ final class RenewalLoop {
 
     private synchronized boolean isNeeded() {
         neededAt = leases.isEmpty() ? neededAt : now();
-        isRunning = now() < neededAt + MAX_IDLE_TIME;
+        isRunning = !leases.isEmpty() || now() < neededAt + MAX_IDLE_TIME;
         return isRunning;
     }
 
