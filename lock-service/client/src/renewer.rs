@@ -92,7 +92,7 @@ impl Renewer {
         };
         // The age of the answer is unknown. Only a renewal can tell how long the lease will live.
         if !lease.is_fresh {
-            renewer.renew_first(call, ttl).await?;
+            Box::pin(renewer.renew_first(call, ttl)).await?;
         }
         if clock.now() >= renewer.live.deadline {
             return Err(Error::LostBeforeUse(renewer.not_renewed()));

@@ -190,7 +190,7 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
                 ),
                 Limit::LeasesOfPrincipal | Limit::QueuePlacesOfPrincipal => (
                     ErrorCode::QuotaExceeded,
-                    "; nothing was applied. Use one lease for many locks, retry later, or have an \
+                    "; nothing was applied. Hold or wait for fewer locks, retry later, or have an \
                      administrator raise the quota",
                 ),
                 Limit::LocksOfPrincipal => (
