@@ -10,6 +10,7 @@ const MAX_EVENTS = 200;
 /** Holders and waiting requests that are shown of one lock. */
 const MAX_HOLDERS = 10;
 const MAX_WAITING = 100;
+const MAX_JOBS = 200;
 /** More events a second than this are not followed one by one: the page then reads the state every 2 s. */
 const MAX_EVENT_RATE = 100;
 const BUSY_MS = 30000;
@@ -125,6 +126,9 @@ const ago = (ms) => (ms < 1000 ? 'just now' : `${duration(ms)} ago`);
 const since = (ms, at) => ms + performance.now() - at;
 const left = (ms, at) => Math.max(0, ms - (performance.now() - at));
 
+/** In the browser's time zone, as `2026-12-28 03:00:00`. */
+const date = (unixMs) => new Date(unixMs).toLocaleString('sv-SE');
+
 const encode = encodeURIComponent;
 
 // Calls
@@ -217,6 +221,31 @@ async function getHistory() {
   };
 }
 
+/** Reads about jobs. A node of an older version does not know these routes, and the result is `null`. */
+function getIfKnown(path) {
+  return get(`${path}&consistency=stale`).catch((error) => {
+    if (error.status === 404) return null;
+    throw error;
+  });
+}
+
+/** The first locks with a history whose names begin with the search, as far as the token may read them. */
+async function getJobs() {
+  const text = searched();
+  const readable = state.status.caller?.read ?? [''];
+  const narrowed = new Set(readable.map((prefix) => (text.startsWith(prefix) ? text : prefix)).filter((prefix) => prefix.startsWith(text)));
+  const prefixes = [...narrowed].filter((prefix, _, all) => !all.some((other) => other !== prefix && prefix.startsWith(other)));
+  const rows = [];
+  for (const prefix of prefixes.sort()) {
+    // One more than is shown tells whether there are more.
+    const page = await getIfKnown(`/v1/histories?prefix=${encode(prefix)}&page_size=${MAX_JOBS + 1 - rows.length}`);
+    if (!page) return { rows, isUnknown: true };
+    rows.push(...page.histories.map((job) => ({ ...job, unix_ms: page.unix_ms, at: page.at })));
+    if (page.next_cursor || rows.length > MAX_JOBS) return { rows: rows.slice(0, MAX_JOBS), hasMore: true };
+  }
+  return { rows };
+}
+
 // Events
 
 let stream = null;
@@ -275,9 +304,11 @@ async function read(own) {
           if (kind === 'heartbeat') continue;
           const event = JSON.parse(field('data'));
           remember(event);
-          event.time = isPast(event.position) ? null : new Date();
+          const isNew = !isPast(event.position);
+          // A node of an older version sends no dates.
+          if (isNew) event.unix_ms ??= Date.now();
           state.events.unshift(event);
-          if (event.time) arrived += 1;
+          if (isNew) arrived += 1;
         }
         state.events.length = Math.min(state.events.length, MAX_EVENTS);
         if (performance.now() - second > 1000) [second, arrived] = [performance.now(), 0];
@@ -326,10 +357,12 @@ const VIEWS = {
       [...answer.holders, ...answer.queue].forEach(remember);
       const inspect = (holder) => get(`/v1/leases/${holder.lease_id}?consistency=stale`).catch(() => null);
       answer.leases = await Promise.all(answer.holders.slice(0, MAX_HOLDERS).map(inspect));
+      answer.history = await getIfKnown(`/v1/history?lock=${encode(name)}`);
       return answer;
     },
     draw: drawLock,
   },
+  jobs: { title: 'Jobs', every: 5000, load: getJobs, draw: drawJobs },
   leases: {
     title: 'Leases',
     every: 3000,
@@ -392,6 +425,7 @@ function drawLocks(data) {
   }, `${label} `, h('span', { class: show !== 'all' && number > 0 ? 'warn' : '' }, number.toLocaleString('en')));
   const row = (lock) => h('tr', { class: 'link' },
     h('td', null, lockLink(lock.lock)),
+    h('td', { class: 'whole' }, lock.limit ? `${lock.permits} of ${count(lock.limit, 'permit', 'permits')}` : lock.mode),
     h('td', null, lock.holders > 0 && (lock.owner || '(no name)'), lock.holders > 1 && h('span', { class: 'quiet' }, ` and ${lock.holders - 1} more`),
       lock.silent_ms !== null && h('span', { class: 'warn' }, `, silent for ${duration(since(lock.silent_ms, data.at))}`),
       lock.never_expires && h('span', { class: 'quiet' }, ', never expires'),
@@ -404,7 +438,7 @@ function drawLocks(data) {
       h('div', { class: 'filters' }, filter('all', 'All', data.all), filter('waited', 'Waited for', data.waited), filter('delayed', 'Delayed', data.delayed))),
     data.rows.length > 0
       ? h('table', { class: 'fold' },
-        h('thead', null, h('tr', null, h('th', null, 'Lock'), h('th', null, 'Holder'), h('th', { class: 'number' }, 'Held for'), h('th', { class: 'number' }, 'Waiting'))),
+        h('thead', null, h('tr', null, h('th', null, 'Lock'), h('th', null, 'Mode'), h('th', null, 'Holder'), h('th', { class: 'number' }, 'Held for'), h('th', { class: 'number' }, 'Waiting'))),
         h('tbody', null, data.rows.map(row)))
       : h('div', { class: 'empty' }, emptyLocks(data)),
     restCount(shown, data.rows.length),
@@ -505,9 +539,72 @@ function drawLock(data, name) {
         h('tbody', null, queue)),
       data.queue_length > queue.length && h('p', { class: 'quiet' }, `The first ${queue.length} are shown.`),
     ],
+    ...drawHistory(data.history),
     h('h2', null, 'Recent events'),
     eventTable(false),
   ];
+}
+
+/** The ends of a hold without a result, in the words of `palisade history`. */
+const ENDS = new Map([
+  ['cancel', 'cancelled before it began'],
+  ['lease_expired', 'unfinished: the lease expired'],
+  ['lease_forced', 'unfinished: released by force'],
+  ['lease_revoked_by_id', 'unfinished: released by force'],
+  ['restored', 'unfinished: the cluster was restored'],
+]);
+
+function holdResult(hold) {
+  const text = hold.result ?? (hold.end ? ENDS.get(hold.end) ?? 'released without a result' : 'running');
+  const colour = { succeeded: 'good', failed: 'bad' }[hold.result] ?? (text.startsWith('unfinished') && 'warn');
+  return [h('span', { class: colour }, text), hold.message && `: ${hold.message}`];
+}
+
+/** The age of a date by the clock of the node that sent the answer, so that the browser's clock does not matter. */
+const age = (unixMs, answer) => ago(since(answer.unix_ms - unixMs, answer.at));
+
+function drawHistory(history) {
+  if (!history?.holds.length) return [];
+  const success = history.last_success;
+  const row = (hold) => h('tr', null,
+    h('td', { class: 'whole' }, date(hold.began_unix_ms)),
+    h('td', { class: 'name', 'data-label': hold.run && 'run' }, hold.run),
+    h('td', { 'data-label': hold.attempt && 'attempt' }, hold.attempt?.toString()),
+    h('td', null, hold.owner || '(no name)'),
+    h('td', { class: 'name whole', 'data-label': 'fencing token' }, String(hold.token)),
+    h('td', { class: 'number' }, hold.duration_ms < 1000 ? `${hold.duration_ms} ms` : duration(hold.duration_ms)),
+    h('td', null, holdResult(hold)));
+  const titles = ['Began', 'Run', 'Attempt', 'Owner', 'Fencing token', 'Duration', 'Result'];
+  return [
+    h('h2', null, 'History'),
+    h('p', null, success ? `It last succeeded ${age(success.ended_unix_ms, history)}, on ${date(success.ended_unix_ms)}.` : 'It has no recorded success.'),
+    h('table', { class: 'fold history' },
+      h('thead', null, h('tr', null, titles.map((title) => h('th', { class: title === 'Duration' && 'number' }, title)))),
+      h('tbody', null, history.holds.map(row))),
+  ];
+}
+
+function drawJobs(data) {
+  const row = (job) => h('tr', { class: 'link' },
+    h('td', null, lockLink(job.lock)),
+    h('td', { class: 'whole', 'data-label': 'last success:' }, job.last_success_unix_ms ? age(job.last_success_unix_ms, job) : 'never'),
+    h('td', { class: 'whole', 'data-label': job.last_hold && 'last hold:' }, job.last_hold && date(job.last_hold.began_unix_ms)),
+    h('td', null, job.last_hold && holdResult(job.last_hold)));
+  return [
+    h('div', { class: 'search' }, searchField('beginning of a lock’s name')),
+    data.rows.length > 0
+      ? h('table', { class: 'fold' },
+        h('thead', null, h('tr', null, ['Lock', 'Last success', 'Last hold', 'Result'].map((title) => h('th', null, title)))),
+        h('tbody', null, data.rows.map(row)))
+      : h('div', { class: 'empty' }, emptyJobs(data)),
+    data.hasMore && h('p', { class: 'quiet' }, `The first ${data.rows.length} are shown. Type the beginning of a name to narrow the list.`),
+  ];
+}
+
+function emptyJobs(data) {
+  if (data.isUnknown) return 'This node has an older version, which keeps no histories.';
+  if (searched()) return `No lock with a history begins with “${searched()}”.`;
+  return [h('p', null, 'No lock has a history.'), h('p', null, 'To see one here: ', h('code', null, 'palisade lock demo --record -- true'))];
 }
 
 function whyWaiting(data, name) {
@@ -616,10 +713,15 @@ function drawLease(data) {
   ];
 }
 
+const WAIT_ENDS = new Map([
+  ['run_done', ', because the run has succeeded'],
+  ['run_failed', ', because the run has failed'],
+]);
+
 const EVENTS = {
   queued: (who, lock) => [who, ' waits for ', lock],
   granted: (who, lock) => [who, ' got ', lock],
-  wait_ended: (who, lock, event) => [who, ' stopped waiting for ', lock, event.reason && ` (${event.reason.replaceAll('_', ' ')})`],
+  wait_ended: (who, lock, event) => [who, ' stopped waiting for ', lock, event.reason && (WAIT_ENDS.get(event.reason) ?? ` (${event.reason.replaceAll('_', ' ')})`)],
   released: (who, lock) => [who, ' released ', lock],
   expired: (who, lock) => [who, ' lost ', lock, ', because the lease expired'],
   forced: (who, lock) => [who, ' lost ', lock, ', because an administrator ended the lease'],
@@ -631,13 +733,13 @@ function eventTable(withLocks) {
     return h('p', { class: 'quiet' }, 'More happens than can be shown. The page tries again in a few seconds.');
   }
   if (state.events.length === 0) return h('p', { class: 'quiet' }, 'No recent events. New ones appear here by themselves.');
-  const firstPast = state.events.findIndex((event) => !event.time);
+  const firstUndated = state.events.findIndex((event) => !event.unix_ms);
   const row = (event, place) => {
     const who = state.owners.get(event.lease_id) ?? `Lease ${shortId(event.lease_id)}`;
     const lock = withLocks ? lockLink(event.lock) : 'it';
     const alarming = event.type === 'expired' || event.type === 'forced';
     return h('tr', null,
-      h('td', { class: 'time quiet' }, event.time ? event.time.toLocaleTimeString('en-GB') : place === firstPast && 'earlier'),
+      h('td', { class: 'time quiet' }, event.unix_ms ? date(event.unix_ms) : place === firstUndated && 'earlier'),
       h('td', { class: alarming ? 'warn' : '' }, (EVENTS[event.type] ?? (() => [`${event.type}: `, who, ' ', lock]))(who, lock, event)));
   };
   return h('table', { class: 'events' }, h('tbody', null, state.events.map(row)));
@@ -655,11 +757,18 @@ function drawEvents() {
 /** How many samples wide the charts are: all that there are, but at least 5 min. */
 const width = (samples) => Math.max(samples.length, 30);
 
+/** The top of a y axis: the first of 1, 2, 4, 10, 20, 40 and so on that is high enough, so that its half is round, too. */
+function axisTop(most) {
+  const power = 10 ** Math.floor(Math.log10(most));
+  return [1, 2, 4, 10].map((step) => step * power).find((top) => top >= most);
+}
+
 function chart(title, values, data, format) {
   const known = values.filter((value) => value !== null);
   const most = Math.max(...known, 0);
+  const top = axisTop(most || 1);
   const slots = width(values);
-  const point = (value, place) => [((slots - values.length + place) / (slots - 1)) * 1000, 60 - (most > 0 ? (56 * value) / most : 0)];
+  const point = (value, place) => [((slots - values.length + place) / (slots - 1)) * 1000, 60 - (60 * value) / top];
   const line = values.map((value, place) => {
     if (value === null) return '';
     const [x, y] = point(value, place);
@@ -667,8 +776,10 @@ function chart(title, values, data, format) {
   }).join('');
   return h('div', { class: 'card chart' },
     h('div', { class: 'top' }, h('span', { class: 'quiet' }, title), h('b', null, known.length > 0 ? format(values.at(-1) ?? known.at(-1)) : '–')),
-    h('svg', { viewBox: '0 0 1000 62', preserveAspectRatio: 'none', 'aria-hidden': 'true' }, h('path', { class: 'base', d: 'M0 61H1000' }), h('path', { d: line })),
-    h('div', { class: 'axis' }, h('span', null, ago(slots * data.interval_ms)), h('span', null, known.length > 0 ? `at most ${format(most)}` : 'no data yet'), h('span', null, 'now')));
+    h('div', { class: 'plot' },
+      h('div', { class: 'scale' }, [top, top / 2, 0].map((value) => h('span', null, format(value)))),
+      h('svg', { viewBox: '0 0 1000 60', preserveAspectRatio: 'none', 'aria-hidden': 'true' }, h('path', { class: 'base', d: 'M0 0H1000M0 30H1000M0 60H1000' }), h('path', { d: line })),
+      h('div', { class: 'axis' }, h('span', null, ago(slots * data.interval_ms)), h('span', null, known.length > 0 ? `at most ${format(most)}` : 'no data yet'), h('span', null, 'now'))));
 }
 
 function leadership({ leaders, interval_ms: interval }) {
@@ -721,7 +832,7 @@ function drawCluster(data) {
       h('tbody', null, [...cluster.members].sort(byName).map(member))),
     h('h2', null, data.missing.length > 0 ? `Recently, without the requests to ${data.missing.join(', ')}` : 'Recently'),
     h('div', { class: 'charts' },
-      chart('Locking requests a second', rate, data, (value) => value.toLocaleString('en', { maximumFractionDigits: value < 10 ? 1 : 0 })),
+      chart('Locking requests a second', rate, data, (value) => value.toLocaleString('en', { maximumFractionDigits: value < 10 ? 2 : 0 })),
       chart('99 of 100 writes take less than', data.write_p99_seconds, data, (value) => (value < 1 ? `${value * 1000} ms` : `${value} s`)),
       leadership(data)),
     cluster && h('p', { class: 'quiet foot' }, 'Cluster ', h('code', null, cluster.cluster_id), `, term ${cluster.term}`),
@@ -825,7 +936,7 @@ function draw() {
   update(document.body, [
     h('header', null,
       h('a', { class: 'brand', href: '#/' }, h('img', { src: '/console/icon.svg', alt: '' }), 'Palisade'),
-      h('nav', null, tab(''), mayListLeases() && tab('leases'), tab('events'), tab('cluster')),
+      h('nav', null, tab(''), tab('jobs'), mayListLeases() && tab('leases'), tab('events'), tab('cluster')),
       state.status?.caller && h('span', { class: 'account' }, `${state.status.caller.name} · `, h('button', { class: 'plain', onclick: signOut }, 'sign out'))),
     h('div', { class: `health ${colour}` }, h('div', null, sentence, moved && h('div', { class: 'quiet' }, moved))),
     h('div', { class: state.lostAt === null ? '' : 'old' }, h('main', { id: `view-${name}` }, ...content.flat(2).filter(Boolean))),
