@@ -21,6 +21,8 @@ const RULES: &str = concat!(
 const DASHBOARD: &str = include_str!("../../lock-service/deploy/grafana/palisade.json");
 /// Only nodes that serve HTTPS export this metric, and the nodes of these tests do not.
 const HTTPS_ONLY: &str = "palisade_certificate_expiry_timestamp_seconds";
+/// Only `/metrics/jobs` has this metric. Its alert needs days of samples, which `job_alert.yaml` has.
+const JOBS_ONLY: &str = "palisade_last_success_timestamp_seconds";
 const DAY: f64 = 86_400.0;
 
 #[derive(Clone)]
@@ -212,7 +214,8 @@ async fn alerts_fire_only_for_their_outage() {
     let rules = std::fs::read_to_string(RULES).unwrap();
     for metric in metrics_in(&rules).into_iter().chain(metrics_in(DASHBOARD)) {
         let exists = healthy.values(metric).next().is_some();
-        assert!(exists || metric == HTTPS_ONLY, "no node exports {metric}");
+        let is_elsewhere = [HTTPS_ONLY, JOBS_ONLY].contains(&metric);
+        assert!(exists || is_elsewhere, "no node exports {metric}");
     }
     let aged = |metric, days: f64| healthy.with(metric, |value| value + days * DAY);
     let clocks = |rate| healthy.with_clock_rate(rate);
@@ -321,6 +324,12 @@ async fn alert_fires_for_nodes_that_wait_for_peers() {
     let test = waiting.test("a node alone", "NoQuorum");
     evaluate(&[test], cluster.folder()).await;
     cluster.kill9(0);
+}
+
+#[tokio::test]
+async fn alert_fires_for_jobs_that_are_overdue() {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/black_box/job_alert.yaml");
+    promtool("test rules", Path::new(file)).await;
 }
 
 /// Returns the names of all Palisade and Raft metrics that occur in `text`.

@@ -13,3 +13,14 @@ scrape_configs:
     authorization: {credentials_file: prometheus.token}    # `palisade token add prometheus --role read`
     static_configs:
       - targets: ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"]
+
+  # For the alert PalisadeJobOverdue, which expects a success every day from each lock that has this prefix and a history.
+  - job_name: palisade-jobs     # the rule expects this name
+    metrics_path: /metrics/jobs
+    params: {prefix: [nightly/]}                           # the prefix of your daily jobs
+    # The rest is as above.
+    scheme: https
+    tls_config: {ca_file: http-ca.crt}
+    authorization: {credentials_file: prometheus.token}
+    static_configs:
+      - targets: ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"]
