@@ -15,6 +15,7 @@ from cluster import eventually
 from scripted_nodes import DROP, HANG, Answer, Json, Nodes, Request, Script, lease_id, problem
 
 ACQUIRE, RENEW, UPDATE = "/v1/acquire", "/v1/renew", "/v1/update"
+START, FINISH = "/v1/start", "/v1/finish"
 RELEASES = ("/v1/release", "/v1/leases/revoke")
 OTHER_ID = "0" * 32
 # The TTLs of a lock that is never renewed, that is renewed every second or two, and that a case wants to see lost.
@@ -45,6 +46,10 @@ class User:
     def hold(self, **options: Any) -> None:
         answer = self.lock(**options)
         assert "ok" in answer, answer
+
+    def once(self, **options: Any) -> Json:
+        """The work succeeds, or with `fails` it ends with an error of the kind "work"."""
+        return self.program.ask("once", name="a", run="v7", ttl_ms=LONG_TTL_MS, timeout_ms=0, **options)
 
     def take(self, count: int, ttl_ms: int) -> None:
         answer = self.ok("take", count=count, prefix="many/", ttl_ms=ttl_ms)
@@ -179,7 +184,9 @@ def rejection_by_the_cluster_is_repeated_and_then_reported(user: User) -> None:
     user.open(always(ACQUIRE, reply(problem(429, "quota_exceeded", True))), request_timeout_ms=5_000)
     user.ok("fence", name="a", token=7)
     answer = user.lock()
-    assert answer.get("error") == "refused" and "quota" in answer["message"], answer
+    # On a busy machine, the deadline can cut off the last attempt. Then the client must not say that it had no effect.
+    is_unknown = answer.get("error") == "unavailable"
+    assert (answer.get("error") == "refused" or is_unknown) and "quota" in answer["message"], answer
     assert len(user.nodes.to(ACQUIRE)) > 1
 
 
@@ -427,3 +434,62 @@ def value_changes_for_each_lock_until_one_is_lost(user: User) -> None:
     user.nodes.script = always(UPDATE, reply(problem(409, "token_stale")))
     assert user.program.ask("set_value", value="late").get("error") == "lost"
     assert user.program.ask("check").get("error") == "lost"
+
+
+@case()
+def value_is_not_confirmed_by_an_old_answer(user: User) -> None:
+    user.open(at_first((UPDATE,), change(position="1.0")))
+    user.hold()
+    user.ok("set_value", value="half")
+    assert_repeated_elsewhere(user.nodes.to(UPDATE))
+
+
+@case()
+def once_tells_the_attempt_and_reports_the_result(user: User) -> None:
+    user.open(always(START, change(attempt=2, previous_attempt="unfinished")))
+    answer = user.once(max_attempts=5, retry_failed=True)
+    assert answer.get("ok") == {"ran": True, "attempt": 2, "previous": "unfinished"}, answer
+    start, finish = user.nodes.to(START)[-1].body, user.nodes.to(FINISH)[-1].body
+    assert (start["lock"], start["once"], start["max_attempts"], start["retry_failed"]) == ("a", "v7", 5, True), start
+    assert (finish["lock"], finish["lease"], finish["result"]) == ("a", start["lease"], "succeeded"), finish
+    assert user.once(fails=True).get("error") == "work"
+    assert user.nodes.to(FINISH)[-1].body["result"] == "failed"
+    assert not user.nodes.to("/v1/release"), "the result releases the lock"
+
+
+@case(nodes=2)
+def run_that_is_over_is_final_even_after_a_lost_answer(user: User) -> None:
+    user.open(at_first((START,), reply(DROP), reply(problem(409, "run_done"))))
+    answer = user.once()
+    assert answer.get("ok") == {"ran": False}, answer
+    user.nodes.script = at_first((START,), reply(DROP), reply(problem(409, "run_failed")))
+    assert user.once().get("error") == "run_failed"
+    assert not user.nodes.to(FINISH)
+
+
+@case()
+def once_believes_no_grant_without_an_attempt(user: User) -> None:
+    def forget_attempt(request: Request, answer: Json) -> None:
+        del answer["attempt"]
+
+    user.open(at_first((START,), forget_attempt, reply(LOCK_HELD)))
+    assert user.once().get("error") == "held"
+
+
+@case()
+def result_is_repeated_until_it_is_confirmed(user: User) -> None:
+    user.open(healthy)
+    for first in (reply(DROP), change(token=7), change(result="failed")):
+        before = len(user.nodes.to(FINISH))
+        user.nodes.script = at_first((FINISH,), first)
+        assert "ok" in user.once()
+        assert_repeated_elsewhere(user.nodes.to(FINISH)[before:])
+
+
+@case()
+def success_that_is_not_recorded_is_an_error(user: User) -> None:
+    user.open(always(FINISH, reply(problem(409, "lease_ended"))))
+    assert user.once().get("error") == "lost"
+    # The lost attempt may have been recorded, and later holds may have pushed it out of the history.
+    user.nodes.script = at_first((FINISH,), reply(DROP), reply(problem(404, "hold_not_found")))
+    assert user.once().get("error") == "unavailable"

@@ -75,13 +75,16 @@ class HealthyCluster:
         self.ttls.setdefault(lease, body.get("ttl_ms") or 15_000)
         holds = self.holds.setdefault(lease, {})
         about_lease = {**answer, "lease_id": lease_id(lease)}
-        if path == "/v1/acquire":
+        if path in ("/v1/acquire", "/v1/start"):
             names = [lock["name"] for lock in body.get("locks") or []] or [body.get("lock") or body["one_of"][0]]
             for name in names:
                 holds.setdefault(name, {"lock": name, "mode": "exclusive", "token": next(self.counter)})
             locks = [dict(holds[name]) for name in names]
             grant = {"granted": True, "locks": locks, "request_id": body["request_id"], "queued_position": position}
-            return {**about_lease, **self.renewal(lease), **grant, "lease": lease}
+            attempt = {"attempt": 1} if "once" in body else {}
+            return {**about_lease, **self.renewal(lease), **grant, **attempt, "lease": lease}
+        if path == "/v1/finish":
+            return {**answer, "token": body["token"], "result": body["result"]}
         if path == "/v1/release":
             tokens = [{"token": token, "was_held": True} for token in body.get("tokens") or [body["token"]]]
             return {**answer, "was_held": True, "tokens": tokens}
