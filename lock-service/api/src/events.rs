@@ -120,6 +120,10 @@ open_enum! {
         Restored = "restored",
         /// A request with `one_of` has got another lock of its list.
         GotOtherLock = "got_other_lock",
+        /// Another holder has succeeded with the run that the request waited for.
+        RunDone = "run_done",
+        /// The run that the request waited for has failed, and the request does not try it again.
+        RunFailed = "run_failed",
     }
 }
 
@@ -155,6 +159,18 @@ pub struct LockEvent {
     pub ttl_ms: Option<u64>,
     /// Why the wait or the hold ended (`wait_ended`, `released`, `forced`).
     pub reason: Option<EndReason>,
+}
+
+/// The data of a server-sent event about a lock.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatedEvent {
+    /// What happened.
+    #[serde(flatten)]
+    pub event: LockEvent,
+    /// When the node that sends the stream has learned of the event, in milliseconds since 1970. Absent for an event from
+    /// before its start.
+    pub unix_ms: Option<u64>,
 }
 
 /// Name of the server-sent event that tells the client which position the stream has reached.

@@ -205,6 +205,31 @@ text_type! {
     }
 }
 
+text_type! {
+    /// The name of a run of a job, such as a date or a version: 1 to 128 bytes of UTF-8 without control characters.
+    RunName,
+    Rules::new("the name of a run of 1 to 128 bytes of UTF-8 without control characters", 1, 128)
+}
+
+text_type! {
+    /// What a holder says about its result, for people: up to 512 bytes of any UTF-8.
+    ResultMessage,
+    Rules {
+        expected: "a message of at most 512 bytes of UTF-8",
+        min_bytes: 0,
+        max_bytes: 512,
+        allows_controls: true,
+    }
+}
+
+impl ResultMessage {
+    /// As much of the beginning of `text` as fits.
+    #[must_use]
+    pub fn shortened(text: &str) -> Self {
+        Self(text[..text.floor_char_boundary(Self::MAX_BYTES)].into())
+    }
+}
+
 /// The id of an acquire request, unique within its lease: 1 to 64 bytes of UTF-8 without control characters. A request
 /// with the same id counts as a repeat of the first request.
 ///

@@ -12,6 +12,18 @@ pub mod path {
     pub const UPDATE: &str = "/v1/update";
     /// `POST`: cancel an acquire request.
     pub const CANCEL: &str = "/v1/cancel";
+    /// `POST`: acquire a lock for a job, and record the hold.
+    pub const START: &str = "/v1/start";
+    /// `POST`: record the result of a job, and release its lock.
+    pub const FINISH: &str = "/v1/finish";
+    /// `GET`: the recorded holds of a lock.
+    pub const HISTORY: &str = "/v1/history";
+    /// `POST`: delete the history of a lock, or forget one run, as administrator.
+    pub const FORGET: &str = "/v1/history/forget";
+    /// `GET`: list the locks that have a history.
+    pub const HISTORIES: &str = "/v1/histories";
+    /// `GET`: the dates of the jobs' last successes, in Prometheus's text format.
+    pub const JOB_METRICS: &str = "/metrics/jobs";
     /// `POST`: create a lease that can exist without locks. `GET`: list leases.
     pub const LEASES: &str = "/v1/leases";
     /// `GET`: one lease, by its id.

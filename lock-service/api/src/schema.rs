@@ -10,7 +10,7 @@ use crate::{
     BlockReason, CancelResult, ClusterId, EndReason, ErrorCode, EventPosition, EventType,
     FenceVerdict, FencingToken, LeaseId, LeaseSecret, LockMode, LockName, LockValue, MemberRole,
     MemberSickness, MembershipVersion, Metadata, NodeId, Owner, Position, Principal, RequestId,
-    TokenHash, TokenRole,
+    ResultMessage, RunName, RunState, TokenHash, TokenRole,
 };
 
 fn text(description: &str) -> ObjectBuilder {
@@ -57,6 +57,7 @@ open_enums! {
     ErrorCode: "The kind of error.";
     EventType: "What happened.";
     EndReason: "Why a wait, a hold or a lease ended.";
+    RunState: "What has become of a run, or of one of its attempts.";
     TokenRole: "What an access token allows. Each role includes the roles that are listed before it.";
     MemberRole: "The role that a member reports for itself.";
     MemberSickness: "Why the cluster cannot rely on a member that answers.";
@@ -74,6 +75,10 @@ schemas! {
         .min_length(Some(1)).max_length(Some(64)).pattern(Some(NO_CONTROLS));
     LockValue: text("The value that a holder attaches to its lock: at most 4,096 bytes of UTF-8 by default \
         settings.").max_length(Some(LockValue::MAX_BYTES));
+    RunName: text("The name of a run: 1 to 128 bytes of UTF-8 without control characters.")
+        .min_length(Some(1)).max_length(Some(RunName::MAX_BYTES)).pattern(Some(NO_CONTROLS));
+    ResultMessage: text("What a holder says about its result: at most 512 bytes of UTF-8.")
+        .max_length(Some(ResultMessage::MAX_BYTES));
     Metadata: ObjectBuilder::new()
         .schema_type(SchemaType::Type(Type::Object))
         .description(Some("Keys and values, for people and tools."))

@@ -133,7 +133,8 @@ pub struct QuotaUsage {
     pub tombstones: u64,
     /// Places in the queues of locks.
     pub queue_places: u64,
-    /// Locks that the access token's leases hold, plus locks that are delayed because of these leases.
+    /// Locks that the access token's leases hold, plus locks that are delayed because of these leases, plus the
+    /// histories that they have begun.
     #[serde(default)]
     pub locks: u64,
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, LeaseId, LockName, Metadata, Mode, Moment, Owner, Position, Principal, Quota,
-    RequestId, Settings, Timestamp, Token, TokenChange, Value,
+    ClusterId, Job, LeaseId, LockName, Metadata, Mode, Moment, Owner, Position, Principal, Quota,
+    Report, RequestId, RunName, Settings, Timestamp, Token, TokenChange, Value,
 };
 
 /// The place of a command in the log, and the time at which the leader stamped the command.
@@ -43,7 +43,7 @@ pub enum ModelVersion {
     /// Attempts have a node, a node can withdraw a request without cancelling a known grant, the state remembers what
     /// a restore needs, and a new leader raises the fencing tokens. Adds [`Command::AcquireOneOf`].
     V8 = 8,
-    /// Finished requests are remembered by time. Adds [`Command::IfUnchanged`].
+    /// Finished requests are remembered by time. Adds [`Command::IfUnchanged`], and jobs.
     V9 = 9,
 }
 
@@ -363,6 +363,34 @@ pub enum Command {
         since: Moment,
         command: Arc<Command>,
     },
+    /// Like [`Command::AcquireAt`] for one exclusive lock, and records the hold. Since model version 9.
+    Start {
+        node: NodeNumber,
+        acquire: Acquire,
+        principal: Option<Principal>,
+        minimum_hold_ms: u64,
+        job: Arc<Job>,
+        /// As for [`Command::SetDate`].
+        unix_ms: u64,
+    },
+    /// Records the result of a hold, and releases its lock. A repeat changes nothing. Since model version 9.
+    Finish {
+        lock: LockName,
+        lease: LeaseId,
+        token: Token,
+        report: Report,
+        /// As for [`Command::SetDate`].
+        unix_ms: u64,
+    },
+    /// Forgets one run of a lock, or else its whole history, on behalf of an administrator. Since model version 9.
+    Forget {
+        lock: LockName,
+        run: Option<RunName>,
+    },
+    /// Tells the date of this entry. Later dates in histories are counted from here. Since model version 9.
+    SetDate {
+        unix_ms: u64,
+    },
 }
 
 impl Command {
@@ -410,7 +438,11 @@ impl Command {
             | Self::AcquireOneOf { .. }
             | Self::SetTokenLead { .. }
             | Self::RaiseTokens { .. } => ModelVersion::V8,
-            Self::IfUnchanged { .. } => ModelVersion::V9,
+            Self::IfUnchanged { .. }
+            | Self::Start { .. }
+            | Self::Finish { .. }
+            | Self::Forget { .. }
+            | Self::SetDate { .. } => ModelVersion::V9,
         }
     }
 
@@ -420,7 +452,8 @@ impl Command {
             Self::Acquire(acquire)
             | Self::AcquireFor { acquire, .. }
             | Self::AcquireAt { acquire, .. }
-            | Self::AcquireOneOf { acquire, .. } => Some(acquire),
+            | Self::AcquireOneOf { acquire, .. }
+            | Self::Start { acquire, .. } => Some(acquire),
             _ => None,
         }
     }
@@ -431,6 +464,7 @@ impl Command {
             Self::AcquireFor { principal, .. }
             | Self::AcquireAt { principal, .. }
             | Self::AcquireOneOf { principal, .. }
+            | Self::Start { principal, .. }
             | Self::CompareAndChange { principal, .. } => principal.as_ref(),
             Self::OpenLeaseFor { principal, .. } | Self::CancelFor { principal, .. } => {
                 Some(principal)

@@ -4,7 +4,7 @@
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-use crate::{LeaseId, LockName, Mode, Owner, Position, RequestId, Timestamp, Token};
+use crate::{LeaseId, LockName, Mode, Owner, Position, RequestId, RunOver, Timestamp, Token};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
@@ -110,6 +110,8 @@ pub enum WaitEnd {
     },
     /// A request for one of several locks has got another of them. This event follows that grant.
     GotOtherLock,
+    /// An attempt of the request's run has ended, and the request must not make another.
+    RunOver(RunOver),
 }
 
 /// The command by which a holder released its lock.

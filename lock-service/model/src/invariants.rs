@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::state::{Due, Lease, Lock, LockTable, Needs, Origin, WaitingRequest, change_lock};
-use crate::{LeaseId, LockName, LockRequest, Mode, Token};
+use crate::{LeaseId, LockName, LockRequest, Mode, RecordedHold, Token};
 
 /// The state breaks an invariant. The message says which, for the person who looks for the bug.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,6 +112,7 @@ impl LockTable {
             self.index_holds(*id, lease, &mut lock_of)?;
         }
         self.index_waits()?;
+        self.index_histories()?;
         if let Some(until) = self.restore_hold_until {
             self.deadlines.insert((until, Due::RestoreHold));
         }
@@ -210,6 +211,35 @@ impl LockTable {
             ensure(waits == lease.waits, || {
                 format!("{id} waits for {waits:?}, and knows {:?}", lease.waits)
             })
+        })
+    }
+
+    /// Indexes the histories. Checks that they agree with the holders, and that no job waits that must not run.
+    fn index_histories(&mut self) -> Result<(), Contradiction> {
+        for (name, history) in &self.histories.clone() {
+            self.index_history(name, history);
+            self.check_tokens(history.holds.iter().map(|hold| hold.token))?;
+            let is_held = |open: &RecordedHold| {
+                let hold = self.leases.get(&open.lease).and_then(|it| it.hold(name));
+                hold.is_some_and(|hold| (hold.token, hold.mode) == (open.token, Mode::Exclusive))
+            };
+            let mut older = history.holds.iter().rev().skip(1);
+            let agrees =
+                older.all(|it| it.end.is_some()) && history.open_hold().is_none_or(is_held);
+            ensure(agrees, || {
+                format!("the history of {name} has a hold that is over")
+            })?;
+        }
+        self.waits.iter().try_for_each(|(place, wait)| {
+            let can_wait = match (&wait.job, wait.locks.as_slice()) {
+                (None, _) => true,
+                (Some(job), [only]) => self.history(&only.lock).is_some_and(|history| {
+                    let refusal = job.once.as_ref().and_then(|it| history.refusal_for(it));
+                    only.mode == Mode::Exclusive && refusal.is_none()
+                }),
+                (Some(_), _) => false,
+            };
+            ensure(can_wait, || format!("the job at {place} must not wait"))
         })
     }
 

@@ -76,6 +76,7 @@
 //! | the rules, step by step | `apply/` |
 //! | which model version has which rule | `rules` |
 //! | the state and its indexes | `state` |
+//! | jobs, and the histories of locks | `job`, `history` |
 //! | reading the state | `read` |
 //! | how much memory the state takes | `memory`, `memory_use` |
 //! | snapshots | `snapshot` |
@@ -101,7 +102,9 @@ mod command;
 mod commands;
 mod decided_requests;
 mod event;
+mod history;
 mod invariants;
+mod job;
 mod memory;
 mod memory_use;
 mod older_answers;
@@ -126,10 +129,12 @@ pub use command::{
     LockRequest, ModelVersion, NodeNumber, ONE_OF_MAX, SeenHolder, UnknownModelVersion,
 };
 pub use event::{Event, EventKind, LeaseEnd, ReleasedBy, WaitEnd};
+pub use history::{Dated, HOLDS_MAX, History, RUNS_MAX, RecordedHold, RunAttempt};
 pub use invariants::Contradiction;
+pub use job::{HoldEnd, Job, Report, RunOver};
 pub use lock_api::{
-    ClusterId, FencingToken as Token, LeaseId, LockName, LockValue as Value, Metadata, Mode,
-    NEVER_MS, Owner, Position, Principal, RequestId, TokenHash,
+    ClusterId, FencingToken as Token, JobResult, LeaseId, LockName, LockValue as Value, Metadata,
+    Mode, NEVER_MS, Once, Owner, Position, Principal, RequestId, ResultMessage, RunName, TokenHash,
 };
 pub use memory::Growth;
 pub use outcome::{

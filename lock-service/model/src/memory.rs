@@ -9,8 +9,8 @@ use crate::decided_requests::{Decided, OlderAnswer, Verdict};
 use crate::recent_changes::Subject;
 use crate::state::{LastGrant, Lease, LockTable, Needs, Tombstone, Wait};
 use crate::{
-    Acquire, Command, LeaseId, LockChange, LockHeldReason, LockName, LockRequest, Metadata, Mode,
-    Owner, Principal, Refusal, RequestId, Value,
+    Acquire, Command, History, LeaseId, LockChange, LockHeldReason, LockName, LockRequest,
+    Metadata, Mode, Owner, Principal, RecordedHold, Refusal, RequestId, Value,
 };
 
 const LEASE: u64 = 550;
@@ -33,6 +33,11 @@ const INDEXED_TOKEN: u64 = 80;
 const METADATA: u64 = 600;
 const METADATA_ENTRY: u64 = 80;
 const RECENT_CHANGE: u64 = 220;
+const HISTORY: u64 = 1_300;
+const RECORDED_HOLD: u64 = 300;
+const RUN: u64 = 80;
+/// What a job can add to a history, with the longest run and message, and an owner that the default settings allow.
+const JOB: u64 = 1_800;
 
 /// About how much memory a command would add, and whose it would be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +91,10 @@ impl LockTable {
             Command::AcquireOneOf { acquire, .. } => (
                 Some(acquire.lease),
                 self.acquire_bytes(acquire, Needs::One)?,
+            ),
+            Command::Start { acquire, .. } => (
+                Some(acquire.lease),
+                self.acquire_bytes(acquire, Needs::All)? + HISTORY + JOB,
             ),
             // A cancel that comes before its request is remembered.
             Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. } => {
@@ -178,7 +187,26 @@ impl Decided {
 impl Wait {
     /// Includes what the request will need when it is granted, because that cannot be refused.
     pub(crate) fn bytes(&self) -> u64 {
-        WAIT + request_bytes(&self.locks, self.value.as_ref(), self.needs)
+        let job = self.job.as_ref().map_or(0, |_| JOB);
+        WAIT + request_bytes(&self.locks, self.value.as_ref(), self.needs) + job
+    }
+}
+
+impl History {
+    pub(crate) fn bytes(&self, lock: &LockName) -> u64 {
+        let hold = |hold: &RecordedHold| {
+            let message = hold.report.as_ref().and_then(|it| it.message.as_ref());
+            RECORDED_HOLD
+                + text_bytes(hold.owner.bytes())
+                + hold.run().map_or(0, |run| text_bytes(run.bytes()))
+                + message.map_or(0, |message| text_bytes(message.bytes()))
+        };
+        let holds = self.holds.iter().chain(&self.last_success).map(hold);
+        let runs = self
+            .runs
+            .iter()
+            .map(|(run, _)| RUN + text_bytes(run.bytes()));
+        HISTORY + text_bytes(lock.bytes()) + holds.chain(runs).sum::<u64>()
     }
 }
 
@@ -200,7 +228,9 @@ impl OlderAnswer {
 impl Subject {
     pub(crate) fn bytes(&self) -> u64 {
         match self {
-            Self::Key(lock) | Self::Delay(lock) => RECENT_CHANGE + text_bytes(lock.bytes()),
+            Self::Key(lock) | Self::Delay(lock) | Self::History(lock) => {
+                RECENT_CHANGE + text_bytes(lock.bytes())
+            }
             _ => RECENT_CHANGE,
         }
     }

@@ -89,6 +89,12 @@ pub enum Response {
     AttemptsNoted,
     TokenLeadSet,
     TokensRaised,
+    /// Answers `Finish`: this command or an earlier one has recorded the result.
+    Finished,
+    Forgotten {
+        existed: bool,
+    },
+    DateSet,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

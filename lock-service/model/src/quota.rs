@@ -36,8 +36,8 @@ pub struct Usage {
     pub leases: u64,
     pub tombstones: u64,
     pub queue_places: u64,
-    /// Locks that the principal's leases hold, plus locks that are delayed because of these leases. A lock that is held
-    /// during its minimum hold counts twice.
+    /// Locks that the principal's leases hold, plus locks that are delayed because of these leases, plus the histories
+    /// that they have begun. A lock that is held during its minimum hold counts twice.
     pub locks: u64,
 }
 

@@ -84,6 +84,19 @@ impl<'a> LockSummary<'a> {
         })
     }
 
+    /// How the lock is held; `None` without a holder. With permits, all that are taken.
+    pub fn mode(self) -> Option<Mode> {
+        match self.lock.held {
+            Held::Free => None,
+            Held::Exclusive(_) => Some(Mode::Exclusive),
+            Held::Shared { .. } => Some(Mode::Shared),
+            Held::Permits { used: permits, .. } => self
+                .lock
+                .limit
+                .map(|limit| Mode::Permits { permits, limit }),
+        }
+    }
+
     /// Includes overdue holders that have not been ended yet.
     pub fn holder_count(self) -> usize {
         self.lock.holder_count()

@@ -38,6 +38,7 @@ pub(crate) enum Subject {
     Settings,
     Quota,
     AccessToken(Principal),
+    History(LockName),
 }
 
 #[derive(Debug, Clone, Default)]

@@ -5,7 +5,8 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    LeaseEnd, LeaseId, LockName, Owner, Position, RequestId, SettingsError, Token, TokenRefusal,
+    LeaseEnd, LeaseId, LockName, Owner, Position, RequestId, RunOver, SettingsError, Token,
+    TokenRefusal,
 };
 
 /// A part of a command whose size is bounded by a setting.
@@ -46,6 +47,8 @@ pub enum Limit {
     LocksOfPrincipal,
     #[display("waiting requests for a list of this length")]
     QueueForOneOf,
+    #[display("histories of locks (locks_max)")]
+    Histories,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -191,6 +194,17 @@ pub enum Refusal {
     /// See [`Command::IfUnchanged`](crate::Command::IfUnchanged). Nothing is remembered: the node can read again.
     #[error("the command is too old, or what it would change has changed since its node read it")]
     Outdated,
+    #[error("a job needs exactly one lock, which is exclusive")]
+    JobNeedsOneLock,
+    /// The run has succeeded, or the request allows no further attempt. Remembered.
+    #[error("{0}")]
+    RunOver(RunOver),
+    #[error("the history of the lock has no hold of this lease with fencing token {token}")]
+    HoldNotRecorded { token: Token },
+    #[error("the other result is already recorded for this hold")]
+    ResultDiffers,
+    #[error("a job holds the lock {lock}, or waits for it")]
+    HistoryInUse { lock: LockName },
 }
 
 fn in_words(limit: &Option<u32>) -> String {

@@ -15,9 +15,9 @@ use crate::decided_requests::{AnswerKey, Decided, OlderAnswers, RecentAnswers};
 use crate::memory_use::{MemoryUse, trim};
 use crate::recent_changes::RecentChanges;
 use crate::{
-    AccessTokens, BodyHash, ClusterId, Event, Grant, LeaseEnd, LeaseId, LockHeldReason, LockName,
-    LockRequest, Metadata, Mode, ModelVersion, Owner, Position, Principal, Quota, Refusal,
-    RequestId, Settings, Timestamp, Token, TokenHash, Usage, Value,
+    AccessTokens, BodyHash, ClusterId, Dated, Event, Grant, History, Job, LeaseEnd, LeaseId,
+    LockHeldReason, LockName, LockRequest, Metadata, Mode, ModelVersion, Owner, Position,
+    Principal, Quota, Refusal, RequestId, Settings, Timestamp, Token, TokenHash, Usage, Value,
 };
 
 /// The state of the lock service, the same on every node.
@@ -57,13 +57,17 @@ pub struct LockTable {
     pub(crate) locks: OrdMap<LockName, Lock>,
     /// For a delayed lock, the principal of the lease that caused the delay. Empty before model version 4.
     pub(crate) delay_principals: OrdMap<LockName, Principal>,
-    /// How much of its quota each principal uses. Derived from `leases`, `tombstones` and `delay_principals`.
+    /// How much of its quota each principal uses. Derived from the items that have a principal.
     pub(crate) usage: OrdMap<Principal, Usage>,
     /// Empty before model version 6.
     pub(crate) access_tokens: AccessTokens,
     pub(crate) restore_needs: RestoreNeeds,
     /// `None` before model version 9.
     pub(crate) late_clock: Option<LateClock>,
+    /// Empty before model version 9.
+    pub(crate) histories: OrdMap<LockName, Arc<History>>,
+    /// The last date that a command has told.
+    pub(crate) date: Dated,
     /// Every deadline, earliest first. Derived from the other fields.
     pub(crate) deadlines: OrdSet<Deadline>,
     /// How many locks are delayed. Derived from `locks`.
@@ -185,6 +189,9 @@ pub(crate) struct Wait {
     /// Snapshots store this field separately, because older formats do not have it.
     #[serde(skip)]
     pub(crate) needs: Needs,
+    /// Snapshots store this field separately, because older formats do not have it.
+    #[serde(skip)]
+    pub(crate) job: Option<Arc<Job>>,
 }
 
 /// How many of its locks a request needs.

@@ -3,7 +3,7 @@
 //! Cluster time is a logical clock in milliseconds. A new leader starts from the cluster time that it has applied. It
 //! stamps each entry with this time plus the monotonic time since its leadership began. Cluster time stops while
 //! nothing can be committed. The wall clock gives a lower limit for fencing tokens (see [`token_floor`]) and the dates
-//! of backups.
+//! of backups, histories and events.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -93,7 +93,7 @@ pub fn unix_ms() -> u64 {
 
 #[allow(
     clippy::disallowed_methods,
-    reason = "for the token floor, and for the dates of backups"
+    reason = "for the token floor, and for dates"
 )]
 fn since_1970() -> Duration {
     SystemTime::now()

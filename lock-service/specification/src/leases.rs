@@ -175,7 +175,7 @@ impl Specification {
                 self.delay(&lock, delay);
             }
             all_free_at = all_free_at.max(free_at);
-            let (lease, token) = (id, hold.token);
+            let (name, lease, token) = (lock.clone(), id, hold.token);
             // Events tell who ended the hold: the clock, an administrator, or else the holder.
             let event = if how == LeaseEnd::Expired {
                 EventKind::Expired { lease, lock, token }
@@ -198,6 +198,7 @@ impl Specification {
                 }
             };
             self.event(event);
+            self.end_job(&name, token, HoldEnd::LeaseEnded(how));
         }
         let waits = self.waits_of(id).into_iter();
         for place in waits.map(|wait| wait.place).collect::<Vec<_>>() {

@@ -17,6 +17,7 @@ mod access;
 mod attempts;
 mod away_clients;
 mod compare;
+mod jobs;
 mod leases;
 mod locks;
 mod numbers;
@@ -61,6 +62,7 @@ impl Specification {
         if let (Command::RaiseTokens { floor }, 8..) = (command, self.model_version) {
             self.raise_tokens(*floor);
         }
+        self.take_date(unwrapped(command));
         self.end_overdue(unwrapped(command), is_first);
         self.grant_waiters();
         let position = self.next_position();
@@ -154,22 +156,41 @@ impl Specification {
                 minimum_hold_ms: hold_ms,
                 ..
             } => {
-                let response = self.acquire(acquire, false, *hold_ms, position)?;
+                let response = self.acquire(acquire, false, *hold_ms, None, position)?;
                 if matches!(command, Command::AcquireAt { .. }) {
                     self.connect(acquire, position);
                 }
                 Ok(response)
             }
-            Command::Acquire(acquire) => self.acquire(acquire, false, 0, position),
+            Command::Acquire(acquire) => self.acquire(acquire, false, 0, None, position),
             Command::AcquireOneOf {
                 acquire,
                 minimum_hold_ms,
                 ..
             } => {
-                let response = self.acquire(acquire, true, *minimum_hold_ms, position)?;
+                let response = self.acquire(acquire, true, *minimum_hold_ms, None, position)?;
                 self.connect(acquire, position);
                 Ok(response)
             }
+            Command::Start {
+                job,
+                acquire,
+                minimum_hold_ms: hold_ms,
+                ..
+            } => {
+                let response = self.acquire(acquire, false, *hold_ms, Some(job), position)?;
+                self.connect(acquire, position);
+                Ok(response)
+            }
+            Command::Finish {
+                report,
+                lease,
+                lock,
+                token,
+                ..
+            } => self.finish(lock, *lease, *token, report),
+            Command::Forget { lock, run } => self.forget(lock, run),
+            Command::SetDate { .. } => Ok(Response::DateSet),
             Command::SetTokenLead { lead } => {
                 self.token_lead = *lead;
                 Ok(Response::TokenLeadSet)

@@ -259,6 +259,7 @@ impl Specification {
                 token: hold.token,
                 by,
             });
+            self.end_job(lock, hold.token, HoldEnd::Released(by));
         }
         grants(&ended)
     }
@@ -284,8 +285,16 @@ impl Specification {
         Ok(Response::Updated { lock })
     }
 
+    /// Like [`Self::block`], for a delay that a hold causes. A late `EndDelay` must not end it.
+    pub(crate) fn delay(&mut self, lock: &LockName, delay: Delay) {
+        if delay.until > self.clock {
+            self.note_change(Thing::Delay(lock.clone()));
+        }
+        self.block(lock, delay);
+    }
+
     /// Blocks a lock, unless `delay` is already over or the lock has a longer delay.
-    pub(crate) fn delay(&mut self, lock: &LockName, mut delay: Delay) {
+    pub(crate) fn block(&mut self, lock: &LockName, mut delay: Delay) {
         if self.model_version < 4 {
             delay.principal = None;
         }
@@ -298,9 +307,6 @@ impl Specification {
                 reason != DelayReason::LockDelay,
             )
         };
-        if delay.until > self.clock {
-            self.note_change(Thing::Delay(lock.clone()));
-        }
         if delay.until > self.clock && self.delays.get(lock).map(weight) < Some(weight(&delay)) {
             self.delays.insert(lock.clone(), delay);
         }

@@ -26,6 +26,7 @@ fn thing_of(command: &Command) -> Option<Thing> {
             | TokenChange::Add { name, .. },
         ) => Thing::AccessToken(name),
         Command::EndDelay { lock } => Thing::Delay(lock),
+        Command::Forget { lock, .. } => Thing::History(lock),
         Command::Update { lease, token, .. } => Thing::Value(lease, token),
         _ => return None,
     })

@@ -95,7 +95,10 @@ impl Specification {
                     locks,
                     ..wait.acquire.clone()
                 };
-                self.grant(lease, &granted, wait.minimum_hold_ms, place);
+                let answer = self.grant(lease, &granted, wait.minimum_hold_ms, place);
+                if let Some(job) = &wait.job {
+                    self.begin_job(granted.lease, &answer, job);
+                }
                 if granted.locks[0] != wait.acquire.locks[0] {
                     self.announce_end(&wait, WaitEnd::GotOtherLock);
                 }
@@ -109,6 +112,7 @@ impl Specification {
         acquire: &Acquire,
         is_one_of: bool,
         minimum_hold_ms: u64,
+        job: Option<&Job>,
         position: Position,
     ) -> Answer {
         // A repeat gets the earlier response.
@@ -126,6 +130,14 @@ impl Specification {
         self.check_fields(&acquire, is_one_of, minimum_hold_ms)?;
         let ttl_ms = self.check_lease(&acquire)?;
         self.check_room_for_answer(acquire.lease)?;
+        if let Some(job) = job {
+            let LockRequest { lock, mode } = &acquire.locks[0];
+            let is_one_lock = acquire.locks.len() == 1 && *mode == Mode::Exclusive;
+            ensure(is_one_lock, Refusal::JobNeedsOneLock)?;
+            if let Some(last) = self.run_over(lock, job) {
+                return Err(self.refuse(&acquire, Refusal::RunOver(last)));
+            }
+        }
         let mut locks = acquire.locks.iter();
         if let Some(refusal) = locks.find_map(|lock| self.conflict(acquire.lease, lock)) {
             return Err(self.refuse(&acquire, refusal));
@@ -148,6 +160,9 @@ impl Specification {
             }
         }
         self.check_room(&acquire, is_one_of, must_wait)?;
+        if job.is_some() {
+            self.create_history(&acquire)?;
+        }
 
         // Find the lease, or create it.
         let wait_ms = acquire.wait_ms.min(self.settings.wait_max_ms);
@@ -158,6 +173,9 @@ impl Specification {
         if !must_wait {
             let granted = self.grant(lease, &acquire, minimum_hold_ms, position);
             self.set_attempts(acquire.lease, self.first_attempt(position));
+            if let Some(job) = job {
+                self.begin_job(acquire.lease, &granted, job);
+            }
             return Ok(Response::Granted(granted));
         }
         // Otherwise the request joins the queues of all its locks. During a restore hold, these locks get a delay.
@@ -169,7 +187,8 @@ impl Specification {
                     limit: mode.limit(),
                     principal: None,
                 };
-                self.delay(lock, delay);
+                // No administrator can end this delay, so it outdates no command.
+                self.block(lock, delay);
             }
         }
         for LockRequest { lock, mode } in announced(&acquire, is_one_of) {
@@ -190,6 +209,7 @@ impl Specification {
             is_one_of,
             deadline,
             minimum_hold_ms,
+            job: job.cloned(),
             attempts: self.first_attempt(position),
             connected: Default::default(),
         };
@@ -348,6 +368,7 @@ impl Specification {
         let refusal = match reason {
             WaitEnd::TimedOut => Refusal::WaitTimedOut,
             WaitEnd::Cancelled => Refusal::Cancelled,
+            WaitEnd::RunOver(last) => Refusal::RunOver(last),
             // The lease has ended, so a repeat is answered from its tombstone.
             WaitEnd::LeaseEnded { .. } | WaitEnd::GotOtherLock => return,
         };

@@ -22,6 +22,7 @@ pub(crate) fn principal_of(command: &Command) -> Option<Principal> {
             principal
         }
         Command::AcquireAt { principal, .. } | Command::AcquireFor { principal, .. } => principal,
+        Command::Start { principal, .. } => principal,
         _ => None,
     }
 }
@@ -53,6 +54,8 @@ impl Specification {
         }
         let delays = self.delays.values();
         usage.locks += delays.filter(|delay| is_theirs(&delay.principal)).count() as u64;
+        let histories = self.histories.values();
+        usage.locks += histories.filter(|it| is_theirs(&it.principal)).count() as u64;
         let tombstones = self.tombstones.values();
         usage.tombstones = tombstones.filter(|it| is_theirs(&it.principal)).count() as u64;
         let answers = self.older_answers.values();

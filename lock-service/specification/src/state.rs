@@ -33,6 +33,9 @@ pub struct Specification {
     pub waits: BTreeMap<Position, Wait>,
     pub delays: BTreeMap<LockName, Delay>,
     pub access_tokens: BTreeMap<Principal, AccessToken>,
+    pub histories: BTreeMap<LockName, History>,
+    /// The time of the last command that had a date, and that date.
+    pub(crate) date: (Timestamp, u64),
     pub events: Vec<Event>,
     /// The events of the current entry.
     pub(crate) new_events: Vec<Event>,
@@ -101,6 +104,7 @@ pub struct Wait {
     pub is_one_of: bool,
     pub deadline: Timestamp,
     pub(crate) minimum_hold_ms: u64,
+    pub(crate) job: Option<Job>,
     pub(crate) attempts: Attempts,
     /// The attempts that name their node, until they are reported.
     pub(crate) connected: BTreeSet<Position>,
@@ -140,6 +144,7 @@ pub struct Tombstone {
 pub(crate) enum Thing {
     AccessToken(Principal),
     Delay(LockName),
+    History(LockName),
     Key(LockName),
     Quota,
     Settings,

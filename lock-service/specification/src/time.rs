@@ -148,6 +148,7 @@ fn acquire_of(command: &Command) -> Option<&Acquire> {
     match command {
         Command::AcquireAt { acquire, .. } | Command::AcquireFor { acquire, .. } => Some(acquire),
         Command::Acquire(acquire) | Command::AcquireOneOf { acquire, .. } => Some(acquire),
+        Command::Start { acquire, .. } => Some(acquire),
         _ => None,
     }
 }
@@ -155,6 +156,7 @@ fn acquire_of(command: &Command) -> Option<&Acquire> {
 fn named_locks(command: &Command) -> Vec<&LockName> {
     match command {
         Command::EndDelay { lock } | Command::ForceRelease { lock, .. } => vec![lock],
+        Command::Finish { lock, .. } | Command::Forget { lock, .. } => vec![lock],
         Command::CompareAndChange { locks, .. } => locks.iter().map(|it| &it.lock).collect(),
         _ => acquire_of(command)
             .iter()
@@ -173,6 +175,7 @@ fn names_lease(command: &Command, id: LeaseId) -> bool {
         // What a holder does with its locks and requests.
         Command::Update { lease, .. } | Command::Release { lease, .. } => *lease == id,
         Command::CancelFor { lease, .. } | Command::Cancel { lease, .. } => *lease == id,
+        Command::Finish { lease, .. } => *lease == id,
         // What administrators and nodes do.
         Command::RevokeById { lease, .. } | Command::ForceRelease { lease, .. } => *lease == id,
         Command::ReportAttempts { attempts, .. } => attempts.iter().any(|it| it.lease == id),

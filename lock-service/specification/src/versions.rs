@@ -7,7 +7,8 @@ use crate::{Answer, Specification, ensure};
 /// The version that added a command.
 fn version_of(command: &Command) -> u32 {
     match command {
-        Command::IfUnchanged { .. } => 9,
+        Command::IfUnchanged { .. } | Command::SetDate { .. } => 9,
+        Command::Start { .. } | Command::Finish { .. } | Command::Forget { .. } => 9,
         Command::SetTokenLead { .. } | Command::AcquireAt { .. } => 8,
         Command::RaiseTokens { .. } | Command::AcquireOneOf { .. } => 8,
         Command::ReportAttempts { state, .. } if *state == AttemptState::Withdrawn => 8,

@@ -15,8 +15,8 @@ use crate::state::{
     Delay, DelayReason, Lease, Lock, Needs, Origin, Wait, WaitAdditions, WaitingRequest,
 };
 use crate::{
-    Acquire, BodyHash, EventKind, Field, Grant, Granted, LeaseEnd, LeaseId, Limit, LockRequest,
-    Mode, ONE_OF_MAX, Owner, Position, Queued, Refusal, Response, Timestamp,
+    Acquire, BodyHash, EventKind, Field, Grant, Granted, Job, LeaseEnd, LeaseId, Limit,
+    LockRequest, Mode, ONE_OF_MAX, Owner, Position, Queued, Refusal, Response, Timestamp,
 };
 
 /// How long a request stays in the queue if nobody repeats it or renews its lease. This applies only if an acquire
@@ -41,6 +41,7 @@ impl Transition<'_> {
         acquire: &Acquire,
         needs: Needs,
         minimum_hold_ms: u64,
+        job: Option<&Arc<Job>>,
         position: Position,
     ) -> Result<Response, Refusal> {
         let lease = self.table.leases.get(&acquire.lease).map(Arc::as_ref);
@@ -56,11 +57,19 @@ impl Transition<'_> {
         self.check_minimum_hold(&locks, minimum_hold_ms)?;
         let ttl_ms = self.check_lease(acquire, lease)?;
         let is_new = lease.is_none();
+        if let Some(job) = job
+            && let Some(refusal) = self.check_job(job, &locks)?
+        {
+            return Err(self.refuse(acquire, refusal));
+        }
         let (must_wait, locks) = match self.choose_action(acquire, &locks, needs, lease)? {
             AcquireAction::Grant(granted) => (false, granted),
             AcquireAction::Queue => (true, locks.as_ref()),
             AcquireAction::Refuse(refusal) => return Err(self.refuse(acquire, refusal)),
         };
+        if job.is_some() {
+            self.begin_history(acquire)?;
+        }
 
         // Create the lease if necessary. Then grant the locks, or queue the request.
         let now = self.table.clock;
@@ -85,6 +94,7 @@ impl Transition<'_> {
             lock_delay_ms: acquire.lock_delay_ms,
             minimum_hold_ms,
             attempts: self.first_attempt(position),
+            job,
         };
         if must_wait {
             return Ok(self.queue(&request, needs, wait_deadline, position));
@@ -439,6 +449,7 @@ impl Transition<'_> {
                 queued_at: Some(now),
             },
             needs,
+            job: request.job.cloned(),
         };
         self.table.put_wait(position, wait);
         let lease = self.table.leases.get(&request.lease);

@@ -169,6 +169,7 @@ impl Transition<'_> {
             value: &Some(value.clone()),
             lock_delay_ms: 0,
             minimum_hold_ms: 0,
+            job: None,
             attempts: Attempts::default(),
         };
         self.grant(&request, position);

@@ -93,6 +93,7 @@ impl Transition<'_> {
             | Command::ChangeTokens(_)
             | Command::SetTokenLead { .. }
             | Command::RaiseTokens { .. }
+            | Command::SetDate { .. }
             | Command::EndRestoreHold => {}
             Command::OpenLease { lease, .. }
             | Command::OpenLeaseFor { lease, .. }
@@ -102,7 +103,7 @@ impl Transition<'_> {
             | Command::Revoke { lease }
             | Command::Update { lease, .. }
             | Command::RevokeById { lease, .. } => self.collect_lease(*lease, &mut overdue),
-            Command::ForceRelease { lock, lease, .. } => {
+            Command::ForceRelease { lock, lease, .. } | Command::Finish { lock, lease, .. } => {
                 self.collect_lease(*lease, &mut overdue);
                 self.collect_lock(lock, &mut overdue);
             }
@@ -112,7 +113,9 @@ impl Transition<'_> {
             Command::ReportAttempts { attempts, .. } => attempts
                 .iter()
                 .for_each(|attempt| self.collect_lease(attempt.lease, &mut overdue)),
-            Command::EndDelay { lock } => self.collect_lock(lock, &mut overdue),
+            Command::EndDelay { lock } | Command::Forget { lock, .. } => {
+                self.collect_lock(lock, &mut overdue)
+            }
             Command::CompareAndChange { locks, .. } => {
                 for compared in locks {
                     self.collect_lock(&compared.lock, &mut overdue);
@@ -124,7 +127,8 @@ impl Transition<'_> {
             Command::Acquire(acquire)
             | Command::AcquireFor { acquire, .. }
             | Command::AcquireAt { acquire, .. }
-            | Command::AcquireOneOf { acquire, .. } => {
+            | Command::AcquireOneOf { acquire, .. }
+            | Command::Start { acquire, .. } => {
                 self.collect_lease(acquire.lease, &mut overdue);
                 acquire
                     .locks

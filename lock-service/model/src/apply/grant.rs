@@ -1,6 +1,7 @@
 //! Steps 2 and 4 of an entry: grants locks to the requests at the heads of the queues.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::Transition;
 use crate::attempts::Attempts;
@@ -8,8 +9,8 @@ use crate::recent_changes::Subject;
 use crate::restore_needs::blocking_ms;
 use crate::state::{Delay, DelayReason, Held, Hold, LastGrant, Needs, Origin, Wait, change_lock};
 use crate::{
-    BodyHash, EventKind, Grant, LeaseId, LockName, LockRequest, Position, RequestId, Token, Value,
-    WaitEnd,
+    BodyHash, EventKind, Grant, Job, LeaseId, LockName, LockRequest, Position, RequestId, Token,
+    Value, WaitEnd,
 };
 
 /// The parts of a request that are needed to grant it.
@@ -23,6 +24,7 @@ pub(super) struct Request<'a> {
     pub(super) lock_delay_ms: u64,
     pub(super) minimum_hold_ms: u64,
     pub(super) attempts: Attempts,
+    pub(super) job: Option<&'a Arc<Job>>,
 }
 
 impl<'a> Request<'a> {
@@ -36,6 +38,7 @@ impl<'a> Request<'a> {
             lock_delay_ms: wait.lock_delay_ms,
             minimum_hold_ms: wait.additions.minimum_hold_ms,
             attempts: wait.attempts.clone(),
+            job: wait.job.as_ref(),
         }
     }
 }
@@ -102,7 +105,7 @@ impl Transition<'_> {
         let id = request.lease;
         let table = &mut *self.table;
         let now = table.clock;
-        let Some(lease) = table.leases.get_mut(&id).map(std::sync::Arc::make_mut) else {
+        let Some(lease) = table.leases.get_mut(&id).map(Arc::make_mut) else {
             return (Vec::new(), 0);
         };
         let (ttl_ms, owner, before) = (lease.ttl_ms, lease.owner.clone(), lease.deadline);
@@ -173,6 +176,9 @@ impl Transition<'_> {
                 self.table
                     .delay_lock(&grant.lock, limit, delay, principal.as_ref());
                 self.record_change(Subject::Delay(grant.lock.clone()));
+            }
+            if let Some(job) = request.job {
+                self.record_grant(job, &grant.lock, (id, &owner), grant.token);
             }
             self.event(EventKind::Granted {
                 lock: grant.lock.clone(),

@@ -1,7 +1,7 @@
 //! The transition function: how an entry changes the state. It never fails or panics, but it may refuse a command.
 //!
 //! An entry has four steps: it ends overdue items (`expiry`), grants locks to waiters (`grant`), runs the command
-//! (`acquire`, `attempts`, `release`, `lease`, `compare`, `outdated`, `admin`), and grants locks to waiters again.
+//! (`acquire`, `attempts`, `release`, `lease`, `compare`, `jobs`, `outdated`, `admin`), and grants locks to waiters again.
 
 mod acquire;
 mod admin;
@@ -9,6 +9,7 @@ mod attempts;
 mod compare;
 mod expiry;
 mod grant;
+mod jobs;
 mod lease;
 mod outdated;
 mod release;
@@ -22,7 +23,7 @@ use crate::state::{
     Delay, DelayReason, Hold, LastGrant, Lease, LockTable, Needs, Origin, Tombstone, Wait,
 };
 use crate::{
-    Command, Entry, EntryOutcome, Event, EventKind, LeaseEnd, LeaseId, LockName, Position,
+    Command, Entry, EntryOutcome, Event, EventKind, HoldEnd, LeaseEnd, LeaseId, LockName, Position,
     Principal, Quota, Refusal, ReleasedBy, Response, Timestamp, WaitEnd,
 };
 
@@ -50,6 +51,7 @@ impl LockTable {
         self.clock = self.clock.max(at.now);
         self.leave_version_1(command);
         self.raise_tokens(command);
+        self.set_date(command);
         self.recent_changes.forget_old(self.clock);
         let continues_entry = at.index == last.index;
         let mut transition = Transition::new(self, at.index);
@@ -162,12 +164,12 @@ impl<'a> Transition<'a> {
                 metadata,
                 ..
             } => self.open_lease(*lease, *ttl_ms, owner, metadata),
-            Command::Acquire(acquire) => self.acquire(acquire, Needs::All, 0, position),
+            Command::Acquire(acquire) => self.acquire(acquire, Needs::All, 0, None, position),
             Command::AcquireFor {
                 acquire,
                 minimum_hold_ms,
                 ..
-            } => self.acquire(acquire, Needs::All, *minimum_hold_ms, position),
+            } => self.acquire(acquire, Needs::All, *minimum_hold_ms, None, position),
             Command::AcquireAt {
                 node,
                 acquire,
@@ -179,12 +181,19 @@ impl<'a> Transition<'a> {
                 acquire,
                 minimum_hold_ms,
                 ..
+            }
+            | Command::Start {
+                node,
+                acquire,
+                minimum_hold_ms,
+                ..
             } => {
-                let needs = match command {
-                    Command::AcquireOneOf { .. } => Needs::One,
-                    _ => Needs::All,
+                let (needs, job) = match command {
+                    Command::AcquireOneOf { .. } => (Needs::One, None),
+                    Command::Start { job, .. } => (Needs::All, Some(job)),
+                    _ => (Needs::All, None),
                 };
-                let response = self.acquire(acquire, needs, *minimum_hold_ms, position)?;
+                let response = self.acquire(acquire, needs, *minimum_hold_ms, job, position)?;
                 self.add_connection(&response, position, *node);
                 Ok(response)
             }
@@ -243,8 +252,17 @@ impl<'a> Transition<'a> {
                 self.table.restore_needs.token_lead = *lead;
                 Ok(Response::TokenLeadSet)
             }
-            // It has had its effect before the first step.
+            // These two have had their effects before the first step.
             Command::RaiseTokens { .. } => Ok(Response::TokensRaised),
+            Command::SetDate { .. } => Ok(Response::DateSet),
+            Command::Finish {
+                lock,
+                lease,
+                token,
+                report,
+                ..
+            } => self.finish_job(lock, *lease, *token, report),
+            Command::Forget { lock, run } => self.forget(lock, run.as_ref()),
             Command::IfUnchanged { since, command } => {
                 self.check_not_outdated(command, *since)?;
                 self.run(command, position)
@@ -274,6 +292,7 @@ impl<'a> Transition<'a> {
         let refusal = match reason {
             WaitEnd::TimedOut => Some(Refusal::WaitTimedOut),
             WaitEnd::Cancelled => Some(Refusal::Cancelled),
+            WaitEnd::RunOver(last) => Some(Refusal::RunOver(last)),
             // If the lease has ended, its tombstone remembers the request.
             WaitEnd::LeaseEnded { .. } | WaitEnd::GotOtherLock => None,
         };
@@ -316,6 +335,7 @@ impl<'a> Transition<'a> {
         for hold in &lease.holds {
             let free_at = self.lose_lock(id, &lease, hold, how, now);
             all_free_at = all_free_at.max(free_at);
+            self.record_end(&hold.lock, HoldEnd::LeaseEnded(how));
         }
         for waiting in &lease.waits {
             self.end_wait(waiting.queued_position, WaitEnd::LeaseEnded { how });

@@ -8,7 +8,7 @@ use crate::decided_requests::{Decided, Verdict};
 use crate::memory_use::trim;
 use crate::state::{Hold, LastGrant};
 use crate::{
-    Cancelled, EventKind, Field, Grant, LeaseEnd, LeaseId, Refusal, Released, ReleasedBy,
+    Cancelled, EventKind, Field, Grant, HoldEnd, LeaseEnd, LeaseId, Refusal, Released, ReleasedBy,
     RequestId, Response, Token, Value,
 };
 
@@ -114,6 +114,7 @@ impl Transition<'_> {
                 token: hold.token,
                 by,
             });
+            self.record_end(&hold.lock, HoldEnd::Released(by));
         }
         holds
     }

@@ -9,6 +9,8 @@
 //! open LEASE ttl=MS [owner=O] [KEY:VALUE]... [by=PRINCIPAL]        renew LEASE...
 //! acquire LEASE LOCK... as=REQUEST [ttl=MS] [wait=MS] [delay=MS] [hold=MS] [owner=O] [value=V] [body=N] [by=PRINCIPAL]
 //!     [at=NODE] [needs=one]
+//! start LEASE LOCK as=REQUEST [once=RUN [attempts=N] [retry=1]] [date=MS] [what acquire takes]
+//! finish LEASE LOCK TOKEN succeeded|failed [MESSAGE] [date=MS]     forget LOCK [RUN]       date MS
 //! release LEASE TOKEN...             cancel LEASE REQUEST [by=PRINCIPAL]       update LEASE TOKEN [value=V]
 //! force-release LOCK TOKEN LEASE [now]         revoke LEASE        revoke-by-id LEASE [now]
 //! change LOCK SEEN [CHANGE] [+ LOCK SEEN [CHANGE]]... [owner=O] [by=PRINCIPAL]
@@ -147,6 +149,21 @@ fn acquire(words: &mut Words<'_>) -> Command {
         value: words.value(),
         lock_delay_ms: words.number("delay").unwrap_or(0),
     };
+    if words.plain[0] == "start" {
+        let once = words.pairs.remove("once").map(|run| Once {
+            run: RunName::new(run).unwrap(),
+            max_attempts: words.number("attempts").unwrap_or(3) as u32,
+            retry_failed: words.number("retry") == Some(1),
+        });
+        return Command::Start {
+            node: NodeNumber(words.number("at").unwrap_or(0)),
+            acquire,
+            principal,
+            minimum_hold_ms: minimum_hold_ms.unwrap_or(0),
+            job: Job { once }.into(),
+            unix_ms: words.number("date").unwrap_or(0),
+        };
+    }
     if words.pairs.remove("needs") == Some("one") {
         return Command::AcquireOneOf {
             node: NodeNumber(words.number("at").unwrap_or(0)),
@@ -250,7 +267,24 @@ pub fn command(words: &mut Words<'_>) -> Option<Command> {
                 },
             }
         }
-        ["acquire", ..] => acquire(words),
+        ["acquire" | "start", ..] => acquire(words),
+        ["finish", id, name, token, result, ref message @ ..] => Command::Finish {
+            lock: lock(name),
+            lease: lease(id),
+            token: Token(number(token)),
+            report: Report {
+                result: serde_json::from_value(json!(result)).unwrap(),
+                message: message.first().map(|it| ResultMessage::shortened(it)),
+            },
+            unix_ms: words.number("date").unwrap_or(0),
+        },
+        ["forget", name, ref run @ ..] => Command::Forget {
+            lock: lock(name),
+            run: run.first().map(|run| RunName::new(run).unwrap()),
+        },
+        ["date", unix_ms] => Command::SetDate {
+            unix_ms: number(unix_ms),
+        },
         ["renew", ref leases @ ..] => Command::Renew {
             leases: leases.iter().map(|name| lease(name)).collect(),
         },

@@ -51,7 +51,12 @@ const COMMANDS: &str = "
     raise-tokens 300 | 1a ac02
     acquire A job as=r1 body=187 ttl=5000 owner=alice wait=300 value=here by=ci hold=1000 at=7 needs=one \
         | 1b 07 41x16 027231 bbx16 01036a6f6200 018827 05616c696365 ac02 010468657265 00 01026369 e807
-    revoke A since=300.2@70 | 1c ac02 02 46 07 41x16";
+    revoke A since=300.2@70 | 1c ac02 02 46 07 41x16
+    start A job as=r1 body=187 by=ci hold=1000 at=7 once=v1 attempts=5 retry=1 date=300 \
+        | 1d 07 41x16 027231 bbx16 01036a6f6200 00 00 00 00 00 01026369 e807 01 027631 05 01 ac02
+    finish A job 101 failed no date=300 | 1e 036a6f62 41x16 65 01 01026e6f ac02
+    forget job v1 | 1f 036a6f62 01027631
+    date 300 | 20 ac02";
 
 const SETTINGS: &str = "d00f80dddb01987580b89929e807904eb0ea01c0843d4090a10fc0843d904ee8078004800280208020\
                         80dddb01";
@@ -89,7 +94,7 @@ fn model_version_rejects_an_unknown_number() {
     assert!(postcard::from_bytes::<ModelVersion>(&[99]).is_err());
 }
 
-/// A snapshot of each format from 3 to 8.
+/// A snapshot of each format that this build writes.
 const SNAPSHOTS: &str = include_str!("../snapshots.hex");
 
 #[test]
@@ -148,6 +153,10 @@ fn encoding_of_snapshots_does_not_change() {
             "now=300 settings decided_max=1",
             "now=320 cancel E r1",
             "now=330 cancel E r2",
+            "now=340 start N nightly as=r1 ttl=5000 once=v1 by=ci date=300",
+            "now=350 finish N nightly 110 succeeded fine date=310",
+            "now=360 start O nightly as=r1 ttl=5000 once=v2 date=320",
+            "now=370 start P nightly as=r1 ttl=5000 once=v2 wait=60000 date=330",
         ]),
     ];
     let (newest, older) = written.split_last().unwrap();

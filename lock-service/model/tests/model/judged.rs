@@ -17,6 +17,11 @@ impl Judged {
         let expected = self.specification.apply(entry, command);
         let difference = difference(&outcome, &expected);
         let wrong = difference.or_else(|| self.table.check().err().map(|found| found.to_string()));
+        let histories = self.table.histories("", None);
+        let wrong = wrong.or_else(|| {
+            let expected = &self.specification.histories;
+            (!histories.eq(expected)).then(|| format!("the histories are not {expected:#?}"))
+        });
         if let Some(wrong) = wrong {
             panic!("{wrong}\n{entry:?} {command:?}\n{outcome:#?}");
         }

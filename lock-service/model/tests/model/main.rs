@@ -5,6 +5,7 @@ mod access_tokens;
 mod commands;
 mod encoding;
 mod fuzzing;
+mod history;
 mod judged;
 mod memory;
 mod queue;

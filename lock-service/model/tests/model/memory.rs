@@ -32,11 +32,13 @@ fn numbered(line: &str, number: u32) -> Command {
         Command::Acquire(acquire)
         | Command::AcquireFor { acquire, .. }
         | Command::AcquireAt { acquire, .. }
-        | Command::AcquireOneOf { acquire, .. } => &mut acquire.lease,
+        | Command::AcquireOneOf { acquire, .. }
+        | Command::Start { acquire, .. } => &mut acquire.lease,
         Command::OpenLease { lease, .. }
         | Command::Cancel { lease, .. }
         | Command::Update { lease, .. }
         | Command::Release { lease, .. }
+        | Command::Finish { lease, .. }
         | Command::Revoke { lease } => lease,
         Command::CompareAndChange { locks, .. } => match &mut locks[0].change {
             Some(LockChange::Grant { lease, .. }) => lease,
@@ -73,6 +75,8 @@ fn estimate_covers_what_is_allocated() {
         format!("open N ttl=5000 {metadata}"),
         format!("open N ttl=5000; acquire N {locks} as=r; cancel N r"),
         "cancel N r".to_owned(),
+        "start N job-# as=r once=v; finish N job-# # succeeded".to_owned(),
+        format!("start B job as=r# once=v#; finish B job # failed {name}"),
         format!("change {name}# free grant N {value} never"),
     ];
     let mut wrong = Vec::new();
@@ -116,6 +120,7 @@ fn only_new_things_and_longer_values_are_growth() {
         "acquire N held as=r",
         "acquire N a b as=r needs=one",
         "acquire A new as=another",
+        "start N new as=r",
         "open N ttl=5000",
         "update A 1 value=123456789",
         "cancel N r",

@@ -56,14 +56,15 @@ const ALL: &str = "
     Bootstrapped Ticked LeaseOpened Granted(Granted Queued(Queued Renewed( Released( Cancelled(Waiting
     Cancelled(Granted Cancelled(Decided Cancelled(Unknown Revoked Ended SettingsChanged ModelVersionRaised
     Restored RestoreHoldEnded DelayEnded QuotaChanged LocksChanged TokensChanged AttemptsNoted Queued WaitEnded Expired Forced
-    Updated TokenLeadSet TokensRaised";
+    Updated TokenLeadSet TokensRaised Finished Forgotten DateSet";
 
 const REFUSALS: &str = "
     NotBootstrapped InvalidSettings(SettingsError TooLong LockCount TokenCount TtlOutOfBounds TtlDiffers
     LeaseExists RequestMismatch LimitReached LockHeld AlreadyHeld AlreadyWaiting GrantEnded WaitTimedOut
     Cancelled LeaseEnded LeaseNotFound TokenStale LockNamedTwice PermitsOutOfBounds LockDelayTooLong
     ModeMismatch RestoreHold TokenFloorTooHigh ModelVersionGoesBack NeedsModelVersion MinimumHoldTooLong
-    MinimumHoldNotExclusive LockDiffers SecretNeeded Outdated Tokens(LastAdministrator";
+    MinimumHoldNotExclusive LockDiffers SecretNeeded Outdated Tokens(LastAdministrator
+    JobNeedsOneLock RunOver(RunOver HoldNotRecorded ResultDiffers HistoryInUse";
 
 /// Runs a random log, and then moves the clock until everything has ended. Revokes the leases that never expire.
 fn run(
@@ -104,10 +105,10 @@ fn apply_answers_random_logs_as_specified() {
         // A second state, which is restored from its own snapshot now and then.
         let mut restored = LockTable::new();
         let mut tokens_before = restored.access_tokens().clone();
-        let new = if log % 4 == 3 {
-            Workload::with_absent_clients
-        } else {
-            Workload::new
+        let new = match log % 5 {
+            3 => Workload::with_absent_clients,
+            4 => Workload::with_jobs,
+            _ => Workload::new,
         };
         run(
             new(seed.wrapping_add(log)),

@@ -44,6 +44,8 @@ pub struct Workload {
     pub has_long_memory: bool,
     /// Whether many clients go away while they wait.
     has_absent_clients: bool,
+    /// Whether most requests are jobs.
+    has_jobs: bool,
     /// The number in the last request id. Each new request takes the next number.
     requests: u64,
     /// Some of the last acquires, which later lines may repeat.
@@ -83,6 +85,7 @@ impl Workload {
             entry: Entry { index, now },
             has_long_memory: false,
             has_absent_clients: false,
+            has_jobs: false,
             requests: 0,
             repeatable: Vec::new(),
             clusters: 1,
@@ -95,6 +98,14 @@ impl Workload {
         let has_absent_clients = true;
         Self {
             has_absent_clients,
+            ..Self::new(seed)
+        }
+    }
+
+    /// Creates a log in which many jobs compete for a few runs.
+    pub fn with_jobs(seed: u64) -> Self {
+        Self {
+            has_jobs: true,
             ..Self::new(seed)
         }
     }
@@ -135,7 +146,9 @@ impl Workload {
             // With the high floor, the clocks of later lines are behind the first fencing token.
             let floor = self.random.below(50) + self.random.rarely(4, 1 << 30, 0);
             let version = self.random.from(&VERSIONS);
-            let version = if self.has_absent_clients {
+            let version = if self.has_jobs {
+                9
+            } else if self.has_absent_clients {
                 version.max(7)
             } else {
                 version
@@ -196,9 +209,11 @@ impl Workload {
         let by = self.random.from(&["p", "q"]);
         let hold = self.random.from(&[300, 2_000, 9_000, 70_000]);
         match line.split_once(' ') {
-            Some(("acquire", _)) if self.random.one_in(4) => format!(" hold={hold}"),
-            Some(("acquire", _)) if self.random.one_in(6) => format!(" by={by} hold={hold}"),
-            Some(("acquire" | "open" | "cancel", _)) => format!(" by={by}"),
+            Some(("acquire" | "start", _)) if self.random.one_in(4) => format!(" hold={hold}"),
+            Some(("acquire" | "start", _)) if self.random.one_in(6) => {
+                format!(" by={by} hold={hold}")
+            }
+            Some(("acquire" | "start" | "open" | "cancel", _)) => format!(" by={by}"),
             _ => String::new(),
         }
     }
@@ -287,6 +302,44 @@ impl Workload {
         if self.random.one_in(2) {
             line += &format!(" value={}", self.value());
         }
+        self.remember(line)
+    }
+
+    /// Returns a command about one of the first two locks, which other requests use too.
+    fn job(&mut self, table: &LockTable) -> String {
+        let lock = format!("lock-{}", self.random.below(2));
+        let (run, date) = (self.random.below(4), self.random.below(1 << 40));
+        let history = table.history(&LockName::new(&lock).unwrap());
+        let holds = history.iter().flat_map(|it| it.holds.iter().rev());
+        let hold = holds.clone().nth(self.random.from(&[0, 0, 0, 0, 1, 2]));
+        match (self.random.below(20), hold) {
+            (0, _) => format!("forget {lock}"),
+            (1 | 2, _) => format!("forget {lock} v{run}"),
+            (3, _) => format!("date {date}"),
+            (4..=9, Some(hold)) => {
+                let other = self.lease();
+                let lease = self.random.rarely(15, other, char::from(hold.lease.0[0]));
+                let result = self.random.from(&["succeeded", "failed", "failed why"]);
+                format!("finish {lease} {lock} {} {result} date={date}", hold.token)
+            }
+            _ => {
+                self.requests += 1;
+                let (lease, request) = (self.lease(), self.requests);
+                let mode = self.random.rarely(50, ":shared", "");
+                let wait = self.random.from(&[0, 3_000, 20_000]);
+                let mut line =
+                    format!("start {lease} {lock}{mode} as=r{request} wait={wait} date={date}");
+                if !self.random.one_in(5) {
+                    let (attempts, retry) = (self.random.from(&[1, 2, 3, 9]), self.random.below(2));
+                    line += &format!(" once=v{run} attempts={attempts} retry={retry}");
+                }
+                self.remember(line)
+            }
+        }
+    }
+
+    /// Keeps an acquire for a later repeat, and returns it.
+    fn remember(&mut self, line: String) -> String {
         self.repeatable.push(line.clone());
         if self.repeatable.len() > 12 {
             self.repeatable.remove(0);
@@ -295,6 +348,9 @@ impl Workload {
     }
 
     fn line(&mut self, table: &LockTable) -> String {
+        if self.random.one_in(if self.has_jobs { 2 } else { 100 }) {
+            return self.job(table);
+        }
         if self.has_absent_clients && self.random.one_in(5) {
             return self.attempts(table);
         }

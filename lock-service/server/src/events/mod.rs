@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use axum::body::Bytes;
-use lock_api::{EventPosition, ResponseBody};
+use lock_api::{DatedEvent, EventPosition, ResponseBody};
 use lock_model::{Event, LockName, LockTable, Position};
 use parking_lot::Mutex;
 use raft_core::Node;
@@ -26,6 +26,7 @@ use tokio::time::{sleep, timeout};
 use self::turns::Turns;
 pub use self::watch::{Update, Watch};
 use crate::http::bodies;
+use crate::replica::event_dates::EventDates;
 use crate::replica::machine::LockMachine;
 
 /// The maximum number of events that are read while the mutex of the lock table is held.
@@ -77,15 +78,18 @@ struct Encoded {
 }
 
 impl Encoded {
-    fn new(event: &Event, cluster_id: &str) -> Self {
-        let body = bodies::event(event);
+    fn new(event: &Event, cluster_id: &str, dates: &EventDates) -> Self {
+        let body = DatedEvent {
+            event: bodies::event(event),
+            unix_ms: dates.of(event.position.index),
+        };
         let id = EventPosition {
             position: event.position,
             cluster_id: Some(cluster_id.to_owned()),
         };
         Self {
             position: event.position,
-            text: encode(body.event_type.as_str(), Some(&id), &body),
+            text: encode(body.event.event_type.as_str(), Some(&id), &body),
         }
     }
 }
@@ -163,9 +167,9 @@ impl Topics {
         self.by_lock.is_empty() && self.by_prefix.is_empty()
     }
 
-    fn add(&mut self, event: &Event, cluster_id: &str) {
+    fn add(&mut self, event: &Event, cluster_id: &str, dates: &EventDates) {
         // Most events are watched by nobody.
-        let encoded = LazyCell::new(|| Encoded::new(event, cluster_id));
+        let encoded = LazyCell::new(|| Encoded::new(event, cluster_id, dates));
         let name = event.kind.lock().as_str();
         if let Some(topic) = self.by_lock.get_mut(name) {
             topic.add(&encoded, &mut self.due);
@@ -196,16 +200,18 @@ pub struct EventBroadcaster {
     /// Notified when the first watch begins. While there are no watches, new events do not wake the task.
     first_watch: Arc<Notify>,
     cluster_id: Arc<str>,
+    dates: EventDates,
 }
 
 impl EventBroadcaster {
     /// `new_events` is notified when the lock table has new events.
-    pub fn new(new_events: Arc<Notify>, cluster_id: &str) -> Self {
+    pub fn new(new_events: Arc<Notify>, dates: EventDates, cluster_id: &str) -> Self {
         Self {
             topics: Arc::default(),
             changed: new_events,
             first_watch: Arc::default(),
             cluster_id: cluster_id.into(),
+            dates,
         }
     }
 
@@ -272,7 +278,7 @@ impl EventBroadcaster {
         topics.added = up_to;
         match &events {
             Some(events) => {
-                let add = |event| topics.add(event, &self.cluster_id);
+                let add = |event| topics.add(event, &self.cluster_id, &self.dates);
                 events.iter().for_each(add);
             }
             None => topics.drop_all_events(up_to),

@@ -184,7 +184,8 @@ impl Watch {
                 break;
             }
             if self.filter.matches(event.kind.lock()) {
-                text.extend_from_slice(&Encoded::new(event, &self.broadcaster.cluster_id).text);
+                let (cluster_id, dates) = (&self.broadcaster.cluster_id, &self.broadcaster.dates);
+                text.extend_from_slice(&Encoded::new(event, cluster_id, dates).text);
             }
             self.seen = event.position;
         }

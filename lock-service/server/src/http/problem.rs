@@ -8,7 +8,7 @@ use lock_api::{
     BlockReason, END_EARLIER, ErrorCode, InvalidRequest, LockName, Obstacle, Outcome,
     PROBLEM_CONTENT_TYPE, Position, Problem,
 };
-use lock_model::{Field, Limit, LockHeldReason, Refusal, TokenRefusal};
+use lock_model::{Field, JobResult, Limit, LockHeldReason, Refusal, TokenRefusal};
 use raft_core::{ProposeError, ReadError};
 
 use crate::http::bodies::lease_end;
@@ -134,7 +134,9 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
             },
             "",
         ),
-        Refusal::LockCount { .. } | Refusal::LockNamedTwice { .. } => invalid("locks", ""),
+        Refusal::LockCount { .. } | Refusal::LockNamedTwice { .. } | Refusal::JobNeedsOneLock => {
+            invalid("locks", "")
+        }
         Refusal::PermitsOutOfBounds { .. } => invalid("permits", ""),
         Refusal::LockDelayTooLong { .. } => invalid("lock_delay_ms", ""),
         Refusal::MinimumHoldTooLong { .. } | Refusal::MinimumHoldNotExclusive { .. } => {
@@ -195,8 +197,12 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
                 ),
                 Limit::LocksOfPrincipal => (
                     ErrorCode::QuotaExceeded,
-                    "; nothing was applied. Release locks that are not needed, retry later, or have an \
+                    "; nothing was applied. Release locks or delete histories that are not needed, retry later, or have an \
                      administrator raise the quota",
+                ),
+                Limit::Histories => (
+                    ErrorCode::LimitReached,
+                    "; nothing was applied. Have an administrator delete histories that are not needed",
                 ),
                 _ => (
                     ErrorCode::LimitReached,
@@ -260,6 +266,35 @@ fn describe_refusal(refusal: &Refusal) -> Problem {
             ..plain(
                 ErrorCode::LeaseEnded,
                 "; all its locks are lost. Acquire with a new lease",
+            )
+        },
+        Refusal::RunOver(last) => Problem {
+            token: Some(last.token),
+            ..match last.result {
+                Some(JobResult::Succeeded) => plain(ErrorCode::RunDone, "; there is nothing to do"),
+                Some(JobResult::Failed) => plain(
+                    ErrorCode::RunFailed,
+                    "; another attempt needs retry_failed, and a max_attempts above that number",
+                ),
+                None => plain(
+                    ErrorCode::RunFailed,
+                    "; another attempt needs a larger max_attempts",
+                ),
+            }
+        },
+        Refusal::HoldNotRecorded { token } => Problem {
+            token: Some(*token),
+            ..plain(
+                ErrorCode::HoldNotFound,
+                "; the lock was not acquired as a job, or the hold is over and no longer in the history",
+            )
+        },
+        Refusal::ResultDiffers => invalid("result", ""),
+        Refusal::HistoryInUse { lock } => Problem {
+            lock: Some(lock.clone()),
+            ..plain(
+                ErrorCode::HistoryInUse,
+                "; nothing was forgotten. Try again when it has ended",
             )
         },
         Refusal::LeaseNotFound => plain(ErrorCode::LeaseNotFound, "; acquire with a new lease"),

@@ -9,7 +9,7 @@ use metrics::counter;
 use raft_core::{Node, StateMachine};
 
 use crate::auth::Auth;
-use crate::cluster_clock::{AppliedClock, WallClockWatch, token_floor};
+use crate::cluster_clock::{AppliedClock, WallClockWatch, token_floor, unix_ms, whole_ms};
 use crate::replica::machine::{LockMachine, proposal};
 use crate::replica::node_context::DeadlineTimer;
 use crate::telemetry::metrics::TICKS;
@@ -89,6 +89,15 @@ impl Ticker {
         }
     }
 
+    /// Histories count their dates by the cluster clock, which stops in an outage.
+    fn is_date_wrong(&self) -> bool {
+        let now = self.clock.estimate();
+        let date = self.node.read(|machine| machine.table.unix_ms_at(now));
+        // The estimate is behind by one commit.
+        let allowed_ms = || whole_ms(self.node.time_limit(PROPOSE_TIMEOUT));
+        date.is_some_and(|date| date.abs_diff(unix_ms()) > allowed_ms())
+    }
+
     fn next_action(&self) -> Action {
         // Until the pause is computed below, every new deadline fires the timer, so that none is missed.
         self.deadline_timer.set(Timestamp(u64::MAX));
@@ -117,6 +126,9 @@ impl Ticker {
         let Some(next_deadline) = next_deadline else {
             return Action::Wait(IDLE_INTERVAL);
         };
+        if self.is_date_wrong() {
+            return Action::Propose(Arc::new(Command::SetDate { unix_ms: unix_ms() }));
+        }
         let due_in = Duration::from_millis(self.clock.estimate().ms_until(next_deadline));
         let silent = self.clock.last_applied_at().elapsed();
         let pause = due_in

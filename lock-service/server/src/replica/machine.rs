@@ -10,7 +10,7 @@ use lock_model::{
 };
 use raft_core::{EntryContext, MachineError, Priority, SnapshotWriter, StateMachine};
 
-use crate::cluster_clock::token_floor;
+use crate::cluster_clock::{token_floor, unix_ms};
 use crate::replica::node_context::NodeContext;
 use crate::replica::watched_locks::WatchedLocks;
 use crate::telemetry::metrics::EventCounters;
@@ -103,6 +103,7 @@ impl StateMachine for LockMachine {
             self.context.new_events.notify_one();
             // A node that starts applies old entries. In the counters, they would look like a burst of new events.
             if self.context.caught_up.is_cancelled() {
+                self.context.event_dates.add(entry.index, unix_ms());
                 for event in &outcome.events {
                     self.counters.count(&event.kind);
                 }
@@ -117,8 +118,11 @@ impl StateMachine for LockMachine {
             Command::Bootstrap { .. }
             | Command::Restore { .. }
             | Command::Tick
+            | Command::SetDate { .. }
             | Command::Renew { .. } => Priority::Critical,
             Command::Release { .. }
+            | Command::Finish { .. }
+            | Command::Forget { .. }
             | Command::Cancel { .. }
             | Command::CancelFor { .. }
             | Command::ReportAttempts { .. }

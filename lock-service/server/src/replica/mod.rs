@@ -2,6 +2,7 @@
 
 pub mod advice;
 pub mod applied_record;
+pub mod event_dates;
 pub mod expiry_ticker;
 pub mod machine;
 pub mod node_context;

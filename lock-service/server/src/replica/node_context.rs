@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::auth::Auth;
 use crate::cluster_clock::AppliedClock;
 use crate::replica::applied_record::AppliedRecord;
+use crate::replica::event_dates::EventDates;
 use crate::replica::waiters::Waiters;
 use crate::replica::watched_locks::WatchedLocks;
 
@@ -22,6 +23,7 @@ pub struct NodeContext {
     pub auth: Arc<Auth>,
     /// Notified when the table has new events.
     pub new_events: Arc<Notify>,
+    pub event_dates: EventDates,
     /// Cancelled when the node has applied all that was committed before it started.
     pub caught_up: CancellationToken,
     /// Whether to check the model's invariants after every entry, and to stop if one is broken. Slow, only for tests.

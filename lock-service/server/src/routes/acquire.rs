@@ -7,7 +7,7 @@ use lock_api::{
     GrantedResponse, LockName, MAX_BATCH, MAX_HTTP_WAIT_MS, Mode, ReleaseRequest, ReleaseResponse,
     ReleasedToken, UpdateRequest, UpdateResponse,
 };
-use lock_model::{Cancelled, Command, ModelVersion, Response};
+use lock_model::{Cancelled, Command, Job, ModelVersion, Response};
 use tracing::Span;
 
 use super::Reply;
@@ -19,6 +19,15 @@ use crate::http::problem::{Failure, blocked, invalid_field};
 use crate::service::{Asker, Denial, Service, cancel_command, unexpected};
 
 pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
+    let granted = acquire_for(call, None).await?;
+    Ok(Json::at(granted.position, &granted))
+}
+
+/// With a `job`, the hold is recorded.
+pub(super) async fn acquire_for(
+    call: Call<AcquireRequest>,
+    job: Option<Job>,
+) -> Result<GrantedResponse, Failure> {
     let targets = call.request.targets()?;
     check_lock_role(&call.caller, &targets)?;
     let choices = call.request.one_of.as_ref().map(Vec::len);
@@ -58,13 +67,12 @@ pub async fn acquire(call: Call<AcquireRequest>) -> Reply<GrantedResponse> {
         propose_timeout: options.timeout,
         wait_until,
     };
-    let granted = service
-        .acquire(asker, request, targets.clone(), denial)
+    service
+        .acquire(asker, request, targets.clone(), job, denial)
         .await
         .map_err(|failure| add_obstacle(failure, service, &targets, &caller))
         .map_err(|failure| add_choices(failure, choices))
-        .map_err(|failure| add_wait_limit(failure, service, wait_ms))?;
-    Ok(Json::at(granted.position, &granted))
+        .map_err(|failure| add_wait_limit(failure, service, wait_ms))
 }
 
 fn check_lock_role(caller: &Caller, targets: &[(LockName, Mode)]) -> Result<(), Failure> {

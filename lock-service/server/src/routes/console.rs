@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get};
 use axum::{Json, Router};
-use lock_model::{LeaseSummary, LockSummary, LockTable, Timestamp};
+use lock_model::{LeaseSummary, LockSummary, LockTable, Mode, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -186,6 +186,9 @@ fn lock_row(lock: LockSummary<'_>, table: &LockTable) -> Value {
     json!({
         "lock": lock.name,
         "owner": first.map_or("", |(_, lease)| lease.owner.as_str()),
+        "mode": lock.mode().map(Mode::name),
+        "permits": lock.mode().and_then(Mode::permits),
+        "limit": lock.mode().and_then(Mode::limit),
         "holders": lock.holder_count(),
         "waiting": lock.queue_length(),
         "held_ms": first.map(|(granted_at, _)| granted_at.ms_until(clock)),

@@ -10,15 +10,16 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, Uri, header};
 use futures::StreamExt;
 use lock_api::{
-    DEFAULT_REQUEST_TIMEOUT_MS, ErrorCode, EventPosition, EventsQuery, FenceQuery, InvalidRequest,
-    JSON_CONTENT_TYPE, LeaseQuery, LeasesQuery, LocksQuery, MAX_BODY_BYTES, MIN_POSITION_HEADER,
-    RequestBody, TIMEOUT_HEADER,
+    DEFAULT_REQUEST_TIMEOUT_MS, ErrorCode, EventPosition, EventsQuery, FenceQuery, HistoriesQuery,
+    HistoryQuery, InvalidRequest, JSON_CONTENT_TYPE, LeaseQuery, LeasesQuery, LocksQuery,
+    MAX_BODY_BYTES, MIN_POSITION_HEADER, RequestBody, TIMEOUT_HEADER,
 };
 use lock_model::{Command, LockTable, ModelVersion, Position, Response};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
 use super::App;
+use super::schema::JobMetricsQuery;
 use crate::auth::Caller;
 use crate::connections::presence::Presence;
 use crate::http::problem::{Failure, invalid, invalid_field};
@@ -45,6 +46,16 @@ impl<T> Call<T> {
     /// Returns the service. Fails until this node is a member of a cluster.
     pub fn service(&self) -> Result<&Service, Failure> {
         Ok(self.app.service()?)
+    }
+
+    pub fn with_request<U>(self, request: U) -> Call<U> {
+        Call {
+            app: self.app,
+            caller: self.caller,
+            client: self.client,
+            options: self.options,
+            request,
+        }
     }
 
     /// Proposes a command, and waits until it is applied. Fails if the lock table refuses the command.
@@ -165,6 +176,9 @@ pub trait UrlQuery: DeserializeOwned {}
 
 impl UrlQuery for EventsQuery {}
 impl UrlQuery for FenceQuery {}
+impl UrlQuery for HistoriesQuery {}
+impl UrlQuery for HistoryQuery {}
+impl UrlQuery for JobMetricsQuery {}
 impl UrlQuery for LeaseQuery {}
 impl UrlQuery for LeasesQuery {}
 impl UrlQuery for LocksQuery {}

@@ -10,7 +10,7 @@ use crate::auth::{Caller, Role};
 use crate::http::problem::Failure;
 use crate::telemetry::metrics::{set_memory_gauges, set_request_gauges, set_table_gauges};
 
-const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// `GET /metrics`. Also answers before this node is a member of a cluster.
 pub async fn metrics(State(app): State<App>, caller: Caller) -> Result<impl IntoResponse, Failure> {

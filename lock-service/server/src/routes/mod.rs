@@ -17,6 +17,7 @@ mod cross_origin;
 mod events;
 mod extract;
 mod fence;
+mod jobs;
 mod leases;
 mod locks;
 mod membership;
@@ -45,7 +46,7 @@ use tracing::{Instrument, Span};
 use self::api::Api;
 use self::extract::RequestOptions;
 use self::openapi::{fence_check, file, public, public_file, read};
-use self::schema::{Document, LastEventId, Locks, PathOfLease};
+use self::schema::{Document, JobMetricsQuery, LastEventId, Locks, PathOfLease};
 use crate::auth::{Auth, Caller};
 use crate::http::json::Json;
 use crate::http::problem::{Failure, unavailable};
@@ -208,7 +209,7 @@ fn locking_api() -> Api {
 fn authenticated_api() -> Api {
     let lease = read::<LeaseResponse>().with::<PathOfLease>();
     let backup = "The backup. An incomplete response is not a valid backup.";
-    let events = "A stream of LockEvent, HeartbeatEvent, or Problem as data.";
+    let events = "A stream of DatedEvent, HeartbeatEvent, or Problem as data.";
     let backup = file::<Vec<u8>>("application/octet-stream", backup);
     let events = file::<String>("text/event-stream", events)
         .with::<LastEventId>()
@@ -219,7 +220,17 @@ fn authenticated_api() -> Api {
     let leases = read::<LeasePage>().with::<LeasesQuery>();
     let locks = read::<Locks>().with::<LocksQuery>();
     let fence = fence_check().with::<FenceQuery>();
+    let history = read::<HistoryResponse>().with::<HistoryQuery>();
+    let histories = read::<HistoryPage>().with::<HistoriesQuery>();
+    let job_metrics = "The date of each lock's last success, in Prometheus's text format.";
+    let job_metrics = file::<String>("text/plain", job_metrics).with::<JobMetricsQuery>();
     Api::new()
+        .post(path::START, jobs::start)
+        .post(path::FINISH, jobs::finish)
+        .get(path::HISTORY, jobs::history, history)
+        .post(path::FORGET, jobs::forget)
+        .get(path::HISTORIES, jobs::histories, histories)
+        .get(path::JOB_METRICS, jobs::job_metrics, job_metrics)
         .post(path::LEASES, leases::create)
         .get(path::LEASES, leases::list, leases)
         .post(path::REVOKE_LEASE, leases::revoke)

@@ -2,8 +2,8 @@
 
 use axum::response::Response;
 use lock_api::{
-    ErrorCode, FenceResponse, HeartbeatEvent, JSON_CONTENT_TYPE, LockEvent, PROBLEM_CONTENT_TYPE,
-    Problem,
+    DatedEvent, ErrorCode, FenceResponse, HeartbeatEvent, JSON_CONTENT_TYPE, LockEvent,
+    PROBLEM_CONTENT_TYPE, Problem,
 };
 use utoipa::openapi::path::OperationBuilder;
 use utoipa::openapi::request_body::RequestBodyBuilder;
@@ -25,7 +25,7 @@ const CHANGE_ERRORS: &[u16] = &[400, 401, 403, 404, 409, 413, 415, 429, 500, 503
         title = "Palisade",
         description = "Locks with leases and fencing tokens. See docs/reference/http.md.",
     ),
-    components(schemas(Problem, LockEvent, HeartbeatEvent)),
+    components(schemas(Problem, LockEvent, DatedEvent, HeartbeatEvent)),
     security((), ("bearer" = []))
 )]
 struct Document;

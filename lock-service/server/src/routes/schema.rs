@@ -1,4 +1,4 @@
-//! Types that exist only to describe headers, paths and responses in the OpenAPI document.
+//! Types that describe headers, paths and responses in the OpenAPI document, and that no client needs.
 
 use lock_api::{LockPage, LockResponse, RenewManyResponse, RenewResponse};
 use utoipa::{IntoParams, ToSchema};
@@ -48,6 +48,15 @@ pub struct LastEventId {
     /// The id of the last event that arrived.
     #[param(rename = "last-event-id")]
     id: Option<lock_api::EventPosition>,
+}
+
+/// Query of `GET /metrics/jobs`.
+#[derive(serde::Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct JobMetricsQuery {
+    /// Only locks whose names have this prefix.
+    pub prefix: Option<String>,
 }
 
 /// The last part of the path `GET /v1/leases/{id}`.

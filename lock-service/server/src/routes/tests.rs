@@ -110,7 +110,7 @@ impl Served {
             wait_until: Instant::now(),
         };
         let denial = std::future::pending();
-        let acquired = self.service.acquire(asker, request, targets, denial);
+        let acquired = self.service.acquire(asker, request, targets, None, denial);
         acquired.await.unwrap()
     }
 }

@@ -8,8 +8,8 @@ use lock_api::{
     Principal, Problem, QueuePlace, RequestId, ResponseBody,
 };
 use lock_model::{
-    Acquire, BodyHash, Command, Granted, LockRequest, LockTable, NodeNumber, Refusal, Response,
-    WAIT_WITHOUT_CLIENT_MS, WaitEnd,
+    Acquire, BodyHash, Command, Granted, Job, LockRequest, LockTable, NodeNumber, Refusal,
+    Response, WAIT_WITHOUT_CLIENT_MS, WaitEnd,
 };
 use sha2::{Digest, Sha256};
 use tokio::time::{MissedTickBehavior, interval, sleep_until};
@@ -19,6 +19,7 @@ use super::late_copies::is_outdated;
 use super::leader_loss::must_wait_elsewhere;
 use super::open_attempt::{Ending, OpenAttempt};
 use super::{Service, fail_if_refused, ttl_warning, unexpected};
+use crate::cluster_clock::unix_ms;
 use crate::connections::presence::Presence;
 use crate::http::bodies;
 use crate::http::problem::{Failure, refused, unavailable};
@@ -71,9 +72,9 @@ enum Answer {
 }
 
 impl Service {
-    fn plan(&self, asker: &Asker<'_>, request: &AcquireRequest, ids: &Ids) -> Plan {
+    fn plan(&self, asker: &Asker<'_>, request: &AcquireRequest, is_job: bool, ids: &Ids) -> Plan {
         if self.read(LockTable::rules).knows_nodes_of_attempts() {
-            let has_node = request.wait_ms > 0 || request.one_of.is_some();
+            let has_node = request.wait_ms > 0 || request.one_of.is_some() || is_job;
             return Plan {
                 node: has_node.then(|| NodeNumber(self.node.id().0)),
                 ending: match (&request.lease, request.request_id) {
@@ -102,14 +103,17 @@ impl Service {
         mut asker: Asker<'_>,
         request: AcquireRequest,
         locks: Vec<(LockName, Mode)>,
+        job: Option<Job>,
         denial: impl Future<Output = Denial>,
     ) -> Result<GrantedResponse, Failure> {
         let ids = Ids::from_request(&request)?;
         let can_wait = request.wait_ms > 0;
         let has_own_ids = request.lease.is_some() && request.request_id.is_some();
-        let plan = self.plan(&asker, &request, &ids);
+        let plan = self.plan(&asker, &request, job.is_some(), &ids);
         let principal = asker.principal.clone();
-        let command = Arc::new(acquire_command(principal, plan.node, request, locks, &ids)?);
+        let command = Arc::new(acquire_command(
+            principal, plan.node, request, locks, job, &ids,
+        )?);
         let mut attempt = OpenAttempt::new(self.clone(), ids.lease_id, ids.request_id, plan.ending);
         let can_move = can_wait && has_own_ids;
         let mut leader_losses = self.leader_losses.subscribe();
@@ -174,7 +178,7 @@ impl Service {
         loop {
             // Register before the proposal, so that no grant is missed.
             let waiter = can_wait.then(|| self.waiters.register(ids.lease_id, ids.request_id));
-            let proposal = self.prepare(asker.client, |_| Ok(command.clone()))?;
+            let proposal = self.prepare(asker.client, |_| Ok(with_current_date(command)))?;
             let proposed = attempt
                 .propose(proposal, Instant::now() + asker.propose_timeout)
                 .await;
@@ -217,6 +221,7 @@ impl Service {
                     let refusal = match reason {
                         WaitEnd::TimedOut => Refusal::WaitTimedOut,
                         WaitEnd::Cancelled => Refusal::Cancelled,
+                        WaitEnd::RunOver(last) => Refusal::RunOver(last),
                         WaitEnd::LeaseEnded { how } => Refusal::LeaseEnded { how },
                         // The grant comes first, and is the decision.
                         WaitEnd::GotOtherLock => return Err(unexpected(&reason)),
@@ -316,13 +321,14 @@ fn acquire_command(
     node: Option<NodeNumber>,
     request: AcquireRequest,
     locks: Vec<(LockName, Mode)>,
+    job: Option<Job>,
     ids: &Ids,
 ) -> Result<Command, Failure> {
     let minimum_hold_ms = request.minimum_hold_ms.unwrap_or(0);
     let acquire = Acquire {
         lease: ids.lease_id,
         request: ids.request_id,
-        body: body_hash(&request, &locks)?,
+        body: body_hash(&request, &locks, job.as_ref())?,
         locks: locks
             .into_iter()
             .map(|(lock, mode)| LockRequest { lock, mode })
@@ -333,7 +339,16 @@ fn acquire_command(
         value: request.value,
         lock_delay_ms: request.lock_delay_ms.unwrap_or(0),
     };
-    Ok(match (node, &principal, minimum_hold_ms) {
+    Ok(match (node, job, &principal, minimum_hold_ms) {
+        (Some(node), Some(job), ..) => Command::Start {
+            node,
+            acquire,
+            principal,
+            minimum_hold_ms,
+            job: Arc::new(job),
+            unix_ms: unix_ms(),
+        },
+        (None, Some(job), ..) => return Err(unexpected(&job)),
         (Some(node), ..) if request.one_of.is_some() => Command::AcquireOneOf {
             node,
             acquire,
@@ -346,7 +361,7 @@ fn acquire_command(
             principal,
             minimum_hold_ms,
         },
-        (None, None, 0) => Command::Acquire(acquire),
+        (None, None, None, 0) => Command::Acquire(acquire),
         _ => Command::AcquireFor {
             acquire,
             principal,
@@ -355,9 +370,24 @@ fn acquire_command(
     })
 }
 
+/// A request that waits can be proposed again hours later.
+fn with_current_date(command: &Arc<Command>) -> Arc<Command> {
+    let mut command = command.clone();
+    if matches!(*command, Command::Start { .. })
+        && let Command::Start { unix_ms: date, .. } = Arc::make_mut(&mut command)
+    {
+        *date = unix_ms();
+    }
+    command
+}
+
 /// Hashes the body of a request without its ids. This part must be the same in every repeat of the request. The hash
 /// ignores explicit defaults and the order of `locks` and `one_of`. It treats `lock` like `locks` with one entry.
-fn body_hash(request: &AcquireRequest, locks: &[(LockName, Mode)]) -> Result<BodyHash, Failure> {
+fn body_hash(
+    request: &AcquireRequest,
+    locks: &[(LockName, Mode)],
+    job: Option<&Job>,
+) -> Result<BodyHash, Failure> {
     let explicit = |(name, mode): &(LockName, Mode)| lock_api::LockRequest {
         name: name.clone(),
         mode: Some(mode.name()),
@@ -380,9 +410,11 @@ fn body_hash(request: &AcquireRequest, locks: &[(LockName, Mode)]) -> Result<Bod
         minimum_hold_ms: request.minimum_hold_ms.filter(|hold_ms| *hold_ms > 0),
         ..request.clone()
     };
-    let body = normalized
-        .to_json()
-        .map_err(|error| Failure::internal(&error))?;
+    let internal = |error: serde_json::Error| Failure::internal(&error);
+    let mut body = normalized.to_json().map_err(internal)?;
+    if let Some(job) = job {
+        body += &serde_json::to_string(job).map_err(internal)?;
+    }
     let mut hash = [0; 16];
     hash.copy_from_slice(&Sha256::digest(body.as_bytes())[..16]);
     Ok(BodyHash(hash))
@@ -451,7 +483,7 @@ mod tests {
     fn hash(body: &str) -> BodyHash {
         let request: AcquireRequest = serde_json::from_str(body).unwrap();
         let targets = request.targets().unwrap();
-        body_hash(&request, &targets).unwrap()
+        body_hash(&request, &targets, None).unwrap()
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub(super) fn is_outdated(outcome: &EntryOutcome) -> bool {
 /// Whether the command only gives up a request or hold that it names for all time. A client need not wait for that.
 fn is_safe_at_any_time(command: &Command, table: &LockTable) -> bool {
     match command {
-        Command::Cancel { .. } | Command::CancelFor { .. } => true,
+        Command::Cancel { .. } | Command::CancelFor { .. } | Command::Finish { .. } => true,
         Command::Release { lease, tokens } => table.names_holds_for_ever(*lease, tokens),
         _ => false,
     }

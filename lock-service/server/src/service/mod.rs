@@ -250,7 +250,7 @@ pub mod tests {
         node.propose(&bootstrap, Instant::now() + PATIENCE)
             .await
             .unwrap();
-        let events = EventBroadcaster::new(context.new_events, "");
+        let events = EventBroadcaster::new(context.new_events, context.event_dates, "");
         let (node, stopping) = (Arc::new(node), CancellationToken::new());
         let (waiters, no_limit) = (context.waiters, MemoryLimit::new(0));
         Arc::new(Service::new(node, waiters, events, no_limit, stopping))

@@ -304,7 +304,11 @@ impl Serving {
         background: &mut JoinSet<()>,
         stopping: &CancellationToken,
     ) -> Self {
-        let events = EventBroadcaster::new(context.new_events, &node.cluster_id().to_string());
+        let events = EventBroadcaster::new(
+            context.new_events,
+            context.event_dates,
+            &node.cluster_id().to_string(),
+        );
         let (waiters, stop) = (context.waiters, stopping.clone());
         let service = Arc::new(Service::new(
             node.clone(),

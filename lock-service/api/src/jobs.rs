@@ -1,0 +1,317 @@
+//! The bodies of the routes for jobs: holds that the cluster records, and runs that succeed at most once.
+
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+use utoipa::{IntoParams, ToSchema};
+
+use crate::number::{optional, or_zero, positive_ms};
+use crate::text::open_enum;
+use crate::{
+    AcquireRequest, Consistency, EndReason, FencingToken, GrantedResponse, InvalidRequest, LeaseId,
+    LeaseSecret, LockName, LockValue, Owner, Position, RequestId, ResultMessage, RunName,
+};
+
+/// How many attempts a run gets, unless a request allows another number.
+pub const DEFAULT_MAX_ATTEMPTS: u32 = 3;
+
+/// Body of `POST /v1/start`: acquires one exclusive lock like `POST /v1/acquire`, and records the hold in the lock's
+/// history.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct StartRequest {
+    /// The lock to acquire.
+    pub lock: LockName,
+    /// The name of a run, such as a date or a version. If this run has succeeded, or succeeds while the request waits,
+    /// the response is `run_done`.
+    pub once: Option<RunName>,
+    /// With `once`: the response is `run_failed` if the run has had this many attempts; 3 when absent.
+    #[serde(default, deserialize_with = "optional")]
+    #[schema(minimum = 1)]
+    pub max_attempts: Option<u32>,
+    /// With `once`: whether to try again after an attempt that has reported a failure; `false` when absent.
+    pub retry_failed: Option<bool>,
+    /// As for `POST /v1/acquire`.
+    pub lease: Option<LeaseSecret>,
+    /// As for `POST /v1/acquire`.
+    #[serde(default, deserialize_with = "positive_ms")]
+    pub ttl_ms: Option<u64>,
+    /// As for `POST /v1/acquire`.
+    #[serde(default, deserialize_with = "Owner::deserialize_named")]
+    pub owner: Option<Owner>,
+    /// As for `POST /v1/acquire`.
+    #[serde(default, deserialize_with = "or_zero")]
+    #[schema(value_type = Option<u64>)]
+    pub wait_ms: u64,
+    /// As for `POST /v1/acquire`.
+    pub value: Option<LockValue>,
+    /// As for `POST /v1/acquire`.
+    #[serde(default, deserialize_with = "optional")]
+    pub lock_delay_ms: Option<u64>,
+    /// As for `POST /v1/acquire`.
+    #[serde(default, deserialize_with = "optional")]
+    pub minimum_hold_ms: Option<u64>,
+    /// As for `POST /v1/acquire`.
+    pub request_id: Option<RequestId>,
+}
+
+/// A run that must succeed at most once, and when a request is willing to try it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Once {
+    /// The name of the run.
+    pub run: RunName,
+    /// The request is refused if the run has had this many attempts.
+    pub max_attempts: u32,
+    /// Unless this is set, the request is refused if the last attempt has reported a failure.
+    pub retry_failed: bool,
+}
+
+impl StartRequest {
+    /// Turns an acquire into a start. Returns `None` unless it has the field `lock`, and no mode.
+    pub fn new(acquire: AcquireRequest, once: Option<Once>) -> Option<Self> {
+        let is_plain = acquire.mode.is_none() && acquire.one_of.is_none();
+        Some(Self {
+            lock: acquire.lock.filter(|_| is_plain)?,
+            max_attempts: once.as_ref().map(|once| once.max_attempts),
+            retry_failed: once.as_ref().map(|once| once.retry_failed),
+            once: once.map(|once| once.run),
+            lease: acquire.lease,
+            ttl_ms: acquire.ttl_ms,
+            owner: acquire.owner,
+            wait_ms: acquire.wait_ms,
+            value: acquire.value,
+            lock_delay_ms: acquire.lock_delay_ms,
+            minimum_hold_ms: acquire.minimum_hold_ms,
+            request_id: acquire.request_id,
+        })
+    }
+
+    /// The opposite of [`Self::new`].
+    ///
+    /// # Errors
+    /// If `max_attempts` is 0, or if it or `retry_failed` stands without `once`.
+    pub fn into_parts(self) -> Result<(AcquireRequest, Option<Once>), InvalidRequest> {
+        let invalid = |field: &str, why: &str| Err(InvalidRequest::field(field, why));
+        let once = match (self.once, self.max_attempts, self.retry_failed) {
+            (_, Some(0), _) => return invalid("max_attempts", "must be at least 1"),
+            (None, Some(_), _) => return invalid("max_attempts", "only allowed with `once`"),
+            (None, _, Some(_)) => return invalid("retry_failed", "only allowed with `once`"),
+            (run, max_attempts, retry_failed) => run.map(|run| Once {
+                run,
+                max_attempts: max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS),
+                retry_failed: retry_failed.unwrap_or(false),
+            }),
+        };
+        let acquire = AcquireRequest {
+            lease: self.lease,
+            ttl_ms: self.ttl_ms,
+            owner: self.owner,
+            wait_ms: self.wait_ms,
+            value: self.value,
+            lock_delay_ms: self.lock_delay_ms,
+            minimum_hold_ms: self.minimum_hold_ms,
+            request_id: self.request_id,
+            ..AcquireRequest::exclusive(self.lock)
+        };
+        Ok((acquire, once))
+    }
+}
+
+open_enum! {
+    /// What has become of a run, or of one of its attempts.
+    pub enum RunState {
+        /// An attempt holds the lock.
+        Running = "running",
+        /// The holder has reported a success.
+        Succeeded = "succeeded",
+        /// The holder has reported a failure.
+        Failed = "failed",
+        /// The hold has ended without a report. The work may be done in part, or completely.
+        Unfinished = "unfinished",
+    }
+}
+
+/// 200 response of `POST /v1/start`: the lock is granted.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StartedResponse {
+    /// The fields of a response of `POST /v1/acquire`.
+    #[serde(flatten)]
+    pub granted: GrantedResponse,
+    /// With `once`: the number of this attempt, from 1.
+    pub attempt: Option<u32>,
+    /// From the second attempt on: `failed` or `unfinished`.
+    pub previous_attempt: Option<RunState>,
+}
+
+/// What a holder reports about its work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum JobResult {
+    /// The work is done.
+    Succeeded,
+    /// The work has failed.
+    Failed,
+}
+
+/// Body of `POST /v1/finish`: records the result of a hold from `POST /v1/start`, and releases its lock.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FinishRequest {
+    /// The lock that is held.
+    pub lock: LockName,
+    /// Secret of the lease that holds the lock.
+    pub lease: LeaseSecret,
+    /// Fencing token of the grant.
+    pub token: FencingToken,
+    /// Whether the work has succeeded.
+    pub result: JobResult,
+    /// A few words for people, such as `exit status 3`.
+    pub message: Option<ResultMessage>,
+}
+
+/// 200 response of `POST /v1/finish`: this request or an earlier one has recorded the result, and released the lock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FinishResponse {
+    /// As in the request.
+    pub token: FencingToken,
+    /// As in the request.
+    pub result: JobResult,
+    /// Position of this response.
+    pub position: Position,
+}
+
+/// Query of `GET /v1/history`.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct HistoryQuery {
+    /// Show the history of this lock.
+    pub lock: LockName,
+    /// Show only the attempts of this run, and its state.
+    pub run: Option<RunName>,
+    /// Whether outdated data is acceptable.
+    pub consistency: Option<Consistency>,
+}
+
+/// A hold in the history of a lock. Dates come from the nodes' clocks, in milliseconds since 1970.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RecordedHold {
+    /// Name of the lease's owner.
+    pub owner: Option<Owner>,
+    /// The lease that held the lock.
+    pub lease_id: LeaseId,
+    /// The grant's fencing token.
+    pub token: FencingToken,
+    /// The run, if the request had `once`.
+    pub run: Option<RunName>,
+    /// With `run`: the number of the attempt, from 1.
+    pub attempt: Option<u32>,
+    /// The date of the grant.
+    pub began_unix_ms: u64,
+    /// The date of the end; absent while the lock is held.
+    pub ended_unix_ms: Option<u64>,
+    /// How long the lock was held, or has been held so far, in milliseconds of cluster time.
+    pub duration_ms: u64,
+    /// How the hold has ended; absent while the lock is held.
+    pub end: Option<EndReason>,
+    /// What the holder has reported, if anything.
+    pub result: Option<JobResult>,
+    /// The holder's words about its result.
+    pub message: Option<ResultMessage>,
+}
+
+/// What the cluster remembers of a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RunView {
+    /// The state of its last attempt.
+    pub state: RunState,
+    /// How many attempts it has had.
+    pub attempts: u32,
+    /// The fencing token of its last attempt.
+    pub token: FencingToken,
+}
+
+/// 200 response of `GET /v1/history`. A lock without a history has no holds.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HistoryResponse {
+    /// As in the query.
+    pub lock: LockName,
+    /// The last 100 recorded holds, newest first.
+    pub holds: Vec<RecordedHold>,
+    /// The last hold of the lock that has reported a success, even if it is no longer in `holds`.
+    pub last_success: Option<RecordedHold>,
+    /// The run of the query; absent if it has had no attempt, or is forgotten.
+    pub run: Option<RunView>,
+    /// The date at the node that answers, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// Position of this response.
+    pub position: Position,
+}
+
+/// Query of `GET /v1/histories`.
+#[skip_serializing_none]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct HistoriesQuery {
+    /// List locks whose names have this prefix; all locks when absent.
+    pub prefix: Option<String>,
+    /// `next_cursor` of the previous page.
+    pub cursor: Option<LockName>,
+    /// The maximum number of locks in one page: 1 to 1,000. The default is 1,000.
+    pub page_size: Option<u64>,
+    /// Whether outdated data is acceptable.
+    pub consistency: Option<Consistency>,
+}
+
+/// A lock that has a history.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HistorySummary {
+    /// The name of the lock.
+    pub lock: LockName,
+    /// Its newest recorded hold.
+    pub last_hold: Option<RecordedHold>,
+    /// The date of its last success, in milliseconds since 1970.
+    pub last_success_unix_ms: Option<u64>,
+}
+
+/// 200 response of `GET /v1/histories`.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HistoryPage {
+    /// Ordered by name.
+    pub histories: Vec<HistorySummary>,
+    /// The `cursor` of the next page; absent on the last page.
+    pub next_cursor: Option<LockName>,
+    /// The date at the node that answers, in milliseconds since 1970.
+    pub unix_ms: u64,
+    /// Position of this response.
+    pub position: Position,
+}
+
+/// Body of `POST /v1/history/forget`. A run that is forgotten can run again.
+#[skip_serializing_none]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ForgetRequest {
+    /// The lock whose history is changed.
+    pub lock: LockName,
+    /// Forget only this run, and keep the recorded holds. When absent, the whole history is deleted, with all runs.
+    pub run: Option<RunName>,
+}
+
+/// 200 response of `POST /v1/history/forget`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ForgetResponse {
+    /// Whether there was such a history or run until this request.
+    pub existed: bool,
+    /// Position of the change.
+    pub position: Position,
+}

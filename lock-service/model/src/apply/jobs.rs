@@ -1,0 +1,220 @@
+//! The rules for jobs: which holds are recorded, when a run may have another attempt, and what is forgotten.
+//!
+//! What a history says about a run changes only when an attempt ends. At that moment, the waiting requests that must not
+//! try the run are refused. So a request that is granted later needs no further check.
+
+use std::sync::Arc;
+
+use super::Transition;
+use super::lease::check_limit;
+use crate::history::{HOLDS_MAX, History, RUNS_MAX, RecordedHold, RunAttempt};
+use crate::recent_changes::Subject;
+use crate::state::LockTable;
+use crate::{
+    Acquire, Command, Dated, HoldEnd, Job, JobResult, LeaseId, Limit, LockName, LockRequest, Mode,
+    Owner, Position, Principal, Refusal, ReleasedBy, Report, Response, RunName, RunOver, Token,
+    WaitEnd,
+};
+
+impl LockTable {
+    /// Takes the date from a command. This comes before the first step, so that an expiry gets this date too.
+    pub(super) fn set_date(&mut self, command: &Command) {
+        if let Command::Start { unix_ms, .. }
+        | Command::Finish { unix_ms, .. }
+        | Command::SetDate { unix_ms } = command.inner()
+            && self.model_version() >= Some(command.since())
+        {
+            let (clock, unix_ms) = (self.clock, *unix_ms);
+            self.date = Dated { clock, unix_ms };
+        }
+    }
+
+    /// The requests with a job that wait for a lock, oldest first.
+    fn waiting_jobs(&self, lock: &LockName) -> Vec<(Position, Arc<Job>)> {
+        let queues = self.locks.get(lock).into_iter();
+        let places = queues.flat_map(|lock| lock.queue.iter().chain(lock.away.iter()));
+        let job = |place| Some((place, self.waits.get(&place)?.job.clone()?));
+        let mut jobs: Vec<_> = places.filter_map(job).collect();
+        jobs.sort_by_key(|(place, _)| *place);
+        jobs
+    }
+}
+
+impl Transition<'_> {
+    /// Checks the lock of a new request. Returns a refusal to remember if the request must not try its run.
+    pub(super) fn check_job(
+        &self,
+        job: &Job,
+        locks: &[LockRequest],
+    ) -> Result<Option<Refusal>, Refusal> {
+        let [
+            LockRequest {
+                lock,
+                mode: Mode::Exclusive,
+            },
+        ] = locks
+        else {
+            return Err(Refusal::JobNeedsOneLock);
+        };
+        let history = self.table.history(lock).zip(job.once.as_ref());
+        let over = history.and_then(|(history, once)| history.refusal_for(once));
+        Ok(over.map(Refusal::RunOver))
+    }
+
+    /// Gives the lock of a new request a history. A request that will wait needs it now, because its grant cannot be
+    /// refused later. This is the last check of a request, and its first change.
+    pub(super) fn begin_history(&mut self, acquire: &Acquire) -> Result<(), Refusal> {
+        let mut names = acquire.locks.iter().map(|request| &request.lock);
+        let Some(lock) = names.find(|lock| self.table.history(lock).is_none()) else {
+            return Ok(());
+        };
+        let principal: Option<Principal> = match self.table.leases.get(&acquire.lease) {
+            Some(lease) => lease.principal.clone(),
+            None => self.principal.clone(),
+        };
+        let (all, max) = (self.table.histories.len(), self.table.settings.locks_max);
+        check_limit(Limit::Histories, all as u64 + 1, max)?;
+        // The lock, and its history.
+        self.check_room_for_locks(0, principal.as_ref(), 2)?;
+        let history = History {
+            principal,
+            ..History::default()
+        };
+        self.table.put_history(lock.clone(), Arc::new(history));
+        Ok(())
+    }
+
+    pub(super) fn record_grant(
+        &mut self,
+        job: &Job,
+        lock: &LockName,
+        (lease, owner): (LeaseId, &Owner),
+        token: Token,
+    ) {
+        let began = self.table.date.at(self.table.clock);
+        self.table.change_history(lock, |history| {
+            let attempt = job.once.as_ref().map(|once| {
+                let last = history.last_attempt(&once.run);
+                RunAttempt {
+                    run: once.run.clone(),
+                    number: last.map_or(1, |last| last.attempts.saturating_add(1)),
+                    follows_failure: last.is_some_and(|it| it.result == Some(JobResult::Failed)),
+                }
+            });
+            if history.holds.len() >= HOLDS_MAX {
+                history.holds.pop_front();
+            }
+            history.holds.push_back(RecordedHold {
+                lease,
+                owner: owner.clone(),
+                token,
+                attempt,
+                began,
+                end: None,
+                report: None,
+            });
+        });
+    }
+
+    /// Is called at the end of every hold. A recorded hold is exclusive, so it is the one that ends.
+    pub(super) fn record_end(&mut self, lock: &LockName, how: HoldEnd) {
+        let history = self.table.history(lock);
+        if history.and_then(History::open_hold).is_none() {
+            return;
+        }
+        let ended = self.table.date.at(self.table.clock);
+        let attempt = self
+            .table
+            .change_history(lock, |history| end_open_hold(history, ended, how));
+        self.record_change(Subject::History(lock.clone()));
+        let Some((run, last)) = attempt.flatten() else {
+            return;
+        };
+        for (place, job) in self.table.waiting_jobs(lock) {
+            let once = job.once.as_ref();
+            if once.is_some_and(|once| once.run == run && last.refuses(once)) {
+                self.end_wait(place, WaitEnd::RunOver(last));
+            }
+        }
+    }
+
+    pub(super) fn finish_job(
+        &mut self,
+        lock: &LockName,
+        id: LeaseId,
+        token: Token,
+        report: &Report,
+    ) -> Result<Response, Refusal> {
+        let hold = self.table.history(lock).and_then(|it| it.hold(token));
+        let hold = hold.filter(|hold| hold.lease == id);
+        let hold = hold.ok_or(Refusal::HoldNotRecorded { token })?;
+        if hold.end.is_some() {
+            return match hold.result() {
+                Some(result) if result == report.result => Ok(Response::Finished),
+                Some(_) => Err(Refusal::ResultDiffers),
+                None if self.table.leases.contains_key(&id) => Err(Refusal::TokenStale { token }),
+                None => Err(self.missing_lease(id)),
+            };
+        }
+        self.table.change_history(lock, |history| {
+            if let Some(hold) = history.holds.back_mut() {
+                hold.report = Some(report.clone());
+            }
+        });
+        self.release_holds(id, ReleasedBy::Release, |hold| hold.token == token);
+        self.end_lease_if_unused(id);
+        Ok(Response::Finished)
+    }
+
+    pub(super) fn forget(
+        &mut self,
+        lock: &LockName,
+        run: Option<&RunName>,
+    ) -> Result<Response, Refusal> {
+        let is_in_use = self.table.history(lock).is_some_and(|history| match run {
+            Some(run) => history.is_running(run),
+            None => history.open_hold().is_some() || !self.table.waiting_jobs(lock).is_empty(),
+        });
+        if is_in_use {
+            return Err(Refusal::HistoryInUse { lock: lock.clone() });
+        }
+        let existed = match run {
+            Some(run) => self.table.change_history(lock, |it| remove_run(it, run)) == Some(true),
+            None => self.table.take_history(lock).is_some(),
+        };
+        Ok(Response::Forgotten { existed })
+    }
+}
+
+/// Returns the run of the hold, with its last attempt that counts.
+fn end_open_hold(history: &mut History, ended: Dated, how: HoldEnd) -> Option<(RunName, RunOver)> {
+    let hold = history.holds.back_mut()?;
+    hold.end = Some((ended, how));
+    let hold = hold.clone();
+    if hold.result() == Some(JobResult::Succeeded) {
+        history.last_success = Some(hold.clone());
+    }
+    let RunAttempt { run, number, .. } = hold.attempt.clone()?;
+    // After a cancel, the client has not used the lock.
+    if how != HoldEnd::Released(ReleasedBy::Cancel) {
+        remove_run(history, &run);
+        if history.runs.len() >= RUNS_MAX {
+            history.runs.pop_front();
+        }
+        let last = RunOver {
+            token: hold.token,
+            attempts: number,
+            result: hold.result(),
+        };
+        history.runs.push_back((run.clone(), last));
+    }
+    let last = history.last_attempt(&run)?;
+    Some((run, last))
+}
+
+/// Returns whether the history had the run.
+fn remove_run(history: &mut History, run: &RunName) -> bool {
+    let before = history.runs.len();
+    history.runs.retain(|(name, _)| name != run);
+    history.runs.len() < before
+}

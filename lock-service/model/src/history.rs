@@ -1,0 +1,165 @@
+//! The history of a lock: its last recorded holds, and what has become of its runs. The rules are in `apply::jobs`.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HoldEnd, JobResult, LeaseId, LockName, LockTable, Once, Owner, Principal, Report, RunName,
+    RunOver, Timestamp, Token,
+};
+
+/// How many holds a history keeps. This is a rule of model version 9, so it must not change.
+pub const HOLDS_MAX: usize = 100;
+/// How many runs a history keeps. This is a rule of model version 9, so it must not change.
+pub const RUNS_MAX: usize = 1_000;
+
+/// A moment of the cluster clock, and its date. Dates are only stored and shown: no rule depends on them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dated {
+    pub clock: Timestamp,
+    pub unix_ms: u64,
+}
+
+impl Dated {
+    /// The date of a later moment, if the cluster clock has not stopped in between.
+    #[must_use]
+    pub fn at(self, clock: Timestamp) -> Self {
+        let unix_ms = self.unix_ms.saturating_add(self.clock.ms_until(clock));
+        Self { clock, unix_ms }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedHold {
+    pub lease: LeaseId,
+    pub owner: Owner,
+    pub token: Token,
+    pub attempt: Option<RunAttempt>,
+    pub began: Dated,
+    /// `None` while the lock is held.
+    pub end: Option<(Dated, HoldEnd)>,
+    pub report: Option<Report>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunAttempt {
+    pub run: RunName,
+    /// From 1.
+    pub number: u32,
+    /// Whether the attempt before it has reported a failure. Otherwise that attempt, if there is one, did not finish.
+    pub follows_failure: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// The history counts as a lock against this principal's quota.
+    pub principal: Option<Principal>,
+    /// Oldest first. Only the last one can still be held.
+    pub holds: VecDeque<RecordedHold>,
+    /// The last ended attempt of each run, oldest first.
+    pub runs: VecDeque<(RunName, RunOver)>,
+    pub last_success: Option<RecordedHold>,
+}
+
+impl RecordedHold {
+    pub fn run(&self) -> Option<&RunName> {
+        self.attempt.as_ref().map(|attempt| &attempt.run)
+    }
+
+    pub fn result(&self) -> Option<JobResult> {
+        self.report.as_ref().map(|report| report.result)
+    }
+}
+
+impl History {
+    /// The hold that has not ended yet.
+    pub fn open_hold(&self) -> Option<&RecordedHold> {
+        self.holds.back().filter(|hold| hold.end.is_none())
+    }
+
+    pub fn hold(&self, token: Token) -> Option<&RecordedHold> {
+        let mut all = self.holds.iter().rev().chain(&self.last_success);
+        all.find(|hold| hold.token == token)
+    }
+
+    pub fn last_success_unix_ms(&self) -> Option<u64> {
+        let (ended, _) = self.last_success.as_ref()?.end?;
+        Some(ended.unix_ms)
+    }
+
+    pub fn is_running(&self, run: &RunName) -> bool {
+        self.open_hold().and_then(RecordedHold::run) == Some(run)
+    }
+
+    pub fn last_attempt(&self, run: &RunName) -> Option<RunOver> {
+        let found = self.runs.iter().rfind(|(name, _)| name == run);
+        found.map(|(_, last)| *last)
+    }
+
+    /// Why this request must not try its run. While an attempt runs, a request waits for its result.
+    pub(crate) fn refusal_for(&self, once: &Once) -> Option<RunOver> {
+        let last = self.last_attempt(&once.run)?;
+        (!self.is_running(&once.run) && last.refuses(once)).then_some(last)
+    }
+}
+
+impl LockTable {
+    pub fn history(&self, lock: &LockName) -> Option<&History> {
+        self.histories.get(lock).map(Arc::as_ref)
+    }
+
+    /// The histories of the locks whose names have this prefix and come after `after`, sorted by name.
+    pub fn histories<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a LockName>,
+    ) -> impl Iterator<Item = (&'a LockName, &'a History)> {
+        let from = match after.map(LockName::as_str) {
+            Some(after) if after >= prefix => Bound::Excluded(after),
+            _ => Bound::Included(prefix),
+        };
+        self.histories
+            .range::<_, str>((from, Bound::Unbounded))
+            .take_while(move |(name, _)| name.as_str().starts_with(prefix))
+            .map(|(name, history)| (name, history.as_ref()))
+    }
+
+    /// The date that a hold would get at this time of the cluster clock; `None` if there is no history to need it.
+    pub fn unix_ms_at(&self, clock: Timestamp) -> Option<u64> {
+        (!self.histories.is_empty()).then(|| self.date.at(clock).unix_ms)
+    }
+
+    pub(crate) fn put_history(&mut self, lock: LockName, history: Arc<History>) {
+        self.index_history(&lock, &history);
+        self.histories.insert(lock, history);
+    }
+
+    pub(crate) fn index_history(&mut self, lock: &LockName, history: &History) {
+        let principal = history.principal.as_ref();
+        self.memory.add(principal, history.bytes(lock));
+        self.change_usage(principal, |usage| usage.locks += 1);
+    }
+
+    pub(crate) fn take_history(&mut self, lock: &LockName) -> Option<Arc<History>> {
+        let history = self.histories.remove(lock)?;
+        let principal = history.principal.as_ref();
+        self.memory.remove(principal, history.bytes(lock));
+        self.change_usage(principal, |usage| usage.locks -= 1);
+        Some(history)
+    }
+
+    /// Changes the history of a lock, if it has one.
+    pub(crate) fn change_history<R>(
+        &mut self,
+        lock: &LockName,
+        change: impl FnOnce(&mut History) -> R,
+    ) -> Option<R> {
+        let mut history = self.take_history(lock)?;
+        let result = change(Arc::make_mut(&mut history));
+        self.put_history(lock.clone(), history);
+        Some(result)
+    }
+}

@@ -1,0 +1,184 @@
+//! The rules for jobs, runs and the histories of locks.
+
+use lock_model::*;
+
+use crate::quotas::check_limit;
+use crate::state::Thing;
+use crate::{Answer, Specification, Wait, ensure};
+
+const KEPT_HOLDS: usize = 100;
+const KEPT_RUNS: usize = 1_000;
+
+fn last_attempt(history: &History, run: &RunName) -> Option<RunOver> {
+    let mut runs = history.runs.iter();
+    runs.find_map(|(name, last)| (name == run).then_some(*last))
+}
+
+fn is_attempt_of(hold: &RecordedHold, run: &RunName) -> bool {
+    hold.attempt.iter().any(|attempt| attempt.run == *run)
+}
+
+impl Specification {
+    pub(crate) fn take_date(&mut self, command: &Command) {
+        let unix_ms = match command {
+            Command::SetDate { unix_ms } => *unix_ms,
+            Command::Finish { unix_ms, .. } | Command::Start { unix_ms, .. } => *unix_ms,
+            _ => return,
+        };
+        if self.model_version >= 9 {
+            self.date = (self.clock, unix_ms);
+        }
+    }
+
+    fn now(&self) -> Dated {
+        let (then, unix_ms) = self.date;
+        Dated {
+            clock: self.clock,
+            unix_ms: unix_ms.saturating_add(crate::numbers::left_ms(then, self.clock)),
+        }
+    }
+
+    /// The recorded holds of a lock that have not ended.
+    fn running(&self, lock: &LockName) -> impl Iterator<Item = &RecordedHold> {
+        let holds = self
+            .histories
+            .get(lock)
+            .into_iter()
+            .flat_map(|it| &it.holds);
+        holds.filter(|hold| hold.end.is_none())
+    }
+
+    /// The last attempt of the job's run, if the job must not make another.
+    pub(crate) fn run_over(&self, lock: &LockName, job: &Job) -> Option<RunOver> {
+        let once = job.once.as_ref()?;
+        let last = last_attempt(self.histories.get(lock)?, &once.run)?;
+        let may_follow = match last.result {
+            None => true,
+            Some(JobResult::Failed) => once.retry_failed,
+            Some(JobResult::Succeeded) => false,
+        };
+        let is_running = self.running(lock).any(|it| is_attempt_of(it, &once.run));
+        let may_try = is_running || may_follow && last.attempts < once.max_attempts;
+        (!may_try).then_some(last)
+    }
+
+    /// A history counts like one more lock.
+    pub(crate) fn create_history(&mut self, acquire: &Acquire) -> Result<(), Refusal> {
+        let lock = &acquire.locks[0].lock;
+        if self.histories.contains_key(lock) {
+            return Ok(());
+        }
+        let all = self.histories.len() as u64 + 1;
+        check_limit(Limit::Histories, all, self.settings.locks_max)?;
+        let lease = self.leases.get(&acquire.lease);
+        let principal = lease.map_or(&self.principal, |it| &it.principal).clone();
+        if let Some(usage) = principal.as_ref().map(|it| self.usage(it)) {
+            let all = usage.locks + usage.queue_places + 2;
+            check_limit(Limit::LocksOfPrincipal, all, self.quota.locks_max)?;
+        }
+        self.histories.entry(lock.clone()).or_default().principal = principal;
+        Ok(())
+    }
+
+    pub(crate) fn begin_job(&mut self, id: LeaseId, granted: &Granted, job: &Job) {
+        let (Grant { lock, token, .. }, began) = (&granted.grants[0], self.now());
+        let history = self.histories.entry(lock.clone()).or_default();
+        let attempt = job.once.clone().map(|Once { run, .. }| {
+            let last = last_attempt(history, &run);
+            RunAttempt {
+                number: last.map_or(0, |last| last.attempts).saturating_add(1),
+                follows_failure: last.and_then(|last| last.result) == Some(JobResult::Failed),
+                run,
+            }
+        });
+        history.holds.push_back(RecordedHold {
+            token: *token,
+            lease: id,
+            owner: self.leases[&id].owner.clone(),
+            began,
+            attempt,
+            report: None,
+            end: None,
+        });
+        let surplus = history.holds.len().saturating_sub(KEPT_HOLDS);
+        history.holds.drain(..surplus);
+    }
+
+    /// Notes the end of a hold, if it is recorded. Then refuses the waiting requests that must not try their runs.
+    pub(crate) fn end_job(&mut self, lock: &LockName, token: Token, how: HoldEnd) {
+        let now = self.now();
+        let Some(history) = self.histories.get_mut(lock) else {
+            return;
+        };
+        let Some(hold) = history.holds.iter_mut().find(|it| it.token == token) else {
+            return;
+        };
+        hold.end = Some((now, how));
+        let result = hold.report.as_ref().map(|report| report.result);
+        if result == Some(JobResult::Succeeded) {
+            history.last_success = Some(hold.clone());
+        }
+        let was_used = how != HoldEnd::Released(ReleasedBy::Cancel);
+        if let Some(RunAttempt { run, number, .. }) = hold.attempt.clone().filter(|_| was_used) {
+            history.runs.retain(|(name, _)| *name != run);
+            let last = RunOver {
+                attempts: number,
+                result,
+                token,
+            };
+            history.runs.push_back((run, last));
+            let surplus = history.runs.len().saturating_sub(KEPT_RUNS);
+            history.runs.drain(..surplus);
+        }
+        self.note_change(Thing::History(lock.clone()));
+        let over = |wait: &Wait| Some((wait.place, self.run_over(lock, wait.job.as_ref()?)?));
+        let refused: Vec<_> = self.waiters(lock).into_iter().filter_map(over).collect();
+        for (place, last) in refused {
+            self.end_wait(place, WaitEnd::RunOver(last));
+        }
+    }
+
+    pub(crate) fn finish(
+        &mut self,
+        lock: &LockName,
+        id: LeaseId,
+        token: Token,
+        report: &Report,
+    ) -> Answer {
+        let lost = match self.leases.get(&id) {
+            Some(_) => Refusal::TokenStale { token },
+            None => self.missing_lease(id),
+        };
+        let history = self.histories.get_mut(lock).into_iter();
+        let hold = history
+            .flat_map(|it| it.holds.iter_mut().chain(&mut it.last_success))
+            .find(|hold| (hold.lease, hold.token) == (id, token))
+            .ok_or(Refusal::HoldNotRecorded { token })?;
+        if let Some(earlier) = &hold.report {
+            ensure(earlier.result == report.result, Refusal::ResultDiffers)?;
+            return Ok(Response::Finished);
+        }
+        ensure(hold.end.is_none(), lost)?;
+        hold.report = Some(report.clone());
+        self.end_holds(id, ReleasedBy::Release, |name, _| name == lock);
+        self.end_if_unused(id);
+        Ok(Response::Finished)
+    }
+
+    pub(crate) fn forget(&mut self, lock: &LockName, run: &Option<RunName>) -> Answer {
+        let in_use = Refusal::HistoryInUse { lock: lock.clone() };
+        let Some(run) = run else {
+            let has_waiters = self.waiters(lock).iter().any(|wait| wait.job.is_some());
+            ensure(!has_waiters && self.running(lock).count() == 0, in_use)?;
+            let existed = self.histories.remove(lock).is_some();
+            return Ok(Response::Forgotten { existed });
+        };
+        ensure(!self.running(lock).any(|it| is_attempt_of(it, run)), in_use)?;
+        let mut existed = false;
+        if let Some(history) = self.histories.get_mut(lock) {
+            existed = last_attempt(history, run).is_some();
+            history.runs.retain(|(name, _)| name != run);
+        }
+        Ok(Response::Forgotten { existed })
+    }
+}
