@@ -8,16 +8,19 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use chrono_tz::Tz;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
+use itertools::Itertools;
 use lock_api::{MembershipVersion, Principal, TokenRole};
 use lock_client::{
     DEFAULT_ENDPOINTS, Endpoint, FencingToken, LeaseId, LockName, LockValue, Metadata, Owner,
-    parse_endpoints,
+    RunName, parse_endpoints,
 };
 use user_input::unquote;
 
 use crate::duration;
+use crate::period::Period;
 
 /// The help heading for the options that all commands share. It makes a command's own options appear first.
 const COMMON: &str = "Options of all commands";
@@ -114,6 +117,26 @@ pub(crate) struct GatewayArguments {
 pub(crate) enum Command {
     Lock(Box<LockArguments>),
     Sidecar(Box<SidecarArguments>),
+    Acquire(Box<AcquireArguments>),
+    /// Keep a lock from `acquire` for another TTL, and print its fencing token
+    #[command(
+        after_help = "Exit status: 0 still held, 70 lost, 69 cluster unreachable. Go on only after 0."
+    )]
+    Renew(HoldArguments),
+    /// Release a lock from `acquire`
+    #[command(
+        after_help = "Exit status: 0 released, 70 the lock was lost before, 69 cluster unreachable."
+    )]
+    Release {
+        #[command(flatten)]
+        hold: HoldArguments,
+
+        /// The result to record, after `acquire --record`
+        #[arg(long, value_parser = ["succeeded", "failed"])]
+        result: Option<String>,
+    },
+    History(HistoryArguments),
+    Forget(ForgetArguments),
     /// Show the state of the cluster and its members
     Status {
         /// Also show each member's version and certificates, and where settings differ
@@ -229,6 +252,10 @@ pub(crate) struct LoginArguments {
 /// fencing tokens) and PALISADE_ENDPOINTS. If the lock is lost, the command and its descendants get SIGTERM and, after
 /// the grace period, SIGKILL, before the cluster can grant the lock to anybody else. When the command exits, palisade
 /// stops its remaining descendants before it releases the lock.
+///
+/// With --once or --once-per, exit status 0 of the command is recorded as the run's success. If a holder dies before
+/// that, even just before, the next one runs the command again. The command also gets PALISADE_RUN, PALISADE_ATTEMPT,
+/// and PALISADE_PREVIOUS_ATTEMPT (unfinished, failed, or empty).
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Example: palisade lock reports/nightly --ttl 30s -- ./make-report
@@ -237,6 +264,7 @@ Exit status: that of the command (128+N if signal N ended it), or
   2    wrong arguments          69   cluster unreachable
   70   lock lost while the command ran, or its output cut off after --linger
   75   lock not acquired in time (or --conflict-exit-code)
+  76   the run of --once or --once-per has failed, and is not tried again
   126  command cannot be run    127  command not found
 
 If you stop the command with Ctrl-Z, palisade stops too and no longer renews the lock. When the lock
@@ -246,6 +274,51 @@ Palisade cannot stop work that a server does for the command, as with ssh, docke
 sudo on a terminal. It can go on beside the next holder. Use ssh -tt or systemd-run --scope, or stop it
 with --on-lost, and let the work check its fencing token.")]
 pub(crate) struct LockArguments {
+    #[command(flatten)]
+    pub(crate) request: RequestArguments,
+
+    #[command(flatten)]
+    pub(crate) once: OnceArguments,
+
+    /// Stop the command if it runs for longer than this, as if the lock was lost, and release the lock. Then a job that
+    /// hangs does not block other jobs
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(crate) maximum_hold: Option<Duration>,
+
+    /// Shell command to start if the lock is lost, along with the SIGTERM. It should end within the grace period
+    #[arg(long, value_name = "CMD")]
+    pub(crate) on_lost: Option<String>,
+
+    /// A fact about the holder, for people and tools. Can be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_entry)]
+    metadata: Vec<(String, String)>,
+
+    /// Text to publish while the lock is held, such as an address
+    #[arg(long, value_name = "TEXT", conflicts_with = "value_file")]
+    pub(crate) value: Option<LockValue>,
+
+    /// Publish the text of this file instead, and follow its changes, such as the command's progress
+    #[arg(long, value_name = "FILE")]
+    pub(crate) value_file: Option<PathBuf>,
+
+    /// How long processes that outlive the command may go on under the lock, before palisade stops them
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
+    pub(crate) linger: Duration,
+
+    /// Time between SIGTERM and SIGKILL when palisade stops the command [default: 2s, but at most a fifth of the
+    /// TTL]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    pub(crate) grace: Option<Duration>,
+
+    /// The command and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}
+
+/// Which locks to ask for, and how long to wait for them.
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct RequestArguments {
     /// Name of the lock. Quote it if it contains spaces
     #[arg(required_unless_present = "one_of")]
     pub(crate) name: Option<LockName>,
@@ -312,59 +385,139 @@ pub(crate) struct LockArguments {
     )]
     pub(crate) at_least: Duration,
 
-    /// Stop the command if it runs for longer than this, as if the lock was lost, and release the lock. Then a job that
-    /// hangs does not block other jobs
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    pub(crate) maximum_hold: Option<Duration>,
-
     /// Exit status if the lock is not acquired in time
     #[arg(long, short = 'E', value_name = "STATUS", default_value_t = crate::exit::NOT_ACQUIRED)]
     pub(crate) conflict_exit_code: u8,
-
-    /// Shell command to start if the lock is lost, along with the SIGTERM. It should end within the grace period
-    #[arg(long, value_name = "CMD")]
-    pub(crate) on_lost: Option<String>,
 
     /// Name of the holder, for people [default: user@host:pid]
     #[arg(long, value_name = "TEXT", value_parser = parse_owner)]
     pub(crate) owner: Option<Owner>,
 
-    /// A fact about the holder, for people and tools. Can be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_entry)]
-    metadata: Vec<(String, String)>,
-
-    /// Text to publish while the lock is held, such as an address
-    #[arg(long, value_name = "TEXT", conflicts_with = "value_file")]
-    pub(crate) value: Option<LockValue>,
-
-    /// Publish the text of this file instead, and follow its changes, such as the command's progress
-    #[arg(long, value_name = "FILE")]
-    pub(crate) value_file: Option<PathBuf>,
-
-    /// How long processes that outlive the command may go on under the lock, before palisade stops them
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
-    pub(crate) linger: Duration,
-
-    /// Time between SIGTERM and SIGKILL when palisade stops the command [default: 2s, but at most a fifth of the
-    /// TTL]
-    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
-    pub(crate) grace: Option<Duration>,
-
-    /// The command and its arguments
-    #[arg(last = true, required = true, value_name = "COMMAND")]
-    pub(crate) command: Vec<OsString>,
+    /// Record the hold and its result, for `palisade history`
+    #[arg(long, conflicts_with_all = NOT_ONE_LOCK)]
+    pub(crate) record: bool,
 }
 
-impl LockArguments {
+/// The options that ask for more than one exclusive lock.
+const NOT_ONE_LOCK: [&str; 5] = ["others", "one_of", "shared", "permits", "limit"];
+const ONCE: &str = "Run once";
+
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+#[command(group = ArgGroup::new("run").args(["once", "once_per"]).conflicts_with_all(NOT_ONE_LOCK))]
+pub(crate) struct OnceArguments {
+    /// Run the command only if no holder has succeeded with this run, such as a version. Otherwise exit with 0. Waits
+    /// for up to a day, unless --wait or --try is given. Implies --record
+    #[arg(long, value_name = "RUN", help_heading = ONCE, value_parser = parse_run)]
+    pub(crate) once: Option<RunName>,
+
+    /// Like --once, and the run is the current period by this machine's clock, such as today for 1d. Waits for up to
+    /// one period
+    #[arg(long, value_name = "PERIOD", help_heading = ONCE, value_parser = Period::parse)]
+    pub(crate) once_per: Option<Period>,
+
+    /// Where periods begin at midnight, such as Europe/Berlin. All machines must give the same [default: UTC]
+    #[arg(long, value_name = "ZONE", help_heading = ONCE, requires = "once_per", conflicts_with = "once", value_parser = parse_zone)]
+    pub(crate) time_zone: Option<Tz>,
+
+    /// How many attempts the run may have, on all machines together [default: 3]
+    #[arg(long, value_name = "N", help_heading = ONCE, requires = "run", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_attempts: Option<u32>,
+
+    /// Also take over if the command has failed elsewhere, and not only if its holder has died
+    #[arg(long, help_heading = ONCE, requires = "run")]
+    pub(crate) retry_failed: bool,
+}
+
+/// Acquire a lock and leave it held, for the later steps of a pipeline or for a person
+///
+/// Prints the hold, a secret that `renew` and `release` need. The lock is free again after --ttl, unless you renew it.
+/// NOTHING STOPS YOUR WORK THEN: it can overlap with the next holder. If the work is one command, use `palisade lock`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example: palisade acquire deploy/prod --ttl 30m --reason 'release 7' --file deploy.hold
+
+Exit status: 0 acquired, 2 wrong arguments, 69 cluster unreachable, 75 lock not acquired in time.")]
+#[command(mut_arg("ttl", |ttl| ttl.default_value("15m").help("How long the lock stays held, from now and from each `palisade renew`")))]
+pub(crate) struct AcquireArguments {
+    #[command(flatten)]
+    pub(crate) request: RequestArguments,
+
+    /// Why you hold the lock. Others see it as the lock's value
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) reason: Option<LockValue>,
+
+    #[command(flatten)]
+    pub(crate) hold: HoldArguments,
+}
+
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct HoldArguments {
+    /// File that carries the hold, which only you can read [default: the variable PALISADE_HOLD carries it]
+    #[arg(long, env = "PALISADE_HOLD_FILE", value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+}
+
+/// Show who held a lock when, and with which result
+///
+/// Only holds with --record, --once or --once-per are recorded. A lock keeps its last 100. Dates are in UTC.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example: palisade history reports/nightly --max-age 26h || send-alert
+
+Exit status: 0, or 1 if the last success is older than --max-age, 69 if the cluster is unreachable.")]
+pub(crate) struct HistoryArguments {
+    /// Name of the lock [default: list the locks that have a history]
+    pub(crate) name: Option<LockName>,
+
+    /// List only locks whose names begin with this
+    #[arg(long, conflicts_with = "name")]
+    pub(crate) prefix: Option<String>,
+
+    /// Show only the attempts of this run
+    #[arg(long, requires = "name", conflicts_with = "prefix", value_parser = parse_run)]
+    pub(crate) run: Option<RunName>,
+
+    /// Exit with 1 unless a holder has reported a success within this time
+    #[arg(long, value_name = "DURATION", requires = "name", conflicts_with_all = ["prefix", "run"], value_parser = duration::parse)]
+    pub(crate) max_age: Option<Duration>,
+}
+
+/// Forget a run so that it can run again, or delete the history of a lock
+#[derive(Debug, Args)]
+#[command(after_help = "Example: palisade forget reports/nightly --run 2026-12-28")]
+#[command(group = ArgGroup::new("what").args(["run", "all"]).required(true))]
+pub(crate) struct ForgetArguments {
+    /// Name of the lock
+    pub(crate) name: LockName,
+
+    /// The run to forget. Its holds stay in the history
+    #[arg(long, value_parser = parse_run)]
+    pub(crate) run: Option<RunName>,
+
+    /// Delete the whole history. All runs of the lock can then run again
+    #[arg(long = "all", id = "all")]
+    _all: bool,
+
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
+
+impl RequestArguments {
     /// The names of all locks, in the order of the command line.
     pub(crate) fn names(&self) -> impl Iterator<Item = &LockName> {
-        self.name.iter().chain(&self.others).chain(self.one_of())
+        let one_of = self.one_of.iter().flat_map(|names| &names.0);
+        self.name.iter().chain(&self.others).chain(one_of)
     }
 
     pub(crate) fn one_of(&self) -> Vec<&LockName> {
         self.one_of.iter().flat_map(|names| &names.0).collect()
     }
+}
 
+impl LockArguments {
     pub(crate) fn metadata(&self) -> anyhow::Result<Metadata> {
         let mut entries = BTreeMap::new();
         for (key, value) in &self.metadata {
@@ -801,15 +954,26 @@ fn parse_names(list: &str) -> anyhow::Result<Names> {
     } else {
         inside
     };
-    let lines = list
+    // A comma may end a line, but not the list: a variable that is not set would leave it there.
+    let list = list
         .lines()
-        .map(|line| line.trim_end().trim_end_matches(','));
-    let names = lines
-        .flat_map(|line| line.split(','))
+        .map(str::trim_end)
+        .join("\n")
+        .replace(",\n", "\n");
+    let names = list
+        .split([',', '\n'])
         .map(|name| LockName::new(unquote(name)));
-    let names = names.collect::<Result<Vec<_>, _>>()?;
-    ensure!(!names.is_empty(), "the list is empty");
-    Ok(Names(names))
+    Ok(Names(names.collect::<Result<_, _>>()?))
+}
+
+/// Ignores spaces and line ends around the name, as from `$(cat VERSION)` of a Windows file.
+fn parse_run(text: &str) -> anyhow::Result<RunName> {
+    Ok(RunName::new(text.trim_start_matches('\u{feff}').trim())?)
+}
+
+fn parse_zone(text: &str) -> Result<Tz, &'static str> {
+    text.parse()
+        .map_err(|_| "expected the name of a time zone, such as Europe/Berlin or UTC")
 }
 
 fn parse_entry(text: &str) -> anyhow::Result<(String, String)> {

@@ -23,6 +23,8 @@ pub(crate) const UNAVAILABLE: u8 = 69;
 pub(crate) const LOST: u8 = 70;
 /// The lock was not acquired in time (EX_TEMPFAIL).
 pub(crate) const NOT_ACQUIRED: u8 = 75;
+/// The run has failed, and this request allows no further attempt.
+pub(crate) const RUN_FAILED: u8 = 76;
 pub(crate) const CANNOT_EXECUTE: u8 = 126;
 pub(crate) const NOT_FOUND: u8 = 127;
 
@@ -158,7 +160,9 @@ pub(crate) fn status_of(error: &Error) -> u8 {
             ErrorCode::InvalidRequest
             | ErrorCode::TooLarge
             | ErrorCode::Unauthenticated
+            | ErrorCode::HoldNotFound
             | ErrorCode::Forbidden => USAGE,
+            ErrorCode::RunFailed => RUN_FAILED,
             ErrorCode::NotFound
             | ErrorCode::MethodNotAllowed
             | ErrorCode::UnsupportedMediaType

@@ -1,6 +1,7 @@
 //! `palisade`, the command line of the lock service: runs commands under locks, elects leaders for apps, and
 //! shows and operates the cluster. It talks to the cluster only through lock-client.
 
+mod acquisition;
 mod admin;
 mod arguments;
 mod backup;
@@ -12,6 +13,8 @@ mod details;
 mod duration;
 mod exit;
 mod health;
+mod history;
+mod hold;
 mod inspect;
 mod leader_file;
 mod lock;
@@ -21,6 +24,7 @@ mod may_stop;
 mod member_names;
 mod members;
 mod output;
+mod period;
 mod private_file;
 mod process_table;
 mod settings;
@@ -104,6 +108,13 @@ async fn use_cluster(arguments: Arguments, output: Output) -> Outcome {
     match arguments.command {
         Command::Lock(arguments) => lock::run(client, *arguments).await,
         Command::Sidecar(arguments) => sidecar::run(client, *arguments).await,
+        Command::Acquire(arguments) => hold::acquire(&client, &arguments, output).await,
+        Command::Renew(hold) => hold::renew(&client, &hold, output).await,
+        Command::Release { hold, result } => {
+            hold::release(&client, &hold, result.as_deref(), output).await
+        }
+        Command::History(arguments) => history::show(&client, arguments, output).await,
+        Command::Forget(arguments) => history::forget(&client, arguments, output).await,
         Command::Status { details } => status::run(&client, &connection, details, output).await,
         Command::Locks { prefix } => inspect::show_locks(&client, &prefix, output).await,
         Command::LockInfo { name } => inspect::show_lock(&client, &name, output).await,
@@ -177,10 +188,8 @@ fn add_tip(error: &mut clap::Error) {
     let unknown = error.kind() == ErrorKind::UnknownArgument;
     let usage = of(ContextKind::Usage);
     let is_lock = usage.contains("palisade lock ");
-    let unlocks = matches!(
-        of(ContextKind::InvalidSubcommand).as_str(),
-        "unlock" | "release"
-    );
+    let unlocks = of(ContextKind::InvalidSubcommand) == "unlock"
+        || unknown && usage.contains("palisade release");
     if unknown {
         // Clap suggests dashes before an unknown option, which is wrong for every command here.
         error.remove(ContextKind::Suggested);
@@ -196,7 +205,8 @@ fn add_tip(error: &mut clap::Error) {
     } else if unknown && usage.contains("<NAME>") && !invalid.starts_with("--") {
         "two dashes come before a name that begins with a dash: -- -NAME"
     } else if unlocks {
-        "a lock is released when its command ends; `palisade force-release` ends a holder's lease"
+        "a lock is released when its command ends, or by `palisade release --file FILE` after `acquire`; \
+         `palisade force-release` ends a holder's lease"
     } else {
         return;
     };

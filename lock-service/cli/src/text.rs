@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use chrono::{DateTime, SecondsFormat};
 use lock_api::NEVER_MS;
 use user_input::printable;
 
@@ -26,6 +27,15 @@ pub(crate) fn time(ms: u64) -> String {
         120..7_200 => format!("{}m{}s", seconds / 60, seconds % 60),
         _ => format!("{}h{}m", seconds / 3_600, seconds % 3_600 / 60),
     }
+}
+
+/// Formats milliseconds since 1970 as a date in UTC, such as `2026-12-28T03:00:01Z`.
+pub(crate) fn date(unix_ms: u64) -> String {
+    let date = i64::try_from(unix_ms)
+        .ok()
+        .and_then(DateTime::from_timestamp_millis);
+    date.unwrap_or_default()
+        .to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
 /// Returns the wall-clock time since 1970, for the expiry of certificates and for times that people read.

@@ -5,10 +5,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures::StreamExt;
-use lock_client::{Client, Error, LockEvent, LockName, WatchRequest};
+use lock_api::DatedEvent;
+use lock_client::{Client, Error, LockName, WatchRequest};
 
 use crate::exit::{self, Failure, Outcome};
 use crate::output::Output;
+use crate::text::date;
 
 /// The pause between attempts to start the stream.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -30,7 +32,7 @@ pub(crate) async fn run(
         Some(Err(error)) => return Err(Failure::usage(format_args!("--after: {error}"))),
         None => from_now(request).await?,
     };
-    let mut events = pin!(request.stream());
+    let mut events = pin!(request.dated_stream());
     while let Some(event) = events.next().await {
         let event = event?;
         if !output.write_line(&event, line)? {
@@ -57,7 +59,7 @@ async fn from_now(request: WatchRequest) -> Result<WatchRequest, Error> {
     }
 }
 
-fn line(event: &LockEvent) -> String {
+fn line(DatedEvent { event, unix_ms }: &DatedEvent) -> String {
     let kind = event.event_type.as_str();
     let mut line = format!("{}  {kind:10}  {}", event.position, event.lock);
     if let Some(token) = event.token {
@@ -68,6 +70,9 @@ fn line(event: &LockEvent) -> String {
     }
     if let Some(reason) = &event.reason {
         line.push_str(&format!("  ({reason})"));
+    }
+    if let Some(unix_ms) = unix_ms {
+        line.push_str(&format!("  at {}", date(*unix_ms)));
     }
     line + "\n"
 }

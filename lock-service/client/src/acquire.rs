@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::{
-    AcquireRequest, EndReason, ErrorCode, GrantedResponse, InvalidText, LeaseHold, LeaseSecret,
-    LockMode, LockName, LockRequest as WireLock, LockValue, MAX_HTTP_WAIT_MS, Metadata, Owner,
-    RequestId, path,
+    AcquireRequest, DEFAULT_MAX_ATTEMPTS, EndReason, ErrorCode, GrantedResponse, InvalidText,
+    LeaseHold, LeaseSecret, LockMode, LockName, LockRequest as WireLock, LockValue,
+    MAX_HTTP_WAIT_MS, Metadata, Once, Owner, Problem, RequestId, RunName, StartRequest,
+    StartedResponse, path,
 };
 use scopeguard::ScopeGuard;
 
@@ -19,7 +20,7 @@ use crate::retry::{AttemptLimit, Effect, Ids};
 use crate::session::{Session, SessionRequest, new_lease_secret};
 use crate::session_grants::Grant;
 use crate::transport::WireRequest;
-use crate::{BootTime, Client, Error, LockGuard, Loss};
+use crate::{Attempt, BootTime, Client, Error, LockGuard, Loss};
 
 /// If a wait ended early, the client queues again, but only if at least this much of the wait is left.
 const SHORTEST_NEW_WAIT: Duration = Duration::from_secs(1);
@@ -36,11 +37,38 @@ pub struct SessionLease(Arc<KeepAlive>);
 pub struct LockRequest<L = SessionRequest> {
     lease: L,
     locks: Vec<WireLock>,
-    /// The error of the first invalid lock name.
+    /// The error of the first invalid name.
     invalid_name: Option<InvalidText>,
     /// The request without its locks, lease and ids.
     body: AcquireRequest,
     maximum_hold: Option<Duration>,
+    /// Set if the hold is recorded.
+    job: Option<Box<Job>>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Job {
+    run: Option<RunName>,
+    max_attempts: Option<u32>,
+    retry_failed: bool,
+}
+
+impl Job {
+    fn body(&self, acquire: &AcquireRequest) -> Result<StartRequest, Error> {
+        let invalid = |why: &str| Error::Refused {
+            problem: Box::new(Problem::new(ErrorCode::InvalidRequest, why)),
+        };
+        if self.run.is_none() && (self.max_attempts.is_some() || self.retry_failed) {
+            return Err(invalid("`max_attempts` and `retry_failed` need `once`"));
+        }
+        let once = self.run.clone().map(|run| Once {
+            run,
+            max_attempts: self.max_attempts.unwrap_or(DEFAULT_MAX_ATTEMPTS),
+            retry_failed: self.retry_failed,
+        });
+        StartRequest::new(acquire.clone(), once)
+            .ok_or_else(|| invalid("`record` and `once` need exactly one lock, which is exclusive"))
+    }
 }
 
 impl Client {
@@ -95,6 +123,7 @@ impl<L> LockRequest<L> {
             invalid_name: None,
             body: AcquireRequest::default(),
             maximum_hold: None,
+            job: None,
         }
     }
 
@@ -169,6 +198,55 @@ impl<L> LockRequest<L> {
     /// loss. The client waits for the stop time and then releases the locks, so a job that hangs does not block others.
     pub fn maximum_hold(mut self, hold: Duration) -> Self {
         self.maximum_hold = Some(hold);
+        self
+    }
+
+    /// Records the hold in the lock's [history](Client::history). End it with [`LockGuard::finish`] to record a result.
+    /// Only for one exclusive lock.
+    pub fn record(mut self) -> Self {
+        self.job.get_or_insert_default();
+        self
+    }
+
+    /// Like [`Self::record`], for a run that must succeed at most once, such as a date or a version. `acquire` fails
+    /// with `run_done` if the run has succeeded, or succeeds during the wait. It fails with `run_failed` if this request
+    /// allows no further attempt.
+    ///
+    /// ```no_run
+    /// # async fn run(client: lock_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    /// use lock_client::JobResult;
+    /// let request = client.lock("db/migrate").once("v7").wait(Duration::from_secs(600));
+    /// let guard = match request.acquire().await {
+    ///     Err(error) if error.is_run_done() => return Ok(()),
+    ///     acquired => acquired?,
+    /// };
+    /// guard.run(migrate(guard.token()?)).await?;
+    /// guard.finish(JobResult::Succeeded, None).await?;
+    /// # Ok(())
+    /// # }
+    /// # async fn migrate(token: lock_client::FencingToken) {}
+    /// ```
+    pub fn once(mut self, run: impl AsRef<str>) -> Self {
+        match RunName::new(run) {
+            Ok(run) => self.job.get_or_insert_default().run = Some(run),
+            Err(error) => {
+                self.invalid_name.get_or_insert(error);
+            }
+        }
+        self
+    }
+
+    /// With [`Self::once`]: how many attempts the run may have, counting those of all clients; 3 by default.
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.job.get_or_insert_default().max_attempts = Some(attempts);
+        self
+    }
+
+    /// With [`Self::once`]: also takes over after an attempt that has reported a failure. Without this, the request only
+    /// takes over after an attempt that did not finish.
+    pub fn retry_failed(mut self) -> Self {
+        self.job.get_or_insert_default().retry_failed = true;
         self
     }
 
@@ -258,8 +336,8 @@ impl LockRequest {
             // A revocation must not overtake the cancel of an abandoned request, which also ends its minimum hold.
             lease.disable_revoke();
             let (secret, ttl) = (lease.secret.clone(), lease.ttl);
-            let error = match acquire_in_session(lease, body.clone(), self.maximum_hold, true).await
-            {
+            let (job, hold) = (self.job.as_deref(), self.maximum_hold);
+            let error = match acquire_in_session(lease, body.clone(), job, hold, true).await {
                 Ok(guard) => return Ok(guard),
                 Err(error) => error,
             };
@@ -289,7 +367,7 @@ impl LockRequest {
             body.lease = Some(secret.clone());
             body.request_id = Some(request_id);
             let cancel = cancel_on_drop(&client, &secret, request_id, ttl);
-            let error = match client.acquire(&body, ttl).await {
+            let error = match client.acquire(&body, self.job.as_deref(), ttl).await {
                 Ok(acquired) => break (secret, request_id, cancel, acquired),
                 Err(error) => error,
             };
@@ -328,7 +406,7 @@ impl LockRequest {
         let (keep_alive, hold) = (Arc::new(keep_alive), self.maximum_hold);
         let guard = LockGuard::new(keep_alive, request_id, holds, view, true, hold)?;
         ScopeGuard::into_inner(cancel);
-        Ok(guard)
+        Ok(guard.with_attempt(acquired.attempt))
     }
 }
 
@@ -347,7 +425,14 @@ impl LockRequest<SessionLease> {
         let wait = self.begin_wait(&self.lease.0.client);
         end_wait(
             wait,
-            acquire_in_session(self.lease.0, body, self.maximum_hold, false).await,
+            acquire_in_session(
+                self.lease.0,
+                body,
+                self.job.as_deref(),
+                self.maximum_hold,
+                false,
+            )
+            .await,
         )
     }
 }
@@ -355,6 +440,7 @@ impl LockRequest<SessionLease> {
 async fn acquire_in_session(
     keep_alive: Arc<KeepAlive>,
     mut body: AcquireRequest,
+    job: Option<&Job>,
     maximum_hold: Option<Duration>,
     owns_lease: bool,
 ) -> Result<LockGuard, Error> {
@@ -372,7 +458,7 @@ async fn acquire_in_session(
     let acquired = tokio::select! {
         biased;
         loss = session.lost() => Err(Error::Lost(loss)),
-        acquired = client.acquire(&body, keep_alive.ttl) => acquired,
+        acquired = client.acquire(&body, job, keep_alive.ttl) => acquired,
     };
     let acquired = match acquired {
         Ok(acquired) => acquired,
@@ -414,7 +500,7 @@ async fn acquire_in_session(
         hold,
     )?;
     ScopeGuard::into_inner(cancel);
-    Ok(guard)
+    Ok(guard.with_attempt(acquired.attempt))
 }
 
 /// Returns the `wait_ms` of a new request if the wait has ended early, and otherwise the error.
@@ -451,19 +537,28 @@ struct Acquired {
     /// Whether the locks were granted for a full TTL without a wait, and no earlier attempt can have had an effect. Only then can the
     /// local deadline be counted from `sent`.
     at_once: bool,
+    attempt: Option<Attempt>,
 }
 
 impl Client {
     /// Repeats an acquire with the same ids until the cluster grants or refuses it.
-    async fn acquire(&self, body: &AcquireRequest, ttl: Duration) -> Result<Acquired, Error> {
-        let request = WireRequest::post(path::ACQUIRE, body)?;
+    async fn acquire(
+        &self,
+        body: &AcquireRequest,
+        job: Option<&Job>,
+        ttl: Duration,
+    ) -> Result<Acquired, Error> {
+        let request = match job {
+            Some(job) => WireRequest::post(path::START, &job.body(body)?)?,
+            None => WireRequest::post(path::ACQUIRE, body)?,
+        };
         let ids = Ids {
             lease: body.lease.clone(),
             request_id: body.request_id,
         };
         let wait = Duration::from_millis(body.wait_ms);
         let mut call = self.call(request, Effect::OnceFor { wait }, ids);
-        let (holds, granted, answer) = loop {
+        let (holds, granted, attempt, answer) = loop {
             let limit = if wait.is_zero() {
                 AttemptLimit::for_quick_call(self.attempt_timeout)
             } else {
@@ -474,12 +569,29 @@ impl Client {
                 tracing::debug!("still waiting");
                 call.accept_answer(&answer);
                 call.record_effect(answer.sent);
-            } else if let Some(granted) = call
-                .decode(&answer, |granted| granted_holds(body, granted).is_some())
-                .await?
+                continue;
+            }
+            let belongs = |granted: &GrantedResponse| granted_holds(body, granted).is_some();
+            let decoded = match job {
+                None => call.decode(&answer, belongs).await?.map(|it| (it, None)),
+                Some(Job { run, .. }) => {
+                    let belongs = |it: &StartedResponse| {
+                        belongs(&it.granted) && it.attempt.is_some() == run.is_some()
+                    };
+                    call.decode(&answer, belongs).await?.map(|it| {
+                        let attempt = run.clone().zip(it.attempt).map(|(run, number)| Attempt {
+                            run,
+                            number,
+                            previous: it.previous_attempt,
+                        });
+                        (it.granted, attempt)
+                    })
+                }
+            };
+            if let Some((granted, attempt)) = decoded
                 && let Some(holds) = granted_holds(body, &granted)
             {
-                break (holds, granted, answer);
+                break (holds, granted, attempt, answer);
             }
         };
         Ok(Acquired {
@@ -489,6 +601,7 @@ impl Client {
                 && granted.remaining_ms >= granted.ttl_ms,
             granted,
             sent: answer.sent,
+            attempt,
         })
     }
 }

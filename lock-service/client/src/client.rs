@@ -168,7 +168,7 @@ impl Client {
         self.read_checked(path, query, |_| true).await
     }
 
-    async fn read_checked<T: ResponseBody>(
+    pub(crate) async fn read_checked<T: ResponseBody>(
         &self,
         path: impl Into<String>,
         query: &impl Serialize,
@@ -205,23 +205,22 @@ impl Client {
         Ok(sent.await?.0)
     }
 
-    /// Sends a release, cancel or revocation, which is safe to repeat at any later time. Returns the response,
-    /// and the start time of the attempt that was answered.
-    async fn send_repeatable<T: ResponseBody>(
+    /// Sends a request that ends a hold or a wait, which is safe to repeat at any later time.
+    pub(crate) async fn send_repeatable<T: ResponseBody>(
         &self,
         path: &str,
         body: &impl Serialize,
         lease: &LeaseSecret,
         request_id: Option<RequestId>,
         belongs: impl Fn(&T) -> bool,
-    ) -> Result<(T, BootTime), Error> {
+    ) -> Result<T, Error> {
         let ids = Ids {
             lease: Some(lease.clone()),
             request_id,
         };
         let request = WireRequest::post(path, body)?;
-        self.send(request, Effect::Repeatable, ids, &[], belongs)
-            .await
+        let sent = self.send(request, Effect::Repeatable, ids, &[], belongs);
+        Ok(sent.await?.0)
     }
 
     /// Renews a lease, and with it everything that it holds.
@@ -258,10 +257,8 @@ impl Client {
             token,
             tokens,
         };
-        Ok(self
-            .send_repeatable(path::RELEASE, &body, lease, None, belongs)
-            .await?
-            .0)
+        self.send_repeatable(path::RELEASE, &body, lease, None, belongs)
+            .await
     }
 
     /// Cancels an acquire. A waiting request leaves the queue. If the request was already granted, its locks are
@@ -280,9 +277,8 @@ impl Client {
             request_id: *request_id,
         };
         // The answer names neither the lease nor the request.
-        let cancelled =
-            self.send_repeatable(path::CANCEL, &body, lease, Some(*request_id), |_| true);
-        Ok(cancelled.await?.0)
+        self.send_repeatable(path::CANCEL, &body, lease, Some(*request_id), |_| true)
+            .await
     }
 
     /// Ends a lease. This releases all its locks, and ends all its waits.
@@ -295,16 +291,9 @@ impl Client {
             lease: Some(lease.clone()),
             ..RevokeLeaseRequest::default()
         };
-        Ok(self
-            .send_repeatable(
-                path::REVOKE_LEASE,
-                &body,
-                lease,
-                None,
-                |revoked: &RevokeLeaseResponse| revoked.lease_id == lease.id(),
-            )
-            .await?
-            .0)
+        let belongs = |revoked: &RevokeLeaseResponse| revoked.lease_id == lease.id();
+        self.send_repeatable(path::REVOKE_LEASE, &body, lease, None, belongs)
+            .await
     }
 
     /// Returns a lease: its owner, what it holds and what it waits for. Cancellation safe.

@@ -154,6 +154,11 @@ impl Error {
         }
     }
 
+    /// Whether a request with [`once`](crate::LockRequest::once) has nothing to do, because its run has succeeded.
+    pub fn is_run_done(&self) -> bool {
+        self.code() == Some(&ErrorCode::RunDone)
+    }
+
     /// Whether the client rejected the certificates of all nodes that it tried. A retry would fail as well.
     pub fn is_rejected_certificate(&self) -> bool {
         match self {

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lock_api::{
-    CancelResponse, CancelResult, ErrorCode, FencingToken, LeaseHold, LeaseId, LockMode, LockName,
-    LockValue, ReleaseResponse, ReleasedToken, RequestId, UpdateRequest, UpdateResponse, path,
+    CancelResponse, CancelResult, ErrorCode, FencingToken, FinishRequest, FinishResponse,
+    JobResult, LeaseHold, LeaseId, LeaseSecret, LockMode, LockName, LockValue, Problem,
+    ReleaseResponse, ReleasedToken, RequestId, ResultMessage, RunName, RunState, UpdateRequest,
+    UpdateResponse, path,
 };
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -14,9 +16,25 @@ use tokio::task::JoinHandle;
 use crate::keep_alive::{KeepAlive, View, revoke_in_background};
 use crate::local_deadline::FIXED_MARGIN_MS;
 use crate::periods::{Hold, Wait};
+use crate::renewal::has_ended;
 use crate::retry::{Effect, Ids};
 use crate::transport::WireRequest;
 use crate::{BootTime, Error, HoldState, Loss};
+
+/// A lease outlasts an outage of the whole cluster, so a result is worth sending for longer than a short TTL.
+const SHORTEST_FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Which attempt of a run a holder makes. See [`LockRequest::once`](crate::LockRequest::once).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Attempt {
+    /// The name of the run.
+    pub run: RunName,
+    /// From 1.
+    pub number: u32,
+    /// From the second attempt on: [`RunState::Failed`], or [`RunState::Unfinished`].
+    pub previous: Option<RunState>,
+}
 
 /// The locks that one request acquired. The client renews them in the background, after a third of their TTL.
 ///
@@ -48,6 +66,7 @@ pub struct LockGuard {
     observed: Option<Hold>,
     /// Is locked while a value is being set, so that an older value never replaces a newer one.
     updating: Mutex<()>,
+    attempt: Option<Attempt>,
 }
 
 impl LockGuard {
@@ -72,6 +91,7 @@ impl LockGuard {
             maximum_hold_task: None,
             observed: None,
             updating: Mutex::new(()),
+            attempt: None,
         };
         if let Some(hold) = maximum_hold {
             guard.end_after(hold);
@@ -79,6 +99,11 @@ impl LockGuard {
         // A renewal may have found that another client released the lock.
         guard.check().map_err(Error::LostBeforeUse)?;
         Ok(guard)
+    }
+
+    pub(crate) fn with_attempt(mut self, attempt: Option<Attempt>) -> Self {
+        self.attempt = attempt;
+        self
     }
 
     pub(crate) fn begin_hold(&mut self, wait: Wait) {
@@ -158,6 +183,11 @@ impl LockGuard {
         &self.holds
     }
 
+    /// Which attempt of its run this is, if the request has named a run.
+    pub fn attempt(&self) -> Option<&Attempt> {
+        self.attempt.as_ref()
+    }
+
     /// The lease's public id.
     pub fn lease_id(&self) -> LeaseId {
         self.keep_alive.id
@@ -210,11 +240,11 @@ impl LockGuard {
     ///
     /// # Errors
     /// [`Error::Lost`] if the lock is lost. After [`Error::Unknown`], or if the future is dropped, each lock has the old
-    /// or the new value.
+    /// or the new value. After another error, no value has changed.
     pub async fn set_value(&self, value: Option<LockValue>) -> Result<(), Error> {
         let _updating = self.updating.lock().await;
         let (client, lease) = (&self.keep_alive.client, &self.keep_alive.secret);
-        for hold in &self.holds {
+        for (number, hold) in self.holds.iter().enumerate() {
             self.check().map_err(Error::Lost)?;
             let body = UpdateRequest {
                 lease: lease.clone(),
@@ -226,22 +256,65 @@ impl LockGuard {
                 lease: Some(body.lease),
                 request_id: None,
             };
-            let wait = Duration::ZERO;
-            let belongs = |updated: &UpdateResponse| updated.lock == hold.lock;
+            let (wait, before) = (Duration::ZERO, *self.keep_alive.position.lock());
+            let belongs = |it: &UpdateResponse| it.lock == hold.lock && it.position > before;
             let sending = client.send(request, Effect::OnceFor { wait }, ids, &[], belongs);
-            let loss = match sending.await {
-                Ok(_) => continue,
-                Err(Error::Refused { problem }) => match problem.code {
-                    ErrorCode::TokenStale => Loss::NotHeld,
-                    ErrorCode::LeaseEnded | ErrorCode::LeaseNotFound => Loss::LeaseEnded(problem),
-                    _ => return Err(Error::Refused { problem }),
-                },
-                Err(error) => return Err(error),
-            };
-            self.view.lose(loss.clone());
-            return Err(Error::Lost(loss));
+            match sending.await.map_err(lost_if_ended) {
+                Ok((updated, _)) => {
+                    let mut position = self.keep_alive.position.lock();
+                    *position = updated.position.max(*position);
+                }
+                Err(Error::Lost(loss)) => {
+                    self.view.lose(loss.clone());
+                    return Err(Error::Lost(loss));
+                }
+                Err(error) if number == 0 => return Err(error),
+                Err(_) => {
+                    return Err(Error::Unknown {
+                        lease: Some(lease.clone()),
+                        request_id: None,
+                        failures: client.transport.failures(),
+                    });
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Records the result of a job, and releases its lock. Stop using the guarded resource first. The request must have
+    /// had [`record`](crate::LockRequest::record) or [`once`](crate::LockRequest::once). Only the first 512 bytes of
+    /// `message` are kept. If no node answers, this tries for the TTL, and for at least 30 s.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lock is lost: then nothing is recorded. After [`Error::Unknown`], or if the future is
+    /// dropped, the result may be recorded. If it is not, the attempt counts as unfinished when its lease ends.
+    pub async fn finish(
+        mut self,
+        result: JobResult,
+        message: Option<&str>,
+    ) -> Result<FinishResponse, Error> {
+        // Work that was told to stop may be incomplete, even if the lease still lives.
+        self.check().map_err(Error::Lost)?;
+        let (client, lease) = self.keep_alive.clean_up_client();
+        let body = FinishRequest {
+            lock: LockName::new(self.name())?,
+            lease,
+            token: self.token_unchecked(),
+            result,
+            message: message.map(ResultMessage::shortened),
+        };
+        self.end_hold();
+        self.view.lose(Loss::NotHeld);
+        self.give_up();
+        let client = client.with_timeout(self.ttl().max(SHORTEST_FINISH_TIMEOUT));
+        let finished = client.finish(&body).await.map_err(lost_if_ended);
+        match &finished {
+            Ok(_) => self.lease_ender()(),
+            Err(Error::Lost(_)) => {}
+            // A session would keep the lock for ever. A late report is then refused.
+            Err(_) => client.clean_up("release the lock of a job", self.begin_release()),
+        }
+        finished
     }
 
     /// Releases the locks and waits for the answer. Stop using the guarded resource first. If no node answers in time,
@@ -292,6 +365,14 @@ impl LockGuard {
         self.give_up();
     }
 
+    /// Like [`LockGuard::abandon`], and returns the secret of the lease. With it, another process can go on with
+    /// [`Client::renew`](crate::Client::renew) and [`Client::revoke_lease`](crate::Client::revoke_lease).
+    pub fn into_secret(self) -> LeaseSecret {
+        let secret = self.keep_alive.secret.clone();
+        self.abandon();
+        secret
+    }
+
     /// Returns a future that releases the locks. It retries for one TTL, which is how long the lease can still live.
     fn begin_release(&self) -> impl Future<Output = Result<ReleaseResponse, Error>> + use<> {
         let (client, lease) = self.keep_alive.clean_up_client();
@@ -323,11 +404,11 @@ impl LockGuard {
 
     /// Returns a function to call when the locks are free. A lease with metadata does not end with them.
     fn lease_ender(&self) -> impl Fn() + use<> {
-        let (client, lease) = self.keep_alive.clean_up_client();
         let (must_revoke, ttl) = (self.owns_lease && self.keep_alive.is_explicit, self.ttl());
+        let revoker = must_revoke.then(|| self.keep_alive.clean_up_client());
         move || {
-            if must_revoke {
-                revoke_in_background(&client, &lease, ttl);
+            if let Some((client, lease)) = &revoker {
+                revoke_in_background(client, lease, ttl);
             }
         }
     }
@@ -340,6 +421,16 @@ impl LockGuard {
         if self.owns_lease {
             self.keep_alive.stop();
         }
+    }
+}
+
+/// Turns the refusal of a hold that has ended into its loss.
+fn lost_if_ended(error: Error) -> Error {
+    let is_stale = |problem: &Problem| problem.code == ErrorCode::TokenStale;
+    match error {
+        Error::Refused { problem } if is_stale(&problem) => Error::Lost(Loss::NotHeld),
+        Error::Refused { problem } if has_ended(&problem) => Error::Lost(Loss::LeaseEnded(problem)),
+        error => error,
     }
 }
 

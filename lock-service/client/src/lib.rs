@@ -57,6 +57,7 @@ mod error;
 mod gateway;
 mod guard;
 mod http;
+mod jobs;
 mod keep_alive;
 mod local_deadline;
 mod nodes;
@@ -88,12 +89,12 @@ pub use clusters::{StoredCluster, StoredClusters};
 pub use election::{Candidate, Election, Leader, Leadership, Observation};
 pub use endpoint::{DEFAULT_ENDPOINTS, Endpoint, InvalidEndpoint, parse_endpoints};
 pub use error::{AttemptFailure, Error, Loss};
-pub use guard::{HoldWatch, LockGuard};
+pub use guard::{Attempt, HoldWatch, LockGuard};
 pub use keep_alive::HoldState;
 pub use local_deadline::{CLOCK_RATE_DIFFERENCE_PERCENT, fits, smallest_ttl};
 pub use lock_api::{
-    EventType, FencingToken, LeaseHold, LeaseId, LeaseSecret, LockEvent, LockName, LockValue,
-    Metadata, Owner, Problem, RequestId, TraceParent,
+    EventType, FencingToken, JobResult, LeaseHold, LeaseId, LeaseSecret, LockEvent, LockName,
+    LockValue, Metadata, Owner, Problem, RequestId, RunName, RunState, TraceParent,
 };
 pub use observer::{LockObservation, ObservationKind};
 pub use renewal::Renewed;

@@ -586,5 +586,7 @@ fn is_decision(code: &ErrorCode) -> bool {
             | ErrorCode::LeaseEnded
             | ErrorCode::WaitTimeout
             | ErrorCode::PositionGone
+            | ErrorCode::RunDone
+            | ErrorCode::RunFailed
     )
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
-use lock_api::{EventPosition, EventsQuery, LockEvent, LockName, ResponseBody, path};
+use lock_api::{DatedEvent, EventPosition, EventsQuery, LockEvent, LockName, ResponseBody, path};
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::{FramedRead, LinesCodec, LinesCodecError};
 use tokio_util::io::StreamReader;
@@ -93,6 +93,11 @@ impl WatchRequest {
     ///
     /// The stream sends nothing before it is polled. Dropping it closes the connection.
     pub fn stream(self) -> impl Stream<Item = Result<LockEvent, Error>> + Send + use<> {
+        self.dated_stream().map_ok(|dated| dated.event)
+    }
+
+    /// Like [`Self::stream`], with the date of each event if the node knows it.
+    pub fn dated_stream(self) -> impl Stream<Item = Result<DatedEvent, Error>> + Send + use<> {
         let watch = Watch {
             client: self.client,
             query: self.query,
@@ -138,7 +143,7 @@ enum Interruption {
 }
 
 impl Watch {
-    async fn next(&mut self) -> Result<LockEvent, Error> {
+    async fn next(&mut self) -> Result<DatedEvent, Error> {
         loop {
             let Some(connection) = &mut self.connection else {
                 self.connect().await?;
@@ -221,7 +226,7 @@ impl Watch {
 
 impl Connection {
     /// Reads one line. If the line completes an event, returns the event, and sets `query.after` to its position.
-    fn add_line(&mut self, line: &str, query: &mut EventsQuery) -> Option<LockEvent> {
+    fn add_line(&mut self, line: &str, query: &mut EventsQuery) -> Option<DatedEvent> {
         match line.split_once(':') {
             Some(("id", id)) => self.id = id.trim_start().parse().ok(),
             Some(("data", data)) => data.clone_into(&mut self.data),
@@ -231,7 +236,7 @@ impl Connection {
                 if let Some(id) = self.id.take() {
                     query.after = Some(id);
                 }
-                let event = LockEvent::decode(std::mem::take(&mut self.data).as_bytes());
+                let event = DatedEvent::decode(std::mem::take(&mut self.data).as_bytes());
                 // A later version of the server may send other kinds of events.
                 return event
                     .inspect_err(|error| tracing::debug!(%error, "unknown kind of event"))

@@ -9,7 +9,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use itertools::Itertools;
-use lock_client::{BootTime, BootTimer, Client, Error, HoldState, LockGuard, LockValue, Loss};
+use lock_client::{
+    BootTime, BootTimer, Client, Error, HoldState, JobResult, LockGuard, LockValue, Loss,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
 use tokio::process::Child;
@@ -17,7 +19,8 @@ use tokio::process::Child;
 use super::relay::Relay;
 use super::terminal::{self, Terminal};
 use super::watchdog::{Ended, Plan, ROLE, Report};
-use super::{interpreter, leftovers, value_file};
+use super::{interpreter, job, leftovers, value_file};
+use crate::acquisition::CANCEL_TIMEOUT;
 use crate::arguments::LockArguments;
 use crate::exit::{self, Failure, Outcome, say};
 use crate::process_table;
@@ -59,7 +62,11 @@ pub(super) async fn run(
             }
             match supervisor.start_error.take() {
                 Some(error) => error,
-                None => return Ok(supervisor.finish(client, held).await),
+                None => {
+                    return Ok(supervisor
+                        .finish(client, held, arguments.request.record)
+                        .await);
+                }
             }
         }
         Ok(None) => {
@@ -138,12 +145,13 @@ impl Supervisor {
         signals: Signals,
         terminal: Option<Terminal>,
     ) -> io::Result<Option<Self>> {
-        let environment = vec![
+        let mut environment = vec![
             ("PALISADE_LOCK", held.name().to_owned()),
             ("PALISADE_FENCING_TOKEN", held.token_unchecked().to_string()),
             ("PALISADE_LOCKS", serde_json::to_string(held.holds())?),
             ("PALISADE_ENDPOINTS", client.endpoints().iter().join(",")),
         ];
+        environment.extend(job::begin_attempt(held));
         let timer = BootTimer::new()?;
         // If the watchdog is killed, the work becomes ours.
         work::become_root()?;
@@ -443,7 +451,23 @@ impl Supervisor {
         }
     }
 
-    async fn finish(self, client: &Client, held: LockGuard) -> ExitCode {
+    /// What to report about the command. One that was killed or told to stop did not finish, even if it exits with 0.
+    fn result(&self) -> Option<(JobResult, Option<String>)> {
+        let mut stops = [libc::SIGINT, libc::SIGQUIT, libc::SIGTERM].into_iter();
+        if self.is_cut_short || stops.any(|it| self.signals.has_arrived(it)) {
+            return None;
+        }
+        let failure = match self.ended? {
+            Ended::Signalled(_) => return None,
+            Ended::Exited(0) if self.is_output_cut => "its output was cut off".to_owned(),
+            Ended::Exited(0) => return Some((JobResult::Succeeded, None)),
+            Ended::Exited(code) => format!("exit status {code}"),
+        };
+        Some((JobResult::Failed, Some(failure)))
+    }
+
+    async fn finish(self, client: &Client, held: LockGuard, is_recorded: bool) -> ExitCode {
+        let result = self.result().filter(|_| is_recorded);
         // Dying of a signal runs no destructor.
         drop(self.relay);
         if let Some(terminal) = &self.terminal {
@@ -455,7 +479,14 @@ impl Supervisor {
         } else if self.hook.is_some() {
             held.abandon();
             say("--on-lost still runs. The lock is not released and becomes free after its TTL");
+        } else if let Some((result, message)) = result {
+            if let Some(status) = job::report(client, held, result, message.as_deref()).await {
+                return ExitCode::from(status);
+            }
         } else {
+            if held.attempt().is_some() {
+                say("the command was stopped, so the run counts as unfinished");
+            }
             give_back(client, held, LockGuard::release).await;
         }
         if lost && !self.lost {
@@ -488,7 +519,7 @@ async fn give_back<T>(
     let (name, ttl) = (held.name().to_owned(), held.ttl());
     let Err(error) = how(held).await else {
         // A lease with metadata ends by a request of its own. If that fails, it expires without locks.
-        client.settle(super::CANCEL_TIMEOUT).await;
+        client.settle(CANCEL_TIMEOUT).await;
         return;
     };
     let is_retried = matches!(error, Error::Unknown { .. } | Error::Unavailable { .. });

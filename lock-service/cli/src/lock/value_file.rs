@@ -12,9 +12,16 @@ use user_input::{decode_text, read_file};
 use crate::exit::say;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Like [`read`], with a deadline.
+pub(super) async fn read_first(path: &Path) -> anyhow::Result<Option<LockValue>> {
+    let first = tokio::time::timeout(FIRST_READ_TIMEOUT, read(path)).await;
+    first.with_context(|| format!("cannot read --value-file {} in time", path.display()))?
+}
 
 /// Returns the file's text without its last line ends. A missing or empty file means no value.
-pub(super) async fn read(path: &Path) -> anyhow::Result<Option<LockValue>> {
+async fn read(path: &Path) -> anyhow::Result<Option<LockValue>> {
     let file = path.to_owned();
     // A file system that hangs must not keep this process from stopping the command.
     let reading = tokio::task::spawn_blocking(move || {
@@ -37,7 +44,7 @@ pub(super) async fn follow(path: &Path, held: &LockGuard, value: Option<LockValu
     let mut confirmed = Some(value);
     let mut has_failed = false;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        // The file may have changed during the wait for the lock, so the first check is at once.
         let result = match read(path).await {
             Ok(value) if confirmed.as_ref() == Some(&value) => Ok(()),
             Ok(value) => {
@@ -55,5 +62,6 @@ pub(super) async fn follow(path: &Path, held: &LockGuard, value: Option<LockValu
             say(format_args!("{error:#}. Trying again every second"));
         }
         has_failed = result.is_err();
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }

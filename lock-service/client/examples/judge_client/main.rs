@@ -15,8 +15,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use lock_api::ErrorCode;
 use lock_client::{
-    BootTime, BootTimer, Client, Clock, Error, FencingToken, HoldState, LockGuard, LockName,
-    LockValue, Metadata, Owner, Timer,
+    BootTime, BootTimer, Client, Clock, Error, FencingToken, HoldState, JobResult, LockGuard,
+    LockName, LockValue, Metadata, Owner, Timer,
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -110,6 +110,7 @@ fn kind(error: &Error) -> &'static str {
     match error {
         Error::Refused { problem } => match problem.code {
             ErrorCode::LockHeld | ErrorCode::WaitTimeout => "held",
+            ErrorCode::RunFailed => "run_failed",
             _ => "refused",
         },
         Error::Unavailable { .. } | Error::Unknown { .. } => "unavailable",
@@ -144,6 +145,7 @@ impl User {
         match &*request.f {
             "open" => self.open(request).map_err(|error| failed(&error)),
             "lock" => self.lock(request).await,
+            "once" => once(&self.client()?, &arguments(request)?).await,
             "check" => match &*self.held.lock() {
                 Some(held) => {
                     let believed = *held.believed.lock();
@@ -326,6 +328,53 @@ impl User {
         });
         Ok(json!({"token": token}))
     }
+}
+
+#[derive(Deserialize)]
+struct Job {
+    name: String,
+    run: String,
+    ttl_ms: u64,
+    timeout_ms: u64,
+    max_attempts: Option<u32>,
+    #[serde(default)]
+    retry_failed: bool,
+    #[serde(default)]
+    fails: bool,
+}
+
+async fn once(client: &Client, job: &Job) -> Answer {
+    let mut request = client.lock(&job.name).once(&job.run);
+    request = request
+        .ttl(Duration::from_millis(job.ttl_ms))
+        .wait(Duration::from_millis(job.timeout_ms));
+    if let Some(attempts) = job.max_attempts {
+        request = request.max_attempts(attempts);
+    }
+    if job.retry_failed {
+        request = request.retry_failed();
+    }
+    let guard = match request.acquire().await {
+        Err(error) if error.is_run_done() => return Ok(json!({"ran": false})),
+        acquired => acquired.map_err(|error| failed(&error))?,
+    };
+    let attempt = guard
+        .attempt()
+        .cloned()
+        .ok_or_else(|| usage("there is no attempt"))?;
+    let result = if job.fails {
+        JobResult::Failed
+    } else {
+        JobResult::Succeeded
+    };
+    guard
+        .finish(result, None)
+        .await
+        .map_err(|error| failed(&error))?;
+    if job.fails {
+        return Err(("work", "the work has failed".to_owned()));
+    }
+    Ok(json!({"ran": true, "attempt": attempt.number, "previous": attempt.previous}))
 }
 
 /// Reports the loss of a lock. With `bug`, it wrongly counts the TTL from the arrival of each renewal's answer.

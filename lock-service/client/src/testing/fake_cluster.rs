@@ -6,7 +6,10 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures::future::BoxFuture;
-use lock_api::{AcquireRequest, CancelRequest, ErrorCode, LeaseSecret, Problem, RequestId, path};
+use lock_api::{
+    AcquireRequest, CancelRequest, ErrorCode, HistoryQuery, LeaseSecret, Problem, RequestId,
+    StartRequest, path,
+};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -25,8 +28,8 @@ const LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this time, a wait ends, and the client asks again.
 const LONGEST_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A cluster for unit tests, without a process or a socket. It imitates exclusive locks, which never expire. A minimum
-/// hold follows tokio's clock. Waiters are served in no particular order.
+/// A cluster for unit tests, without a process or a socket. It imitates exclusive locks, which never expire, and jobs.
+/// A minimum hold follows tokio's clock, and all dates are 0. Waiters are served in no particular order.
 /// It refuses other requests; use a [`TestNode`](super::TestNode) for them.
 #[derive(Clone, Default)]
 pub struct FakeCluster(Arc<Shared>);
@@ -129,8 +132,10 @@ impl FakeCluster {
 
     async fn answer(&self, request: &WireRequest) -> Answer {
         fn read<T: DeserializeOwned>(request: &WireRequest) -> Result<T, Box<Problem>> {
-            serde_json::from_slice(request.body.as_deref().unwrap_or_default())
-                .map_err(|error| Problem::new(ErrorCode::InvalidRequest, error.to_string()).into())
+            serde_json::from_slice(request.body.as_deref().unwrap_or_default()).map_err(invalid)
+        }
+        fn invalid(error: impl fmt::Display) -> Box<Problem> {
+            Problem::new(ErrorCode::InvalidRequest, error.to_string()).into()
         }
         #[derive(Deserialize)]
         struct OfLease {
@@ -140,7 +145,28 @@ impl FakeCluster {
             tokens: Option<Vec<u64>>,
         }
         if request.path == path::ACQUIRE {
-            return self.acquire(&read(request)?, request.server_timeout).await;
+            let body = read(request)?;
+            return self
+                .acquire(&body, request, |table| table.acquire(&body))
+                .await;
+        }
+        if request.path == path::START {
+            let (body, once) = read::<StartRequest>(request)?
+                .into_parts()
+                .map_err(invalid)?;
+            return self
+                .acquire(&body, request, |table| table.start(&body, once.as_ref()))
+                .await;
+        }
+        if let Some(query) = request.path.strip_prefix(&format!("{}?", path::HISTORY)) {
+            let query: HistoryQuery = serde_urlencoded::from_str(query).map_err(invalid)?;
+            let history = self
+                .0
+                .table
+                .lock()
+                .jobs
+                .history(query.lock, query.run.as_ref());
+            return Ok(serde_json::json!(history));
         }
         let mut table = self.0.table.lock();
         let answer = match &*request.path {
@@ -155,6 +181,7 @@ impl FakeCluster {
                 let tokens = body.tokens.as_deref().unwrap_or(body.token.as_slice());
                 table.release(body.lease.id(), tokens)
             }
+            path::FINISH => table.finish(&read(request)?)?,
             path::CANCEL => {
                 let CancelRequest { lease, request_id } = read(request)?;
                 table.cancel(lease.id(), request_id)
@@ -166,9 +193,15 @@ impl FakeCluster {
         Ok(answer)
     }
 
-    /// Waits for the locks for at most `limit`. The client then repeats the request, until its wait is over.
-    async fn acquire(&self, request: &AcquireRequest, limit: Option<Duration>) -> Answer {
-        let now = Instant::now();
+    /// Calls `grant` until it finds the locks free, for at most the timeout of `sent`. The client then repeats the request,
+    /// until its wait is over.
+    async fn acquire(
+        &self,
+        request: &AcquireRequest,
+        sent: &WireRequest,
+        grant: impl Fn(&mut FakeTable) -> Answer,
+    ) -> Answer {
+        let (now, limit) = (Instant::now(), sent.server_timeout);
         let wait_end = *self
             .0
             .wait_ends
@@ -178,7 +211,7 @@ impl FakeCluster {
         let end = limit.map_or(wait_end, |limit| wait_end.min(now + limit));
         loop {
             let freed = self.0.freed.notified();
-            match self.0.table.lock().acquire(request) {
+            match grant(&mut self.0.table.lock()) {
                 Err(problem) if problem.code == ErrorCode::LockHeld && request.wait_ms > 0 => {}
                 answer => return answer,
             }

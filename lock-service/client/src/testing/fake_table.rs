@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lock_api::{
-    AcquireRequest, DEFAULT_TTL_MS, ErrorCode, LeaseId, LeaseSecret, LockMode, LockName, Problem,
-    RenewRequest, RequestId, UpdateRequest,
+    AcquireRequest, DEFAULT_TTL_MS, EndReason, ErrorCode, FencingToken, FinishRequest, LeaseId,
+    LeaseSecret, LockMode, LockName, Once, Problem, RecordedHold, RenewRequest, RequestId,
+    UpdateRequest,
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
+
+use super::fake_jobs::FakeJobs;
 
 pub(super) enum Holder {
     SomebodyElse,
@@ -32,6 +35,7 @@ pub(super) type Answer = Result<Value, Box<Problem>>;
 #[derive(Default)]
 pub(super) struct FakeTable {
     pub(super) holders: BTreeMap<String, Holder>,
+    pub(super) jobs: FakeJobs,
     leases: BTreeMap<LeaseId, Lease>,
     /// When the minimum holds end.
     blocked_until: BTreeMap<String, Instant>,
@@ -172,6 +176,43 @@ impl FakeTable {
         Ok(granted)
     }
 
+    /// Like [`Self::acquire`] for one lock, and records the hold.
+    pub(super) fn start(&mut self, request: &AcquireRequest, once: Option<&Once>) -> Answer {
+        let (Some(lock), Some(lease)) = (&request.lock, &request.lease) else {
+            return refuse_to_imitate("requests without ids");
+        };
+        once.map_or(Ok(()), |once| self.jobs.check(lock, once))?;
+        let mut granted = self.acquire(request)?;
+        let token = granted["locks"][0]["token"].as_u64().unwrap_or_default();
+        let previous = once.and_then(|once| self.jobs.run(lock, &once.run, token));
+        let attempt = once.map(|_| previous.as_ref().map_or(1, |it| it.attempts + 1));
+        granted["attempt"] = json!(attempt);
+        granted["previous_attempt"] = json!(previous.map(|it| it.state));
+        let hold = RecordedHold {
+            owner: request.owner.clone(),
+            lease_id: lease.id(),
+            token: FencingToken(token),
+            run: once.map(|once| once.run.clone()),
+            attempt,
+            began_unix_ms: 0,
+            ended_unix_ms: None,
+            duration_ms: 0,
+            end: None,
+            result: None,
+            message: None,
+        };
+        self.jobs.begin(lock, hold);
+        Ok(granted)
+    }
+
+    pub(super) fn finish(&mut self, request: &FinishRequest) -> Answer {
+        self.jobs.report(request)?;
+        let released = self.release(request.lease.id(), &[request.token.0]);
+        Ok(
+            json!({"token": request.token, "result": request.result, "position": released["position"]}),
+        )
+    }
+
     pub(super) fn renew(&mut self, request: &RenewRequest) -> Answer {
         if let Some(lease) = &request.lease {
             return self.describe(lease);
@@ -196,7 +237,9 @@ impl FakeTable {
 
     pub(super) fn release(&mut self, lease: LeaseId, tokens: &[u64]) -> Value {
         let was_held = !self
-            .end_grants(lease, |grant| tokens.contains(&grant.token))
+            .end_grants(lease, &EndReason::Release, |grant| {
+                tokens.contains(&grant.token)
+            })
             .is_empty();
         let tokens: Vec<Value> = tokens
             .iter()
@@ -206,7 +249,9 @@ impl FakeTable {
     }
 
     pub(super) fn cancel(&mut self, lease: LeaseId, request: RequestId) -> Value {
-        let freed = self.end_grants(lease, |grant| grant.request_id == request);
+        let freed = self.end_grants(lease, &EndReason::Cancel, |grant| {
+            grant.request_id == request
+        });
         self.blocked_until.retain(|name, _| !freed.contains(name));
         let result = if freed.is_empty() {
             "cancelled"
@@ -218,15 +263,21 @@ impl FakeTable {
 
     pub(super) fn revoke(&mut self, lease: LeaseId) -> Value {
         let was_live = self.leases.remove(&lease).is_some();
-        self.end_grants(lease, |_| true);
+        self.end_grants(lease, &EndReason::LeaseRevoked, |_| true);
         json!({"lease_id": lease, "was_live": was_live, "position": self.next_position()})
     }
 
     /// Returns the names of the locks. A lease that an acquire has created ends with its last lock.
-    fn end_grants(&mut self, lease: LeaseId, is_chosen: impl Fn(&Grant) -> bool) -> Vec<String> {
+    fn end_grants(
+        &mut self,
+        lease: LeaseId,
+        how: &EndReason,
+        is_chosen: impl Fn(&Grant) -> bool,
+    ) -> Vec<String> {
         let chosen = self.grants_of(lease).filter(|(_, grant)| is_chosen(grant));
         let names: Vec<String> = chosen.map(|(name, _)| name.clone()).collect();
         self.holders.retain(|name, _| !names.contains(name));
+        names.iter().for_each(|name| self.jobs.end(name, how));
         let is_explicit = self.leases.get(&lease).is_some_and(|it| it.is_explicit);
         if !is_explicit && self.grants_of(lease).next().is_none() {
             self.leases.remove(&lease);
@@ -240,6 +291,7 @@ impl FakeTable {
             return None;
         };
         let tokens = self.grants_of(lease).map(|(_, it)| it.token).collect();
+        self.end_grants(lease, &EndReason::LeaseExpired, |_| true);
         self.revoke(lease);
         Some(tokens)
     }

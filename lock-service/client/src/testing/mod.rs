@@ -2,6 +2,7 @@
 //! Needs the feature `testing`.
 
 mod fake_cluster;
+mod fake_jobs;
 mod fake_table;
 mod test_node;
 

@@ -1,0 +1,230 @@
+//! `palisade acquire`, `renew` and `release`: a hold that outlasts the process. The secret of its lease carries it from
+//! one command to the next.
+
+use std::io::{ErrorKind, IsTerminal, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use itertools::Itertools;
+use lock_api::{EndReason, ErrorCode, FinishRequest, RenewResponse};
+use lock_client::{Client, Error, JobResult, LeaseSecret, LockGuard};
+use serde_json::json;
+use tempfile::NamedTempFile;
+use user_input::{decode_text, read_file, unquote};
+
+use crate::acquisition::{self, NotAcquired};
+use crate::arguments::{AcquireArguments, HoldArguments};
+use crate::exit::{self, Failure, Outcome, say};
+use crate::output::Output;
+use crate::signals::{END, Signals};
+use crate::{duration, private_file};
+
+const VARIABLE: &str = "PALISADE_HOLD";
+
+pub(crate) async fn acquire(
+    client: &Client,
+    arguments: &AcquireArguments,
+    output: Output,
+) -> Outcome {
+    let file = match &arguments.hold.file {
+        Some(path) => Some((path, prepare_file(client, path).await?)),
+        None => {
+            private_file::protect_stdout();
+            None
+        }
+    };
+    let request = acquisition::request(client, &arguments.request, arguments.reason.clone())
+        .stop_time(Duration::ZERO);
+    let mut signals = Signals::catch(&END)?;
+    // Nothing is reloaded here, so SIGHUP ends the wait as on a terminal.
+    let held =
+        match acquisition::acquire(client, request, &arguments.request, &mut signals, true).await {
+            Ok(held) => held,
+            Err(NotAcquired::Reported(status)) => return Ok(status),
+            Err(NotAcquired::RunOver(problem)) => return Err(Error::Refused { problem }.into()),
+        };
+    let (locks, ttl) = (held.holds().to_vec(), held.ttl());
+    let secret = LockGuard::into_secret(held);
+    let mut result = json!({"locks": locks, "token": locks.first().map(|it| it.token), "ttl_ms": ttl.as_millis()});
+    let handed_over = match file {
+        Some((path, file)) => store(file, path, &secret)
+            .map_err(Failure::cannot_write(path))
+            .and_then(|()| output.write_line(&result, |_| String::new())),
+        None => {
+            result["hold"] = json!(secret);
+            output.write_line(&result, |_| format!("{}\n", secret.reveal()))
+        }
+    };
+    if !matches!(handed_over, Ok(true)) {
+        // Nobody else could release the lock.
+        client.revoke_lease(&secret).await?;
+        handed_over?;
+        return Err(Failure::usage(
+            "standard output is closed, so the lock was released",
+        ));
+    }
+    if !arguments.request.quiet {
+        let locks = locks
+            .iter()
+            .map(|it| format!("\"{}\" (fencing token {})", it.lock, it.token))
+            .join(", ");
+        let is_lost_to_terminal = arguments.hold.file.is_none() && std::io::stdout().is_terminal();
+        let advice = if is_lost_to_terminal {
+            ". To renew or release it, export the line above as PALISADE_HOLD"
+        } else {
+            ""
+        };
+        say(format_args!(
+            "holding {locks} for {}{advice}",
+            duration::show(ttl)
+        ));
+    }
+    Ok(std::process::ExitCode::SUCCESS)
+}
+
+/// Creates the file that will replace `path`. It may only replace an empty file, or a hold that is over.
+async fn prepare_file(client: &Client, path: &Path) -> Result<NamedTempFile, Failure> {
+    match std::fs::metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Ok(found) if found.is_file() && found.len() == 0 => {}
+        _ => match client
+            .lease(read_secret(path).map_err(Failure::usage)?.id())
+            .await
+        {
+            Err(error) if error.code() == Some(&ErrorCode::LeaseNotFound) => {}
+            found => {
+                let locks = found?.lease.holds.into_iter().map(|it| it.lock).join(", ");
+                let path = path.display();
+                let message = format!(
+                    "{path} carries a hold of {locks}. Release it first, or use another file"
+                );
+                return Err(Failure::new(exit::NOT_ACQUIRED, message));
+            }
+        },
+    }
+    let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
+    NamedTempFile::new_in(folder.unwrap_or(Path::new("."))).map_err(Failure::cannot_write(path))
+}
+
+fn store(mut file: NamedTempFile, path: &Path, secret: &LeaseSecret) -> std::io::Result<()> {
+    writeln!(file, "{}", secret.reveal())?;
+    file.persist(path)?;
+    Ok(())
+}
+
+fn parse_secret(text: &str) -> anyhow::Result<LeaseSecret> {
+    unquote(text)
+        .parse()
+        .ok()
+        .context("this is not a hold from `palisade acquire`")
+}
+
+fn read_secret(path: &Path) -> anyhow::Result<LeaseSecret> {
+    let read = || parse_secret(&decode_text(&read_file(path)?)?);
+    read().with_context(|| format!("cannot use {}", path.display()))
+}
+
+fn find_secret(hold: &HoldArguments) -> Result<LeaseSecret, Failure> {
+    let found = match (&hold.file, std::env::var(VARIABLE)) {
+        (Some(path), _) => read_secret(path),
+        (None, Ok(text)) => parse_secret(&text).context(VARIABLE),
+        (None, Err(_)) => Err(anyhow::anyhow!(
+            "name the hold of `palisade acquire`, with --file or {VARIABLE}. To end the hold of somebody else, use \
+             `palisade force-release`"
+        )),
+    };
+    found.map_err(Failure::usage)
+}
+
+/// Explains that a hold has ended. Other errors stay as they are.
+fn lost_if_ended(error: Error) -> Failure {
+    match &error {
+        Error::Refused { problem } if has_ended(&error) => {
+            let why: String = problem.detail.split(';').take(1).collect();
+            Failure::new(
+                exit::LOST,
+                format_args!("LOCK LOST: {why}. Somebody else may have had the lock since"),
+            )
+        }
+        _ => error.into(),
+    }
+}
+
+fn has_ended(error: &Error) -> bool {
+    matches!(
+        error.code(),
+        Some(ErrorCode::LeaseEnded | ErrorCode::LeaseNotFound)
+    )
+}
+
+pub(crate) async fn renew(client: &Client, hold: &HoldArguments, output: Output) -> Outcome {
+    let renewed = client
+        .renew(&find_secret(hold)?)
+        .await
+        .map_err(lost_if_ended)?;
+    output.show(&renewed.response, |it| {
+        it.renewal
+            .holds
+            .iter()
+            .map(|hold| format!("{}\n", hold.token))
+            .join("")
+    })
+}
+
+/// `result` is the word that the user has given.
+pub(crate) async fn release(
+    client: &Client,
+    hold: &HoldArguments,
+    result: Option<&str>,
+    output: Output,
+) -> Outcome {
+    let secret = find_secret(hold)?;
+    // The answer to a repeated release cannot tell whether the lock was held to the end, but a renewal can.
+    let was_held = match client.renew(&secret).await {
+        Ok(renewed) => end_hold(client, secret, &renewed.response, result)
+            .await
+            .map(|()| true),
+        Err(Error::Refused { problem })
+            if result.is_none()
+                && matches!(
+                    problem.lease_end,
+                    Some(EndReason::LeaseRevoked | EndReason::LeaseUnused)
+                ) =>
+        {
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    };
+    if let Some(path) = &hold.file
+        && was_held.as_ref().err().is_none_or(has_ended)
+        && let Err(error) = std::fs::remove_file(path)
+    {
+        say(format_args!("cannot remove {}: {error}", path.display()));
+    }
+    let was_held = was_held.map_err(lost_if_ended)?;
+    output.show(&json!({"was_held": was_held}), |_| String::new())
+}
+
+async fn end_hold(
+    client: &Client,
+    lease: LeaseSecret,
+    renewed: &RenewResponse,
+    result: Option<&str>,
+) -> Result<(), Error> {
+    let (Some(result), Some(hold)) = (result, renewed.renewal.holds.first()) else {
+        return client.revoke_lease(&lease).await.map(drop);
+    };
+    let request = FinishRequest {
+        lock: hold.lock.clone(),
+        lease,
+        token: hold.token,
+        result: if result == "succeeded" {
+            JobResult::Succeeded
+        } else {
+            JobResult::Failed
+        },
+        message: None,
+    };
+    client.finish(&request).await.map(drop)
+}

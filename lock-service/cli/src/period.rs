@@ -1,0 +1,133 @@
+//! The periods of `--once-per`, and the names of their runs.
+//!
+//! A machine names the run by its own clock, which is also the clock that has started the job. So machines agree on the
+//! name, however much their clocks differ.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Local, NaiveDateTime, Offset, TimeDelta, TimeZone, Utc};
+use chrono_tz::Tz;
+
+use crate::duration;
+
+const HOUR: i64 = 3_600;
+const DAY: i64 = 24 * HOUR;
+/// Periods are counted from this Monday, in seconds since 1970.
+const FIRST_MONDAY: i64 = 4 * DAY;
+/// A job that is planned for the beginning of a period belongs to it, even if its clock is a little behind that of its
+/// scheduler. This is half a minute, so that no time in a crontab is close to the boundary.
+const EARLY_START_SECONDS: i64 = 30;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Period {
+    seconds: i64,
+}
+
+impl Period {
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        let length = duration::parse(text)?;
+        let seconds = i64::try_from(length.as_secs()).unwrap_or(i64::MAX);
+        let fits_days =
+            (1..=28 * DAY).contains(&seconds) && (DAY % seconds == 0 || seconds % DAY == 0);
+        if fits_days && length.subsec_nanos() == 0 {
+            return Ok(Self { seconds });
+        }
+        Err(
+            "expected a time that divides a day, such as 15m or 6h, or up to 28 whole days. For months, use \
+             --once \"$(date -u +%Y-%m)\"",
+        )
+    }
+
+    pub(crate) fn length(self) -> Duration {
+        Duration::from_secs(self.seconds.unsigned_abs())
+    }
+
+    /// The name of the run at this moment, which is the beginning of its period. Periods of up to an hour are always
+    /// counted in UTC, because a local hour can occur twice.
+    pub(crate) fn run_at(self, now: DateTime<Utc>, zone: Option<Tz>) -> String {
+        let zone = zone.filter(|_| self.seconds > HOUR);
+        let time = zone.map_or(now.naive_utc(), |zone| {
+            now.with_timezone(&zone).naive_local()
+        });
+        let format = match self.seconds {
+            seconds if seconds % DAY == 0 => return self.beginning(time).date().to_string(),
+            seconds if seconds % 60 == 0 => "%Y-%m-%dT%H:%M",
+            _ => "%Y-%m-%dT%H:%M:%S",
+        };
+        let suffix = if zone.is_none() { "Z" } else { "" };
+        format!("{}{suffix}", self.beginning(time).format(format))
+    }
+
+    fn beginning(self, time: NaiveDateTime) -> NaiveDateTime {
+        let seconds = time.and_utc().timestamp() + EARLY_START_SECONDS.min(self.seconds / 10);
+        let beginning = seconds - (seconds - FIRST_MONDAY).rem_euclid(self.seconds);
+        DateTime::from_timestamp(beginning, 0).map_or(time, |it| it.naive_utc())
+    }
+
+    /// Whether this machine's summer time moves a job at this local time into another period of UTC. Then one period a
+    /// year has two starts, and the second one finds its run done.
+    pub(crate) fn is_moved_by_summer_time(self, now: DateTime<Utc>) -> bool {
+        self.is_moved_in(&Local, now.naive_utc())
+    }
+
+    fn is_moved_in(self, zone: &impl TimeZone, now: NaiveDateTime) -> bool {
+        let offset = |time| zone.offset_from_utc_datetime(&time).fix().local_minus_utc();
+        let mut shifts = [91, 182, 273].into_iter().map(|days| {
+            let later = now + TimeDelta::days(days);
+            TimeDelta::seconds((offset(now) - offset(later)).into())
+        });
+        self.seconds > HOUR
+            && shifts.any(|shift| self.beginning(now + shift) != self.beginning(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(time: &str) -> DateTime<Utc> {
+        format!("{time}Z").parse().unwrap()
+    }
+
+    #[test]
+    fn run_is_named_by_the_beginning_of_its_period() {
+        let rows = "
+            1d  -             2026-12-28T03:00:01 2026-12-28
+            1d  -             2026-12-28T23:59:05 2026-12-28
+            1d  -             2026-12-28T23:59:58 2026-12-29
+            7d  -             2027-01-03T12:00:00 2026-12-28
+            6h  -             2026-12-28T11:00:00 2026-12-28T06:00Z
+            10s -             2026-12-28T11:00:18 2026-12-28T11:00:10Z
+            1d  Asia/Tokyo    2026-12-28T18:00:00 2026-12-29
+            1d  Europe/London 2026-03-29T00:00:00 2026-03-29
+            1d  Europe/London 2026-03-29T23:00:00 2026-03-30
+            6h  Europe/London 2026-03-29T05:00:00 2026-03-29T06:00
+            1h  Europe/London 2026-10-25T00:00:00 2026-10-25T00:00Z
+            1h  Europe/London 2026-10-25T01:00:00 2026-10-25T01:00Z";
+        for row in rows.trim().lines() {
+            let words: Vec<&str> = row.split_whitespace().collect();
+            let run = Period::parse(words[0])
+                .unwrap()
+                .run_at(at(words[2]), words[1].parse().ok());
+            assert_eq!(run, words[3], "{row}");
+        }
+    }
+
+    #[test]
+    fn period_must_fit_days() {
+        for text in ["0", "7h", "25h", "1.5s", "500ms", "30d"] {
+            assert!(Period::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn summer_time_moves_only_jobs_near_the_boundary() {
+        let is_moved =
+            |zone: Tz, time| Period { seconds: DAY }.is_moved_in(&zone, at(time).naive_utc());
+        assert!(is_moved(Tz::Europe__London, "2026-12-28T00:00:01"));
+        assert!(is_moved(Tz::Europe__London, "2026-07-01T23:00:01"));
+        assert!(!is_moved(Tz::Europe__London, "2026-12-28T01:00:01"));
+        assert!(!is_moved(Tz::Europe__London, "2026-12-28T23:00:01"));
+        assert!(!is_moved(Tz::Asia__Tokyo, "2026-12-28T00:00:01"));
+    }
+}
