@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # From the repository's root:
-#   docker build -f lock-service/deploy/Dockerfile --build-arg PALISADE_COMMIT=$(git rev-parse --short=12 HEAD) -t palisade:0.2.0 .
+#   docker build -f lock-service/deploy/Dockerfile --build-arg PALISADE_COMMIT=$(git rev-parse --short=12 HEAD) -t palisade:0.3.0 .
 
 FROM rust:1.95-bookworm AS build
 WORKDIR /src

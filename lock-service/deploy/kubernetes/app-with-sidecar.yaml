@@ -56,7 +56,7 @@ spec:
       # when the app has ended (Kubernetes 1.29 or later).
       initContainers:
         - name: palisade
-          image: palisade:0.2.0
+          image: palisade:0.3.0
           restartPolicy: Always
           command: [palisade]
           args:
