@@ -239,6 +239,9 @@ fn is_answered(operation: &LockOperation, command: &Command, outcome: &EntryOutc
         (LockFunction::Release, Command::Release { lease, .. }, Response::Released(released)) => {
             is_lease(lease) && found(released.iter().all(|release| release.was_held))
         }
+        (LockFunction::Release, Command::Finish { lease, .. }, Response::Finished) => {
+            is_lease(lease) && succeeded
+        }
         (
             LockFunction::Cancel,
             Command::Cancel { lease, request } | Command::CancelFor { lease, request, .. },

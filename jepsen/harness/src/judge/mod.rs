@@ -6,6 +6,7 @@ mod data;
 mod fence;
 mod locks;
 mod log;
+mod once;
 mod one_of;
 mod queue_order;
 mod rare_states;
@@ -242,6 +243,10 @@ fn judge_locks(
     }
     if runs(Workload::OneOf) {
         reports.push(one_of::check(history, is_restored)?);
+    }
+    // A restore forgets the runs that have succeeded since its backup.
+    if runs(Workload::Once) && !is_restored {
+        reports.push(once::check(history)?);
     }
     let with_resources = [
         Workload::FencedCounter,

@@ -79,6 +79,7 @@ features! {
     Events "event streams";
     Fence "checks of fencing tokens";
     OneOf "requests for one of several locks";
+    Once "runs that succeed once";
     AccessTokens "access tokens";
     Backups "backups";
     Transfer "leadership transfer";

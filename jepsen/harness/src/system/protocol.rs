@@ -150,6 +150,16 @@ impl Lease {
         self.request("release", None, vec![("locks", Value::list(locks))])
     }
 
+    /// A release that reports the result of a job.
+    pub(crate) fn finish(&self, lock: &str, token: Option<u64>, result: &str) -> Invocation {
+        let token = ("token", token.map_or(Value::Nil, number));
+        self.request(
+            "release",
+            Some(lock),
+            vec![token, ("result", Value::text(result))],
+        )
+    }
+
     /// Cancels an acquire, and releases any locks that it got. `lock` is set if the acquire asked for a single lock.
     pub(crate) fn cancel(&self, lock: Option<&str>, request_id: &str) -> Invocation {
         let request = ("request_id", Value::text(request_id));

@@ -29,6 +29,8 @@ pub(super) struct Grant {
 pub(super) enum Acquired {
     Granted(Grant),
     Failed,
+    /// The request names a run that has succeeded.
+    Done,
     /// The request still waits, or its outcome is unknown.
     Pending,
 }
@@ -170,7 +172,7 @@ impl Client {
         let acquired = self.try_acquire(locks, lease, wait_ms, &request_id, more);
         match acquired.await {
             Acquired::Granted(grant) => Some(grant),
-            Acquired::Failed => None,
+            Acquired::Failed | Acquired::Done => None,
             Acquired::Pending => {
                 let lock = match locks {
                     [only] => Some(&*only.lock),
@@ -194,7 +196,9 @@ impl Client {
         more.extend([("ttl_ms", number(TTL_MS)), ("wait_ms", number(wait_ms))]);
         let answer = self.send(&lease.acquire(locks, request_id, more)).await;
         let waits = answer.value.field("granted") == Some(&Value::Bool(false));
+        let code = answer.error.as_ref().and_then(|error| error.field("code"));
         match answer.kind {
+            EventKind::Fail if code == Some(&Value::text("run_done")) => Acquired::Done,
             EventKind::Fail => Acquired::Failed,
             EventKind::Ok if !waits => Acquired::Granted(Grant {
                 lease: lease.clone(),

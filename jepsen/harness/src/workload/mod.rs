@@ -1,7 +1,7 @@
 //! What clients do. A workload is a short sequence of requests, which every client repeats until the run ends.
 //!
 //! [`Workload`] lists the workloads, the features that they need, and how they are judged. `data`, `locks`,
-//! `resources`, `one_of`, `events`, `waiters` and `fence` implement each workload as a function of a [`Client`]. The client sends
+//! `resources`, `one_of`, `once`, `events`, `waiters` and `fence` implement each workload as a function of a [`Client`]. The client sends
 //! requests, records them and makes random choices.
 //! All clients use [`Shared`]: the history, the lock names, and the protected [`Resources`].
 
@@ -12,6 +12,7 @@ mod events;
 mod fence;
 mod locks;
 mod newest_tokens;
+mod once;
 mod one_of;
 mod resources;
 mod shared;
@@ -77,6 +78,7 @@ workloads! {
     Election [Lock, Wait, Read] ["acquire", "read"] "candidates lead, change their value, and resign or crash; others read who leads";
     SeveralLocks [Lock, SeveralLocks, Tokens] ["acquire", "release", "guarded-write"] "read and write two resources that one request locks";
     OneOf [Lock, OneOf, Tokens] ["acquire", "release", "guarded-write"] "workers with different lists take any free lock of a pool, repeat the request, and use that lock's resource";
+    Once [Lock, Once] ["acquire", "release"] "candidates for a job succeed, fail or crash, until the cluster says that its run is done";
     BlindRetries [Lock, RequestIds] ["acquire", "release"] "repeat requests with the same id, after very short timeouts";
     Events [Lock, Events] ["acquire", "release", "watch"] "subscribe to events, fall behind, and continue at other nodes";
     Failover [Lock, RequestIds, Wait, Renew] ["acquire", "release"] "wait for a lock, with or without ids; repeat the request at other nodes; hold the lock for a while";
@@ -126,6 +128,7 @@ impl Workload {
             Workload::Election => locks::election(client).await,
             Workload::SeveralLocks => resources::several_locks(client).await,
             Workload::OneOf => one_of::use_pool(client).await,
+            Workload::Once => once::run_jobs(client).await,
             Workload::BlindRetries => locks::blind_retries(client).await,
             Workload::Events => events::events(client).await,
             Workload::Failover => waiters::failover(client).await,

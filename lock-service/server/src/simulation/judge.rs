@@ -7,13 +7,15 @@
 //! - A waiter whose connection and node are healthy is not overtaken.
 //! - A linearizable read sees all that any client was told before the read began.
 //! - A lock that its client has released stays released, and an acknowledged value stays until the next one.
+//! - A run has no attempt after its success, and is done only after a success.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::queue_order::{Position, QueueOrder, Request};
+use super::runs::{self, Fact};
 use super::system_calls::now;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +81,7 @@ pub struct Judge {
     last_holders: BTreeMap<&'static str, (u64, bool)>,
     pub queue_order: QueueOrder,
     knowledge: Knowledge,
+    runs: BTreeMap<u64, BTreeSet<Fact>>,
     /// When each client last got a lock, each lock last got a holder, and each node last answered a read.
     last_successes: BTreeMap<String, Duration>,
     pub hold_count: u64,
@@ -184,6 +187,15 @@ impl Judge {
             self.fail(format!(
                 "value is lost: {what} is {read} after {acknowledged}"
             ));
+        }
+    }
+
+    pub fn record_run(&mut self, run: u64, fact: Fact) {
+        let facts = self.runs.entry(run).or_default();
+        facts.insert(fact);
+        if let Some(promise) = runs::broken_promise(facts) {
+            let why = format!("{promise}: run {run} has {facts:?}");
+            self.fail(why);
         }
     }
 

@@ -12,10 +12,11 @@
 //! campaign, run                        many seeds; one seed
 //! faults                               what goes wrong in the random search
 //! lock_client, session_client,         the clients, which tell the judge what they were told
-//! redis_client, reader, settings
+//! redis_client, job_client,
+//! reader, settings
 //! http, redis, habits                  what the clients share
 //! node                                 `palisaded` on a simulated machine
-//! world, judge, queue_order            what all share; the promises
+//! world, judge, queue_order, runs      what all share; the promises
 //! network, process                     connections; a runtime that can be paused and killed
 //! random, system_calls                 randomness and time
 //! ```
@@ -24,6 +25,7 @@ mod campaign;
 mod faults;
 mod habits;
 mod http;
+mod job_client;
 mod judge;
 mod lock_client;
 mod network;
@@ -35,6 +37,7 @@ mod reader;
 mod redis;
 mod redis_client;
 mod run;
+mod runs;
 mod scripted;
 mod scripts;
 mod search;

@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::faults::{Fault, Nemesis};
 use super::habits::Habits;
+use super::job_client::{self, JobClient};
 use super::lock_client::{LOCKS, LockClient};
 use super::network::{FAR_MS, NEAR_MS};
 use super::random;
@@ -26,6 +27,7 @@ use crate::settings::config::ServeArgs;
 const LOCK_CLIENTS: Range<usize> = 0..8;
 const REDIS_CLIENTS: Range<usize> = 8..10;
 const SESSION_CLIENTS: Range<usize> = 10..12;
+const JOB_CLIENTS: Range<usize> = 12..14;
 /// Faults are injected for one of these times, or until clients have had this many locks.
 const SECONDS_OF_FAULTS: [u64; 3] = [15, 30, 60];
 const MAX_HOLDS: u64 = 1_000;
@@ -128,6 +130,9 @@ fn start_http_clients(world: &Arc<World>, habits: Habits) {
     for number in SESSION_CLIENTS {
         tokio::spawn(SessionClient::new(world.clone(), number, habits).run());
     }
+    for number in JOB_CLIENTS {
+        tokio::spawn(JobClient::new(world.clone(), number, habits).run());
+    }
     for node in NODES {
         tokio::spawn(read_fences(world.clone(), node));
     }
@@ -138,10 +143,11 @@ async fn check_recovery(world: &World) {
     let clients = LOCK_CLIENTS
         .chain(REDIS_CLIENTS)
         .chain(SESSION_CLIENTS)
+        .chain(JOB_CLIENTS)
         .map(|number| format!("c{number}"));
     let locks = LOCKS
         .into_iter()
-        .chain([redis_client::LOCK])
+        .chain([redis_client::LOCK, job_client::LOCK])
         .chain(session_client::LOCKS)
         .map(|lock| format!("lock {lock}"));
     for who in clients

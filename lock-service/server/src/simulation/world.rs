@@ -76,6 +76,7 @@ pub enum RareState {
     RedisValueIsUsedAgainAfterTimeout,
     RedisLockIsObtainedAgain,
     BusyLeaseRepeatsRequest,
+    WaiterTakesOverRun,
 }
 
 /// What the process of a node shall do.

@@ -64,6 +64,7 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System> {
     let program = std::path::absolute(program)?;
     let version = version(&program)?;
     let has_one_of = !version.contains(" 0.1.0");
+    let has_once = has_one_of && !version.contains(" 0.2.0");
     let features = Feature::ALL.iter().copied();
     Ok(System {
         name: super::PALISADE.to_owned(),
@@ -72,6 +73,7 @@ pub(crate) fn find(binary: Option<PathBuf>) -> Result<System> {
         features: features
             .filter(|feature| *feature >= Feature::Lock && *feature != Feature::Setup)
             .filter(|feature| has_one_of || *feature != Feature::OneOf)
+            .filter(|feature| has_once || *feature != Feature::Once)
             .collect(),
         faults: None,
         isolation: None,
@@ -423,7 +425,15 @@ fn route(line: &Line) -> (String, Option<Json>) {
                 let locks = locks.iter().filter_map(Json::as_array).flatten();
                 body["one_of"] = locks.map(|lock| lock["name"].clone()).collect();
             }
-            "acquire"
+            if body["once"].is_string() {
+                "start"
+            } else {
+                "acquire"
+            }
+        }
+        "release" if body["result"].is_string() => {
+            body["lock"] = json!(line.key);
+            "finish"
         }
         "release" => {
             let tokens = match body["locks"].as_array() {
@@ -484,6 +494,7 @@ fn history_value(function: &str, body: &Json) -> Option<Json> {
             json!({"locks": locks.collect::<Option<Vec<_>>>()?, "ttl_ms": ttl_ms, "queued_position": queued})
         }
         "renew" => json!({"ttl_ms": body["ttl_ms"].as_u64()?}),
+        "release" if body["result"].is_string() => json!({"result": body["result"]}),
         "release" => json!({"was_held": body["was_held"].as_bool()?}),
         "cancel" => json!({"was_held": body["result"].as_str()? == "released"}),
         "read" => {

@@ -37,6 +37,7 @@ workloads! {
     failovers_are_valid: "failover" under "late,tokens", seed 70;
     fence_checks_are_valid: "fence-checks" under "late-replies,stall", seed 71;
     one_of_a_pool_is_valid: "one-of" under "kill,partition", seed 72;
+    runs_are_valid: "once" under "kill,partition,pause", seed 73;
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod availability;
 mod dead_clients;
 mod failover;
 mod health;
+mod jobs;
 mod late_copies;
 mod late_messages;
 mod leadership;
