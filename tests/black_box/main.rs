@@ -14,6 +14,7 @@ mod command_line;
 mod dev;
 mod events;
 mod fencing_postgres;
+mod jobs;
 mod kernel;
 mod kv;
 mod locks;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lock_api::ErrorCode;
 use lock_client::testing::{FakeCluster, TestNode};
-use lock_client::{Client, ClientBuilder, Error, LockGuard, Loss, Metadata};
+use lock_client::{Client, ClientBuilder, Error, JobResult, LockGuard, Loss, Metadata, RunState};
 use parking_lot::Mutex;
 use tests::{PATIENCE, bin_dir, palisade_command, patiently, run_to_end, until};
 use tokio::time::timeout;
@@ -182,6 +182,35 @@ async fn set_value_fails_once_its_lock_is_lost() {
         world.lose("a", &guard).await;
         assert!(matches!(guard.set_value(None).await, Err(Error::Lost(_))));
         other.set_value(None).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn run_is_tried_until_it_succeeds() {
+    for world in World::both().await {
+        let (client, _) = world.client();
+        let request = || client.lock("a").once("v1");
+        let previous = |guard: &LockGuard| guard.attempt().unwrap().previous.clone();
+        let first = request().acquire().await.unwrap();
+        world.lose("a", &first).await;
+        let late = first.finish(JobResult::Succeeded, None).await;
+        assert!(matches!(late, Err(Error::Lost(_))), "{late:?}");
+
+        let second = request().acquire().await.unwrap();
+        assert_eq!(previous(&second), Some(RunState::Unfinished));
+        second.finish(JobResult::Failed, None).await.unwrap();
+        for refused in [request(), request().retry_failed().max_attempts(2)] {
+            let error = refused.acquire().await.unwrap_err();
+            assert_eq!(error.code(), Some(&ErrorCode::RunFailed));
+        }
+
+        let third = request().retry_failed().acquire().await.unwrap();
+        assert_eq!(previous(&third), Some(RunState::Failed));
+        let waiter = request().retry_failed().max_attempts(9).wait(PATIENCE);
+        let finish = third.finish(JobResult::Succeeded, None);
+        let (waited, finished) = tokio::join!(waiter.acquire(), finish);
+        finished.unwrap();
+        assert!(waited.unwrap_err().is_run_done());
     }
 }
 

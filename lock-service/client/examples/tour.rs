@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::StreamExt;
-use lock_client::{Client, DEFAULT_ENDPOINTS, Error, EventType, FencingToken, LockName};
+use lock_client::{Client, DEFAULT_ENDPOINTS, Error, EventType, FencingToken, JobResult, LockName};
 
 type Step = Result<(), Box<dyn StdError>>;
 
@@ -24,13 +24,14 @@ async fn main() -> Step {
     let client = Client::connect(endpoints.split(',')).await?;
     match part.as_str() {
         "billing" => billing(&client).await,
+        "once" => once(&client).await,
         "modes" => modes(&client).await,
         "refusal" => refusal(&client).await,
         "sessions" => sessions(&client).await,
         "elections" => elections(&client).await,
         "watches" => watches(&client).await,
         "fences" => fences(&client).await,
-        _ => Err("usage: tour billing|modes|refusal|sessions|elections|watches|fences".into()),
+        _ => Err("usage: tour billing|once|modes|refusal|sessions|elections|watches|fences".into()),
     }
 }
 
@@ -48,6 +49,19 @@ async fn billing(client: &Client) -> Step {
     // `run` drops the future of `bill` as soon as the lock is lost.
     guard.run(bill(guard.token()?)).await?;
     guard.release().await?;
+    Ok(())
+}
+
+async fn once(client: &Client) -> Step {
+    let request = client.lock("billing").once("2026-12");
+    match request.wait(Duration::from_secs(3_600)).acquire().await {
+        Ok(guard) => {
+            guard.run(bill(guard.token()?)).await?;
+            guard.finish(JobResult::Succeeded, None).await?;
+        }
+        Err(error) if error.is_run_done() => println!("already billed"),
+        Err(error) => return Err(error.into()),
+    }
     Ok(())
 }
 
