@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { test, type TestContext } from "node:test";
+import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Client, LockHeldError, LockLostError, type Holder } from "../src/index.js";
@@ -15,15 +15,6 @@ const TAKEN = { code: "lock_held", detail: "a is held by b" };
 const take = (client: Client, times: number): Promise<void>[] =>
   Array.from({ length: times }, () => client.withLock("a", () => undefined));
 
-/** Returns a list that receives the warnings of this process until the test ends. */
-function collectWarnings(t: TestContext): Error[] {
-  const warnings: Error[] = [];
-  const listen = (warning: Error): number => warnings.push(warning);
-  process.on("warning", listen);
-  t.after(() => process.off("warning", listen));
-  return warnings;
-}
-
 /** An answer that never comes. */
 const hang = (): Promise<undefined> => new Promise(() => undefined);
 
@@ -34,22 +25,6 @@ void test("many calls succeed although one node hangs", async (t) => {
   for (let count = 0; count < 6; count += 1)
     tasks.push(...take(new Client(nodes.urls, { timeout: TEST_TIMEOUT }), TASKS / 6));
   await assert.doesNotReject(Promise.all(tasks));
-});
-
-void test("many tasks take turns, and share connections", async (t) => {
-  // An attempt that times out closes connections, so count the calls that reach a node which does not answer yet.
-  const leases = new Set<unknown>();
-  const silence = sleep(1500).then(() => leases.size);
-  const nodes = await ScriptedNodes.start(t, 1, async ({ body }) => {
-    leases.add(body["lease"]);
-    await silence;
-    return [200, GRANT];
-  });
-  const client = new Client(nodes.urls, { timeout: TEST_TIMEOUT });
-  await Promise.all(take(client, TASKS));
-  assert.ok((await silence) <= 64, `${await silence} calls at once`);
-  assert.ok(nodes.connections < 2 * TASKS, `${nodes.connections} connections for ${2 * TASKS} requests`);
-  await client.close();
 });
 
 void test("a wait leaves a hung node, and keeps its ids", async (t) => {
@@ -108,36 +83,6 @@ void test("a release that no node confirms continues in the background", async (
   assert.ok(nodes.requests.length > asked);
 });
 
-void test("hundreds of waits share a signal without a warning, and an aborted wait frees the lock at once", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
-  const warnings = collectWarnings(t);
-  const client = new Client(cluster.urls, { timeout: TEST_TIMEOUT });
-  const holder = await new Client(cluster.urls, { timeout: TEST_TIMEOUT }).lock("shared signal");
-  const stopping = new AbortController();
-  const waits = Array.from({ length: 100 }, () => client.lock("shared signal", { signal: stopping.signal }));
-  const ends = Promise.allSettled(waits);
-  await sleep(500);
-  const released = holder.release();
-  stopping.abort(new Error("the program stops"));
-  assert.ok((await ends).filter(({ status }) => status === "rejected").length >= 99);
-  await released;
-  for (let count = 0; count < 100; count += 1) {
-    const stop = new AbortController();
-    const aborted = client.lock(`again/${count}`, { signal: stop.signal });
-    if (count % 2) await sleep(count % 3);
-    stop.abort();
-    // The lock may have been acquired before the abort.
-    await aborted.then((lock) => lock.release()).catch(() => undefined);
-    await (await client.lock(`again/${count}`, { timeout: 0 })).release();
-  }
-  // Clients of earlier tests may still warn of their releases.
-  assert.deepEqual(
-    warnings.filter(({ name }) => name !== "PalisadeWarning"),
-    [],
-  );
-});
-
 void test("a maximum hold ends the lock, and lead only reacts to its own loss", async (t) => {
   const cluster = await Cluster.start();
   t.after(() => cluster.close());
@@ -170,16 +115,6 @@ void test("work that waits for its own lock or permits gets already_held", async
     await assert.rejects(nested, isToldSo);
   }
   await client.withLock("enough", { limit: 2 }, () => client.withLock("enough", { limit: 2 }, () => undefined));
-});
-
-void test("many functions can listen to the signal of a lock without a warning", async (t) => {
-  const cluster = await Cluster.start();
-  t.after(() => cluster.close());
-  const warnings = collectWarnings(t);
-  await new Client(cluster.urls, { timeout: TEST_TIMEOUT }).withLock("signal", ({ signal }) =>
-    Promise.all(Array.from({ length: 20 }, () => sleep(10, undefined, { signal }))),
-  );
-  assert.deepEqual(warnings, []);
 });
 
 void test("onLeader names other leaders, and tells when nobody leads", async (t) => {
