@@ -12,13 +12,14 @@ import { setMaxListeners } from "node:events";
 
 import { now, sleep } from "./clock.js";
 import type { Cluster } from "./cluster.js";
-import { LockHeldError, PalisadeError, RefusedError, UnavailableError } from "./errors.js";
+import { LockHeldError, PalisadeError, RefusedError, RunFailedError, UnavailableError } from "./errors.js";
 import type { Json } from "./json.js";
 import { Lease, LEASE_GONE_CODES, type LeaseOptions } from "./lease.js";
 import { Lock } from "./lock.js";
 import { log } from "./log.js";
 import { tokensOf } from "./question.js";
 import type { Renewer } from "./renewer.js";
+import type { Attempt } from "./types.js";
 
 /** The longest time for which the cluster lets a request wait. After this time, the client joins the queue again. */
 const MAX_WAIT = 24 * 3600 * 1000;
@@ -32,6 +33,8 @@ export interface AcquireOptions extends LeaseOptions {
   /** The fields of the HTTP request that describe the locks. `leaseRequest` has the fields that describe the lease. */
   readonly request: Json;
   readonly leaseRequest: Json;
+  /** Whether the cluster records the hold. */
+  readonly isJob: boolean;
   readonly metadata: Json | undefined;
   readonly timeout: number;
   readonly throughOutages: boolean;
@@ -41,7 +44,7 @@ export interface AcquireOptions extends LeaseOptions {
   readonly ownLeaseIds: Set<string> | undefined;
 }
 
-/** The locks of all `withLock` and `lead` calls inside which the current function runs. */
+/** The locks of all calls of `withLock`, `lead`, `once` and `record` inside which the current function runs. */
 export const heldByCaller = new AsyncLocalStorage<readonly Lock[]>();
 
 /** Waits for the locks. If `signal` is aborted, any lock that was already granted is released in the background. */
@@ -123,6 +126,7 @@ async function requestLocks(
   let sent = now();
   if (wait > 0 || metadata) {
     const body = { ...wanted.leaseRequest, metadata, lease: lease.secret };
+    lease.isCreatedFirst = true;
     lease.confirm(sent, await cluster.call("/v1/leases", body, { traceparent }));
   }
   const ids = { lease: lease.secret, request_id: requestId, wait_ms: Math.ceil(wait) };
@@ -133,12 +137,19 @@ async function requestLocks(
   let reply: Json;
   do {
     sent = now();
-    reply = await cluster.call("/v1/acquire", body, options);
+    reply = await cluster.call(wanted.isJob ? "/v1/start" : "/v1/acquire", body, options);
   } while (reply["granted"] !== true);
   await lease.hold(sent, reply);
+  // The caller then cancels the request. After a release, the unused grant would count as an attempt.
+  if (wanted.isJob) signal?.throwIfAborted();
   const tokens = tokensOf(reply["locks"]);
   const names = wanted.names.filter((name) => tokens.has(name));
-  return new Lock(lease, new Map(names.map((name) => [name, tokens.get(name) as number])));
+  const attempt = "attempt" in reply ? { number: reply["attempt"], previous: reply["previous_attempt"] } : undefined;
+  return new Lock(
+    lease,
+    new Map(names.map((name) => [name, tokens.get(name) as number])),
+    attempt as Attempt | undefined,
+  );
 }
 
 /**
@@ -163,10 +174,11 @@ function throwIfCallerHoldsLock(cluster: Cluster, { locks, isOneOf }: AcquireOpt
 
 /**
  * If the lock did not become free, returns a `LockHeldError` whose advice names the options of this client. Returns
- * other errors unchanged.
+ * a `RunFailedError` for a run that has failed, and other errors unchanged.
  */
 function toClientError(error: RefusedError, wanted: AcquireOptions): RefusedError {
   const { problem, code } = error;
+  if (code === "run_failed") return new RunFailedError(problem);
   let reason = problem.detail?.split(";")[0] ?? code;
   if (WAIT_ENDED_CODES.includes(code)) {
     const why = "reason" in problem || "lease_end" in problem ? reason.split(": ").slice(1).join(": ") : "";

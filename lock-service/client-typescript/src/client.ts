@@ -4,10 +4,11 @@ import { acquire, heldByCaller } from "./acquire.js";
 import { timers } from "./clock.js";
 import { Cluster } from "./cluster.js";
 import { reportLeaders } from "./election.js";
-import { LockLostError } from "./errors.js";
+import { LockLostError, RefusedError } from "./errors.js";
 import { createNodes } from "./gateway.js";
+import { endJob, runFields, type Failure } from "./jobs.js";
 import type { Json } from "./json.js";
-import type { ConnectionOptions, Holder, LockEvent, Observer } from "./types.js";
+import type { Attempt, ConnectionOptions, History, Holder, LockEvent, Observer, OnceResult } from "./types.js";
 import { smallestTtl } from "./lease.js";
 import type { Lock } from "./lock.js";
 import { findCluster } from "./login.js";
@@ -83,6 +84,22 @@ export interface LeadOptions extends LockOptions {
   /** Called with the new leader whenever another process becomes the leader, and with `undefined` when nobody leads. */
   readonly onLeader?: ((leader: Holder | undefined) => void) | undefined;
 }
+
+/** The options of `record`. All times are in milliseconds. */
+export interface JobOptions extends Omit<LockOptions, "shared" | "permits" | "limit"> {
+  /** Aborts the wait. If it is aborted during the work, no result is recorded, because the work may be incomplete. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** The options of `once`. */
+export interface OnceOptions extends JobOptions {
+  /** How many attempts the run may have, counting those of all processes. Default: 3. */
+  readonly maxAttempts?: number | undefined;
+  /** Tries the run again even if its last attempt has failed. By default, only an unfinished attempt is repeated. */
+  readonly retryFailed?: boolean | undefined;
+}
+
+type RunWork<T> = (lock: Lock, attempt: Attempt) => T;
 
 const CLIENT_OPTIONS = [
   ...["token", "tokenFile", "ca", "owner", "timeout", "observer"],
@@ -168,7 +185,57 @@ export class Client {
     return this.runAndRelease(await this.lock(names, options), work);
   }
 
-  private async runAndRelease<T>(lock: Lock, work: (lock: Lock) => T): Promise<Awaited<T>> {
+  /**
+   * Like `withLock`, but calls `work` only if the run, such as a date or a version, has not succeeded yet. The cluster
+   * records a success if `work` returns, and a failure if it throws. After a loss of the lock, the attempt is unfinished,
+   * and a process that waits takes over. So work that dies just before its report runs again.
+   *
+   * Throws `RunFailedError` if the run gets no further attempt. If `work` has returned but the cluster does not confirm
+   * the success, throws `LockLostError` or `UnavailableError`.
+   */
+  once<T>(name: string, run: string, work: RunWork<T>): Promise<OnceResult<Awaited<T>>>;
+  once<T>(name: string, run: string, options: OnceOptions, work: RunWork<T>): Promise<OnceResult<Awaited<T>>>;
+  async once<T>(
+    name: string,
+    run: string,
+    ...rest: [RunWork<T>] | [OnceOptions, RunWork<T>]
+  ): Promise<OnceResult<Awaited<T>>> {
+    const [all, work] = rest.length === 1 ? [{} as OnceOptions, rest[0]] : rest;
+    if (typeof work !== "function") throw new TypeError("once needs a lock, a run, and a function that does the work");
+    rejectUnknownOptions(all, [...LOCK_OPTIONS, "maxAttempts", "retryFailed"]);
+    const { maxAttempts, retryFailed, ...options } = all;
+    let lock: Lock;
+    try {
+      lock = await this.checkAndAcquire(name, options, { job: runFields(run, maxAttempts, retryFailed) });
+    } catch (error) {
+      if (error instanceof RefusedError && error.code === "run_done") return { ran: false };
+      throw error;
+    }
+    const end = endJob.bind(undefined, lock, options.signal);
+    return { ran: true, value: await this.runAndRelease(lock, () => work(lock, lock.attempt as Attempt), end) };
+  }
+
+  /** Like `once` without a run: every call runs `work`, and the cluster records the hold and its result. */
+  record<T>(name: string, work: (lock: Lock) => T): Promise<Awaited<T>>;
+  record<T>(name: string, options: JobOptions, work: (lock: Lock) => T): Promise<Awaited<T>>;
+  async record<T>(name: string, ...rest: [(lock: Lock) => T] | [JobOptions, (lock: Lock) => T]): Promise<Awaited<T>> {
+    const [options, work] = rest.length === 1 ? [{} as JobOptions, rest[0]] : rest;
+    if (typeof work !== "function") throw new TypeError("record needs a function that does the work");
+    const lock = await this.checkAndAcquire(name, options, { job: {} });
+    return this.runAndRelease(lock, work, endJob.bind(undefined, lock, options.signal));
+  }
+
+  /** Returns the holds that `once` and `record` have recorded. With `run`, returns only its attempts, and its state. */
+  async history(name: string, run?: string): Promise<History> {
+    const query = new URLSearchParams({ lock: name, ...(run === undefined ? {} : { run }) });
+    return (await this.cluster.call(`/v1/history?${query.toString()}`, undefined)) as unknown as History;
+  }
+
+  private async runAndRelease<T>(
+    lock: Lock,
+    work: (lock: Lock) => T,
+    release: (failure: Failure | undefined) => Promise<void> = () => lock.release(),
+  ): Promise<Awaited<T>> {
     // This timer keeps the process alive. The work might wait for nothing but `lock.signal`, and then Node.js would
     // exit.
     const alive: NodeJS.Timeout = timers().setTimeout(() => alive.refresh(), 2 ** 30);
@@ -178,12 +245,12 @@ export class Client {
       const outer = heldByCaller.getStore()?.filter(({ held }) => held) ?? [];
       result = await heldByCaller.run([...outer, lock], work, lock);
     } catch (error) {
-      const loss: unknown = await lock.release().catch((loss: unknown) => loss);
-      throw loss !== undefined && error instanceof Error && error.name === "AbortError" ? loss : error;
+      const loss: unknown = await release({ error }).catch((loss: unknown) => loss);
+      throw loss instanceof LockLostError && error instanceof Error && error.name === "AbortError" ? loss : error;
     } finally {
       timers().clearTimeout(alive);
     }
-    await lock.release();
+    await release(undefined);
     return result;
   }
 
@@ -197,8 +264,15 @@ export class Client {
     return this.checkAndAcquire(names, options);
   }
 
-  /** Checks the options and acquires the locks. Adds the id of each new lease to `ownLeaseIds`. */
-  private async checkAndAcquire(names: LockNames, options: LockOptions, ownLeaseIds?: Set<string>): Promise<Lock> {
+  /**
+   * Checks the options and acquires the locks. Adds the id of each new lease to `ownLeaseIds`. With `job`, the cluster
+   * records the hold, and the request gets these fields too.
+   */
+  private async checkAndAcquire(
+    names: LockNames,
+    options: LockOptions,
+    { ownLeaseIds, job }: { ownLeaseIds?: Set<string>; job?: Json } = {},
+  ): Promise<Lock> {
     rejectUnknownOptions(options, LOCK_OPTIONS);
     const { shared, permits, limit, minimumHold = 0, value, ttl = 15_000, stopTime = 1000 } = options;
     const smallest = smallestTtl(checkDuration("stopTime", stopTime));
@@ -210,6 +284,9 @@ export class Client {
       throw new TypeError("a lock is either shared or has permits: leave out `shared`, or `permits` and `limit`");
     }
     const mode = shared ? { mode: "shared" } : hasPermits ? { mode: "permits", permits: permits ?? 1, limit } : {};
+    if (job && (typeof names !== "string" || "mode" in mode)) {
+      throw new TypeError("a job has one exclusive lock: give one name, and no `shared`, `permits` or `limit`");
+    }
     const oneOf = checkOneOf(names, "mode" in mode);
     const locks = [oneOf ?? (names as Exclude<LockNames, { oneOf: unknown }>)]
       .flat()
@@ -229,7 +306,8 @@ export class Client {
       locks,
       isOneOf: oneOf !== undefined,
       names: locks.map(({ name }) => name),
-      request: { ...(oneOf ? { one_of: oneOf } : { locks }), value, minimum_hold_ms },
+      request: { ...(job ? { lock: names, ...job } : oneOf ? { one_of: oneOf } : { locks }), value, minimum_hold_ms },
+      isJob: job !== undefined,
       leaseRequest: { ttl_ms: Math.ceil(ttl), owner },
       metadata: checkMetadata(options.metadata),
       ...{ ttl, stopTime, ownLeaseIds, signal, throughOutages },
@@ -260,7 +338,7 @@ export class Client {
     if (onLeader) void reportLeaders(this.cluster, name, ownLeaseIds, onLeader, end.signal);
     try {
       for (;;) {
-        const leadership = await this.checkAndAcquire(name, { throughOutages: true, ...options }, ownLeaseIds);
+        const leadership = await this.checkAndAcquire(name, { throughOutages: true, ...options }, { ownLeaseIds });
         try {
           return await this.runAndRelease(leadership, work);
         } catch (error) {

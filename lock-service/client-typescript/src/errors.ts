@@ -39,6 +39,11 @@ export class LockHeldError extends RefusedError {
   override name = "LockHeldError";
 }
 
+/** The run gets no further attempt: the last one has failed, or it has had `maxAttempts`. */
+export class RunFailedError extends RefusedError {
+  override name = "RunFailedError";
+}
+
 /** No node could serve the request in time. */
 export class UnavailableError extends PalisadeError {
   override name = "UnavailableError";

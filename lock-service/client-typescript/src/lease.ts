@@ -20,6 +20,8 @@ const RATE_DIFFERENCE = 0.01;
 const SCHEDULING_MARGIN = 250;
 /** How long a caller waits for a release. After this time, the release continues in the background. */
 const MAX_RELEASE_WAIT = 2000;
+/** A lease outlasts an outage of the whole cluster, so a result is worth sending for longer than a short TTL. */
+const MIN_FINISH_TIMEOUT = 30_000;
 /** The shortest time between renewals that a node can ask for. */
 const MIN_RENEWAL_PERIOD = 500;
 
@@ -69,6 +71,8 @@ export class Lease {
   loss: LockLostError | undefined;
   /** Called once, when the lock is lost. */
   onLoss: ((loss: LockLostError) => void) | undefined;
+  /** Whether the lease has a request of its own. Such a lease does not end with its last lock. */
+  isCreatedFirst = false;
   /** Whether the lease holds the locks. While it still waits for them, a late renewal is not a loss. */
   private isHolding = false;
   private isEnded = false;
@@ -215,10 +219,34 @@ export class Lease {
    */
   async end(undecidedRequest?: string): Promise<void> {
     if (this.isEnded) return;
+    this.markEnded();
+    await this.free(undecidedRequest);
+  }
+
+  /** Records the result of a job, which releases its lock. Ends the lease even if it throws. */
+  async finish(lock: string, token: number, report: Json): Promise<void> {
+    this.markEnded();
+    const until = now() + Math.max(this.options.ttl, MIN_FINISH_TIMEOUT);
+    try {
+      await this.cluster.call("/v1/finish", { lock, token, lease: this.secret, ...report }, { until });
+    } catch (error) {
+      if (hasHoldEnded(error)) this.markLost(`its result was not recorded (${error.message})`);
+      await this.free(undefined);
+      if (this.loss) throw this.loss;
+      // Other refusals do not tell whether an earlier attempt has recorded the result.
+      throw error instanceof RefusedError ? new UnavailableError(error.message, true) : error;
+    }
+    if (this.isCreatedFirst) await this.releaseOnCluster(undefined, now() + MAX_RELEASE_WAIT);
+  }
+
+  private markEnded(): void {
     this.isEnded = true;
     this.isHolding = false;
     this.endedAt = now();
     this.stopRenewals();
+  }
+
+  private async free(undecidedRequest: string | undefined): Promise<void> {
     if (await this.releaseOnCluster(undecidedRequest, now() + MAX_RELEASE_WAIT)) return;
     const rest = this.releaseOnCluster(undecidedRequest, now() + this.options.ttl).then((isFree) => {
       const names = this.names.join(", ");
@@ -289,6 +317,11 @@ export class Lease {
     // Not at once: other locks may be lost at the same moment, and the observer may be slow.
     timers().setImmediate(this.reportEnd.bind(this));
   }
+}
+
+/** Whether the cluster has refused a request of a holder because it no longer holds the lock. */
+export function hasHoldEnded(error: unknown): error is RefusedError {
+  return isLeaseGone(error) || (error instanceof RefusedError && error.code === "token_stale");
 }
 
 function isLeaseGone(error: unknown): boolean {

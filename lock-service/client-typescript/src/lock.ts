@@ -2,7 +2,9 @@ import { setMaxListeners } from "node:events";
 
 import type { Cluster } from "./cluster.js";
 import { LockLostError } from "./errors.js";
+import type { Json } from "./json.js";
 import type { EndListener, Lease } from "./lease.js";
+import type { Attempt } from "./types.js";
 import { ValueSender } from "./value.js";
 
 // These declarations let programs compile that have neither `@types/node` nor TypeScript's `dom` library.
@@ -37,12 +39,16 @@ export class Lock {
   private releasing: Promise<void> | undefined;
   private values: ValueSender | undefined;
   private hasThrown = false;
+  /** @internal Set if the request has named a run. */
+  readonly attempt: Attempt | undefined;
 
   /** @internal */
   constructor(
     private readonly lease: Lease,
     private readonly tokens: ReadonlyMap<string, number>,
+    attempt?: Attempt,
   ) {
+    this.attempt = attempt;
     this.name = this.names[0] as string;
     forgotten.register(this, lease, lease);
   }
@@ -145,6 +151,12 @@ export class Lock {
     }
   }
 
+  /** @internal Like `release`, and records the result of a job. Also throws if the program has released the lock. */
+  finish(report: Json): Promise<void> {
+    this.releasing = this.checkAndEndLease(report);
+    return this.releasing;
+  }
+
   /** @internal The fencing token, even after a loss. */
   get firstToken(): number {
     return this.tokens.values().next().value as number;
@@ -166,9 +178,10 @@ export class Lock {
     return this.lease.cluster === cluster && this.held ? this.lease.permitsOf(name, countsShared) : 0;
   }
 
-  private async checkAndEndLease(): Promise<void> {
+  private async checkAndEndLease(report?: Json): Promise<void> {
     try {
       this.check();
+      if (report) await this.lease.finish(this.names[0] as string, this.firstToken, report);
     } finally {
       forgotten.unregister(this.lease);
       await this.lease.end();

@@ -6,6 +6,9 @@ import type { Json } from "./json.js";
 /** The fields that a successful reply of each route has. */
 const FIELDS: Record<string, readonly string[]> = {
   "/v1/acquire": ["lease_id", "request_id", "granted", "locks"],
+  "/v1/start": ["lease_id", "request_id", "granted", "locks"],
+  "/v1/finish": ["token", "result"],
+  "/v1/history": ["lock", "holds"],
   "/v1/leases": ["lease_id", "lease"],
   "/v1/renew": ["position"],
   "/v1/update": ["lock", "position"],
@@ -77,7 +80,7 @@ export class Question {
     const lease = asked["lease"] as string | undefined;
     const ids = { lease, lease_id: lease && leaseId(lease), request_id: asked["request_id"] };
     if (Object.entries(ids).some(([name, own]) => (reply[name] ?? own) !== own)) return false;
-    if (reply["granted"] === false) return route === "/v1/acquire";
+    if (reply["granted"] === false) return route === "/v1/acquire" || route === "/v1/start";
     if (reply["code"] === "token_stale") return (reply["token"] ?? asked["token"]) === asked["token"];
     if ("code" in reply) return true;
     if (!FIELDS[route]?.every((name) => name in reply)) return false;
@@ -88,6 +91,15 @@ export class Question {
         if (oneOf) return granted.size === 1 && oneOf.some((name) => granted.has(name));
         return granted.size === locks.length && locks.every(({ name }) => granted.has(name));
       }
+      case "/v1/start": {
+        const granted = tokensOf(reply["locks"]);
+        const hasAttempt = typeof reply["attempt"] === "number";
+        return granted.size === 1 && granted.has(asked["lock"] as string) && hasAttempt === "once" in asked;
+      }
+      case "/v1/finish":
+        return reply["token"] === asked["token"] && reply["result"] === asked["result"];
+      case "/v1/history":
+        return reply["lock"] === asked["lock"];
       case "/v1/locks":
         return reply["lock"] === asked["name"];
       case "/v1/fence":

@@ -21,7 +21,55 @@ export interface LockEvent {
   readonly token?: number;
   readonly owner?: string | null;
   readonly reason?: string;
+  /** The date, in milliseconds since 1970. Events from before the node's start have none. */
+  readonly unix_ms?: number;
   readonly [field: string]: unknown;
+}
+
+/** Which attempt of its run the work of `once` makes. */
+export interface Attempt {
+  /** From 1. */
+  readonly number: number;
+  /** What became of the attempt before this one. After `unfinished`, its work may be done in part, or completely. */
+  readonly previous: "failed" | "unfinished" | undefined;
+}
+
+/** What `once` returns: the result of the work, or that the run had already succeeded. */
+export type OnceResult<T> = { readonly ran: true; readonly value: T } | { readonly ran: false };
+
+/** What has become of a run. It is `unfinished` if its last attempt has ended without a result. */
+export type RunState = "running" | "succeeded" | "failed" | "unfinished";
+
+/** A hold of `once` or `record`. Dates are milliseconds since 1970, on the nodes' clocks. */
+export interface RecordedHold {
+  readonly owner?: string | undefined;
+  readonly lease_id: string;
+  readonly token: number;
+  readonly run?: string;
+  /** The number of the run's attempt, from 1. */
+  readonly attempt?: number;
+  readonly began_unix_ms: number;
+  /** Absent while the lock is held. */
+  readonly ended_unix_ms?: number;
+  readonly duration_ms: number;
+  /** How the hold has ended, such as `release` or `lease_expired`. Absent while the lock is held. */
+  readonly end?: string;
+  /** What the holder has reported, if anything. */
+  readonly result?: "succeeded" | "failed" | undefined;
+  readonly message?: string | undefined;
+}
+
+/** What the cluster has recorded for a lock. */
+export interface History {
+  readonly lock: string;
+  /** The last 100 holds, newest first. */
+  readonly holds: readonly RecordedHold[];
+  /** The last hold of any run that has reported a success, even if it is no longer in `holds`. */
+  readonly last_success?: RecordedHold | undefined;
+  /** The run that you asked for, with the fencing token of its last attempt. Absent if it has had no attempt. */
+  readonly run?: { readonly state: RunState; readonly attempts: number; readonly token: number } | undefined;
+  /** The date at the node that has answered. */
+  readonly unix_ms: number;
 }
 
 /** What the observer learns about a wait or a hold. */

@@ -1,8 +1,6 @@
 import { now } from "./clock.js";
-import { RefusedError, UnavailableError } from "./errors.js";
-import { LEASE_GONE_CODES, type Lease } from "./lease.js";
-
-const NOT_HELD_CODES = [...LEASE_GONE_CODES, "token_stale"];
+import { UnavailableError } from "./errors.js";
+import { hasHoldEnded, type Lease } from "./lease.js";
 
 /** Sends new values of a lease's locks, one after the other. So none overtakes an earlier one. */
 export class ValueSender {
@@ -38,7 +36,7 @@ export class ValueSender {
         this.position = reply["position"] as string;
       }
     } catch (error) {
-      if (!(error instanceof RefusedError && NOT_HELD_CODES.includes(error.code))) throw error;
+      if (!hasHoldEnded(error)) throw error;
       lease.endGrant(`its lease no longer holds it (${error.message})`);
     }
   }

@@ -9,7 +9,15 @@ import http from "node:http";
 import { createInterface } from "node:readline";
 import { json } from "node:stream/consumers";
 
-import { Client, LockHeldError, LockLostError, RefusedError, UnavailableError, type Lock } from "../src/index.js";
+import {
+  Client,
+  LockHeldError,
+  LockLostError,
+  RefusedError,
+  RunFailedError,
+  UnavailableError,
+  type Lock,
+} from "../src/index.js";
 import { Lease } from "../src/lease.js";
 import { Question } from "../src/question.js";
 import { now } from "../src/clock.js";
@@ -29,6 +37,10 @@ interface Request {
   name: string;
   and?: string[];
   one_of?: string[];
+  run: string;
+  max_attempts?: number;
+  retry_failed?: boolean;
+  fails?: boolean;
   owner?: string;
   metadata?: Record<string, string>;
   value?: string | null;
@@ -102,6 +114,17 @@ const functions: Record<string, (request: Request) => object | Promise<object>> 
     } finally {
       waiting = undefined;
     }
+  },
+
+  async once({ name, run, ttl_ms, timeout_ms, max_attempts, retry_failed, fails }) {
+    if (!client) throw new TypeError("open comes first");
+    const times = { ttl: ttl_ms, timeout: timeout_ms, stopTime: ttl_ms / 8 };
+    const options = { ...times, maxAttempts: max_attempts, retryFailed: retry_failed };
+    const result = await client.once(name, run, options, (_, { number, previous = null }) => {
+      if (fails) throw new WorkFailed("the work has failed");
+      return { attempt: number, previous };
+    });
+    return result.ran ? { ran: true, ...result.value } : result;
   },
 
   check() {
@@ -218,8 +241,11 @@ async function post(path: string, body: object): Promise<Record<string, unknown>
 }
 
 class Cancelled extends Error {}
+class WorkFailed extends Error {}
 
 function kind(error: unknown): string {
+  if (error instanceof WorkFailed) return "work";
+  if (error instanceof RunFailedError) return "run_failed";
   if (error instanceof LockHeldError) return "held";
   if (error instanceof LockLostError) return "lost";
   if (error instanceof RefusedError) return "refused";

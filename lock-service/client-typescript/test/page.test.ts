@@ -43,6 +43,7 @@ void test("the examples of the handbook's page run", async (t) => {
   execFileSync("npx", ["tsc"], options);
   const printed = execFileSync(process.execPath, ["out/page.js"], options);
   const lines = printed.replace(/\d+/g, "N").trim().split("\n");
-  const tokens = ["token N", "token N", "acknowledged", "token N", "token N", "N N", "token N"];
+  const job = ["token N", "made the report", "succeeded N"];
+  const tokens = ["token N", ...job, "acknowledged", "token N", "token N", "N N", "token N"];
   assert.deepEqual(lines, [...tokens, "N.N granted", "N.N released", "superseded"]);
 });

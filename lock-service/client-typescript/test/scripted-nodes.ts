@@ -30,6 +30,8 @@ function complete({ path, body }: Pick<Received, "path" | "body">, answer: Json)
   const holds = locks.map(({ name }) => ({ lock: name, token: 7 }));
   const fields: Record<string, Json> = {
     "/v1/acquire": { lease, request_id: body["request_id"], locks: holds },
+    "/v1/start": { lease, request_id: body["request_id"], locks: holds, attempt: 1 },
+    "/v1/finish": { token: body["token"], result: body["result"] },
     "/v1/leases": { lease },
     "/v1/renew": { holds },
     "/v1/cancel": { result: "cancelled" },
@@ -52,6 +54,8 @@ export class ScriptedNodes {
     const nodes = new ScriptedNodes();
     for (let node = 0; node < count; node += 1) {
       const server = http.createServer((request, response) => void nodes.answer(node, request, response, script));
+      // Only the client and the script close connections, however slow the machine is.
+      server.keepAliveTimeout = 0;
       server.on("connection", () => (nodes.connections += 1));
       await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
       test.after(() => {

@@ -5,8 +5,8 @@ import { Claim, Table } from "./table.js";
 
 /**
  * A cluster in memory, without a process or a socket. It imitates exclusive locks, waits, elections, values,
- * `minimumHold`, `holders` and `fence`. It refuses shared locks, permits, `watch` and `onLeader`: test those with a
- * `TestNode`. Its leases never expire.
+ * `minimumHold`, `holders`, `fence`, `once`, `record` and `history`. It refuses shared locks, permits, `watch` and
+ * `onLeader`: test those with a `TestNode`. Its leases never expire.
  */
 export class FakeCluster {
   private readonly table = new Table();
@@ -40,7 +40,7 @@ export class FakeCluster {
     const claim = this.table.holders.get(name);
     if (!claim?.lose) throw new Error(`cannot lose ${name}: the program does not hold it`);
     claim.lose();
-    this.table.remove(claim);
+    this.table.remove(claim, { end: "lease_expired" });
   }
 
   /** Whether anybody holds the lock: your program, or somebody else. */

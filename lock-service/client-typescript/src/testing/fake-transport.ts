@@ -6,6 +6,7 @@ import { now, sleep } from "../clock.js";
 import type { Json } from "../json.js";
 import { leaseId } from "../question.js";
 import type { HttpRequest, HttpResponse, Transport } from "../transport.js";
+import type { Job } from "./history.js";
 import { Claim, type Table } from "./table.js";
 
 /** The TTL in all answers. It is so long that a lock outlasts a stop in a debugger. */
@@ -13,10 +14,13 @@ const TTL = 24 * 3600 * 1000;
 const MAX_LOCKS = 1024;
 
 /** The fields of all request bodies that the fake reads. */
-interface Body {
+interface Body extends Job {
   readonly lease: string;
   readonly leases?: readonly string[];
   readonly request_id: string;
+  readonly lock?: string;
+  readonly result?: "succeeded" | "failed";
+  readonly message?: string;
   readonly one_of?: readonly string[];
   readonly locks?: readonly { readonly name: string; readonly mode?: string }[];
   readonly wait_ms: number;
@@ -59,6 +63,17 @@ export class FakeTransport implements Transport {
         return {};
       case "/v1/acquire":
         return this.acquire(body, signal);
+      case "/v1/start":
+        if (body.once !== undefined && !isRunName(body.once)) {
+          return { code: "invalid_request", detail: "the name of a run has 1 to 128 bytes, and no control characters" };
+        }
+        return this.acquire({ ...body, locks: [{ name: body.lock ?? "" }] }, signal, body);
+      case "/v1/finish":
+        return this.finish(body);
+      case "/v1/history": {
+        const lock = searchParams.get("lock") ?? "";
+        return { lock, ...this.table.history(lock).view(searchParams.get("run") ?? undefined) };
+      }
       case "/v1/leases":
         return this.lease(body.lease);
       case "/v1/renew":
@@ -67,7 +82,7 @@ export class FakeTransport implements Transport {
       case "/v1/cancel":
       case "/v1/leases/revoke": {
         const claim = this.table.find(body.lease);
-        if (claim) this.table.remove(claim);
+        if (claim) this.table.remove(claim, { end: route === "/v1/cancel" ? "cancel" : "revoke" });
         if (claim && route === "/v1/cancel") this.table.endMinimumHold(claim);
         return { lease_id: leaseId(body.lease), result: "cancelled", was_live: true };
       }
@@ -84,7 +99,7 @@ export class FakeTransport implements Transport {
     }
   }
 
-  private async acquire(body: Body, signal: AbortSignal): Promise<Json> {
+  private async acquire(body: Body, signal: AbortSignal, job?: Job): Promise<Json> {
     const { lease, locks = [], one_of, wait_ms, owner, value, minimum_hold_ms } = body;
     const names = one_of ?? locks.map(({ name }) => name);
     if (locks.some(({ mode = "exclusive" }) => mode !== "exclusive")) return notImitated("shared locks and permits");
@@ -94,15 +109,29 @@ export class FakeTransport implements Transport {
     if (names.length > MAX_LOCKS) return { code: "invalid_request", detail: `expected 1 to ${MAX_LOCKS} locks` };
     const claim =
       this.table.find(lease) ??
-      this.table.add(new Claim(lease, names, owner, value, now() + wait_ms, one_of !== undefined, minimum_hold_ms));
+      this.table.add(
+        new Claim(lease, names, owner, value, now() + wait_ms, one_of !== undefined, minimum_hold_ms, job),
+      );
     if (wait_ms > 0) await waitForGrant(claim, signal);
+    if (claim.refusal) return { code: claim.refusal, detail: `the run ${job?.once} of ${names.join()} is over` };
     if (claim.isGranted) {
-      const grant = this.lease(lease);
+      const grant: Json = {
+        ...this.lease(lease),
+        attempt: claim.attempt?.number,
+        previous_attempt: claim.attempt?.previous,
+      };
       return { ...grant, granted: true, request_id: body.request_id, locks: grant["holds"] };
     }
     this.table.remove(claim);
     const detail = `${names.join(", ")} is held by somebody else, or within a minimum hold`;
     return { code: wait_ms > 0 ? "wait_timeout" : "lock_held", detail };
+  }
+
+  private finish({ lock = "", lease, token, result, message }: Body): Json {
+    const claim = this.table.find(lease);
+    if (claim) this.table.remove(claim, { end: "release", result, message });
+    const isRecorded = this.table.history(lock).resultOf(token) === result;
+    return isRecorded ? { token, result } : { code: "lease_ended", detail: "the hold has ended without a result" };
   }
 
   private update({ lease, token, value = null }: Body): Json {
@@ -136,14 +165,18 @@ export class FakeTransport implements Transport {
 
 /** If the request times out first, this throws. The client then repeats the request, and the claim keeps its place. */
 async function waitForGrant(claim: Claim, signal: AbortSignal): Promise<void> {
-  if (claim.isGranted) return;
+  if (claim.isGranted || claim.refusal) return;
   const end = new AbortController();
-  claim.onGrant = () => {
+  claim.onDecision = () => {
     end.abort();
   };
-  signal.addEventListener("abort", claim.onGrant);
+  signal.addEventListener("abort", claim.onDecision);
   await sleep(claim.until - now(), end.signal);
   signal.throwIfAborted();
+}
+
+function isRunName(name: string): boolean {
+  return /^\P{Cc}+$/u.test(name) && Buffer.byteLength(name) <= 128;
 }
 
 function notImitated(what: string): Json {

@@ -1,6 +1,9 @@
 /** The state of the fake cluster: who holds, and who waits. */
 
 import { inBackground } from "../clock.js";
+import { leaseId } from "../question.js";
+import type { Attempt } from "../types.js";
+import { FakeHistory, type Ending, type Job } from "./history.js";
 
 /** Node.js takes a longer delay of a timer for 1 ms. */
 const MAX_DELAY = 2 ** 31 - 1;
@@ -11,7 +14,12 @@ export class Claim {
   readonly tokens = new Map<string, number>();
   /** The value of each lock that has got a new one since the grant. */
   readonly newValues = new Map<string, string | null>();
-  onGrant: (() => void) | undefined;
+  /** Called when the claim is granted or refused. */
+  onDecision: (() => void) | undefined;
+  /** Which attempt of its run the grant is. */
+  attempt: Attempt | undefined;
+  /** The code of the refusal, if the claim must not try its run. */
+  refusal: string | undefined;
   /** Tells the program of a loss. It is set when the program gets the locks. */
   lose: (() => void) | undefined;
 
@@ -26,6 +34,8 @@ export class Claim {
     /** Whether the claim wants only one of `names`. */
     readonly isOneOf = false,
     readonly minimumHold = 0,
+    /** Set if the hold is recorded. */
+    readonly job?: Job,
   ) {}
 
   get isGranted(): boolean {
@@ -41,7 +51,14 @@ export class Table {
   private readonly claims = new Set<Claim>();
   /** The claim whose minimum hold keeps others from each lock. */
   private readonly blockers = new Map<string, Claim>();
+  private readonly histories = new Map<string, FakeHistory>();
   private lastToken = 0;
+
+  history(name: string): FakeHistory {
+    const history = this.histories.get(name) ?? new FakeHistory();
+    this.histories.set(name, history);
+    return history;
+  }
 
   find(secret: string): Claim | undefined {
     return [...this.claims].find((claim) => claim.secret === secret);
@@ -55,9 +72,12 @@ export class Table {
   }
 
   /** Ends the wait of the claim, and frees its locks. */
-  remove(claim: Claim): void {
+  remove(claim: Claim, how: Ending = { end: "revoke" }): void {
     this.claims.delete(claim);
-    for (const name of claim.names) if (this.holders.get(name) === claim) this.holders.delete(name);
+    for (const name of claim.names.filter((name) => this.holders.get(name) === claim)) {
+      this.holders.delete(name);
+      if (claim.job) this.history(name).end(how);
+    }
     this.grantWaiting();
   }
 
@@ -71,11 +91,23 @@ export class Table {
     inBackground(Math.min(claim.minimumHold, MAX_DELAY), this.endMinimumHold.bind(this, claim));
   }
 
-  /** Grants each claim whose locks are free, and not wanted by an earlier one. */
+  /** Grants each claim whose locks are free, and not wanted by an earlier one. Refuses those whose run is over. */
   private grantWaiting(): void {
     const wanted = new Set<string>();
     for (const claim of this.claims) {
       if (claim.isGranted) continue;
+      const {
+        job,
+        names: [first = ""],
+        secret = "",
+        owner,
+      } = claim;
+      claim.refusal = job && this.history(first).refusalOf(job);
+      if (claim.refusal) {
+        this.claims.delete(claim);
+        claim.onDecision?.();
+        continue;
+      }
       const free = claim.names.filter(
         (name) => !this.holders.has(name) && !this.blockers.has(name) && !wanted.has(name),
       );
@@ -91,7 +123,9 @@ export class Table {
         claim.tokens.set(name, this.lastToken);
       }
       if (claim.minimumHold > 0) this.startMinimumHold(claim);
-      claim.onGrant?.();
+      claim.attempt =
+        job && this.history(first).begin(job, { lease_id: leaseId(secret), token: this.lastToken, owner });
+      claim.onDecision?.();
     }
   }
 }

@@ -1,0 +1,45 @@
+/** Jobs are holds that the cluster records, together with the result of their work. */
+
+import { LockLostError } from "./errors.js";
+import type { Json } from "./json.js";
+import type { Lock } from "./lock.js";
+import { warn } from "./log.js";
+
+const MAX_MESSAGE_BYTES = 512;
+
+/** What the work has thrown. That can be any value, even `undefined`. */
+export interface Failure {
+  readonly error: unknown;
+}
+
+/** Checks the arguments of `once`, and returns them as fields of the request. */
+export function runFields(run: unknown, maxAttempts: number | undefined, retryFailed: unknown): Json {
+  if (typeof run !== "string") throw new TypeError("`once` needs the name of a run, such as a date or a version");
+  if (maxAttempts !== undefined && !(Number.isInteger(maxAttempts) && maxAttempts >= 1)) {
+    throw new RangeError(`\`maxAttempts\` must be a whole number from 1, not ${maxAttempts}`);
+  }
+  return { once: run, max_attempts: maxAttempts, retry_failed: retryFailed };
+}
+
+/** Reports the result of the work, and releases the lock. Throws unless the cluster has recorded the result. */
+export async function endJob(lock: Lock, signal: AbortSignal | undefined, failure: Failure | undefined): Promise<void> {
+  // Work that was told to stop may be incomplete, even if it has returned.
+  if (signal?.aborted) {
+    await lock.release();
+    throw signal.reason;
+  }
+  try {
+    await lock.finish(failure ? { result: "failed", message: typeOf(failure.error) } : { result: "succeeded" });
+  } catch (error) {
+    // The caller gets the error of the work instead.
+    const isHidden = failure !== undefined && !(error instanceof LockLostError);
+    if (isHidden) warn(`${lock.name}: the failure of the job may not be recorded: ${String(error)}`);
+    throw error;
+  }
+}
+
+/** Others can read the history, so it does not get the error's message, which may contain secrets. */
+function typeOf(error: unknown): string {
+  const type = error instanceof Error ? error.constructor.name : typeof error;
+  return type.slice(0, new TextEncoder().encodeInto(type, new Uint8Array(MAX_MESSAGE_BYTES)).read);
+}

@@ -1,0 +1,66 @@
+/** Tests the requests of jobs. The rules for runs are tested in testing.test.ts, with the fake and a real node. */
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+
+import { Client, type JobOptions } from "../src/index.js";
+import { eventually, TEST_TIMEOUT } from "./cluster.js";
+import { GRANT, ScriptedNodes } from "./scripted-nodes.js";
+
+const PATIENT = { timeout: TEST_TIMEOUT };
+const work = (): string => "done";
+
+void test("wrong arguments of a job send nothing", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, () => [200, GRANT]);
+  const client = new Client(nodes.urls, PATIENT);
+  for (const names of [["a", "b"], { oneOf: ["a"] }] as unknown as string[]) {
+    await assert.rejects(client.once(names, "v1", work), /TypeError: a job has one exclusive lock/);
+  }
+  for (const mode of [{ shared: true }, { limit: 2 }] as unknown as JobOptions[]) {
+    await assert.rejects(client.record("a", mode, work), /TypeError: a job has one exclusive lock/);
+  }
+  await assert.rejects(client.once("a", undefined as unknown as string, work), /TypeError: .* name of a run/);
+  await assert.rejects(client.record("a", { retryFailed: true } as JobOptions, work), /unknown option `retryFailed`/);
+  for (const maxAttempts of [0, 1.5, NaN])
+    await assert.rejects(client.once("a", "v1", { maxAttempts }, work), RangeError);
+  assert.deepEqual(nodes.requests, []);
+});
+
+void test("after a result, only a lease that was created first is revoked", async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, () => [200, GRANT]);
+  const seen: string[] = [];
+  const client = new Client(nodes.urls, { ...PATIENT, observer: ({ kind }) => seen.push(kind) });
+  await client.once("a", "v1", work);
+  assert.deepEqual([nodes.to("/v1/leases/revoke"), seen], [[], ["waiting", "acquired", "released"]]);
+  await client.once("a", "v2", { metadata: { version: "2" } }, work);
+  await eventually("the lease is revoked", () => nodes.to("/v1/leases/revoke").length);
+});
+
+void test("a grant that comes after an abort is cancelled, so that it is no attempt", async (t) => {
+  const stopping = new AbortController();
+  const nodes = await ScriptedNodes.start(t, 1, () => {
+    stopping.abort();
+    return [200, GRANT];
+  });
+  const client = new Client(nodes.urls, PATIENT);
+  await assert.rejects(client.once("a", "v1", { signal: stopping.signal }, work), { name: "AbortError" });
+  await eventually("the lease is revoked", () => nodes.to("/v1/leases/revoke").length);
+  assert.notDeepEqual(nodes.to("/v1/cancel"), []);
+});
+
+void test("if a failure is not recorded, the caller gets the work's error and a warning", PATIENT, async (t) => {
+  const nodes = await ScriptedNodes.start(t, 1, ({ path }) =>
+    path === "/v1/finish" ? [404, { code: "hold_not_found" }] : [200, GRANT],
+  );
+  const error = new Error();
+  Object.defineProperty(error, "constructor", { value: { name: "€".repeat(200) } });
+  const warned = once(process, "warning");
+  await assert.rejects(
+    new Client(nodes.urls, PATIENT).once("a", "v1", () => Promise.reject(error)),
+    error,
+  );
+  assert.match(String(await warned), /the failure of the job may not be recorded/);
+  assert.equal(nodes.to("/v1/finish")[0]?.body["message"], "€".repeat(170));
+  await eventually("the lock is released", () => nodes.to("/v1/leases/revoke").length);
+});
