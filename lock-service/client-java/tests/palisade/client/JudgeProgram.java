@@ -50,7 +50,7 @@ final class JudgeProgram {
             Map<String, Object> request = Json.object(Json.read(line));
             switch (String.valueOf(request.get("f"))) {
                 case "lock" -> program.lockInBackground(request);
-                case "tasks", "take", "give_back" -> measurements.add(start(() -> program.answer(request)));
+                case "tasks", "take", "give_back", "once" -> measurements.add(start(() -> program.answer(request)));
                 default -> program.answer(request);
             }
         }
@@ -86,6 +86,12 @@ final class JudgeProgram {
         } catch (UnavailableException failure) {
             error = "unavailable";
             message = failure.getMessage();
+        } catch (RunFailedException failure) {
+            error = "run_failed";
+            message = failure.getMessage();
+        } catch (WorkFailed failure) {
+            error = "work";
+            message = "the work has failed";
         } catch (RefusedException failure) {
             error = "refused";
             message = failure.getMessage();
@@ -127,6 +133,9 @@ final class JudgeProgram {
             }
             case "lock" -> {
                 return lock(request);
+            }
+            case "once" -> {
+                return once(request);
             }
             case "check" -> {
                 return Map.of("token", held().token());
@@ -199,6 +208,13 @@ final class JudgeProgram {
         Map<String, String> metadata = new HashMap<>();
         Json.object(request.get("metadata")).forEach((key, value) -> metadata.put(key, (String) value));
         wanted.metadata(metadata);
+        HeldLock taken = withTimes(wanted, request).acquire();
+        set(taken);
+        token.complete(taken.tokens().values().iterator().next());
+        return Map.of("token", token.join());
+    }
+
+    private static LockRequest withTimes(LockRequest wanted, Map<String, Object> request) {
         if (request.get("ttl_ms") != null) {
             long ttl = Json.number(request, "ttl_ms");
             // Very short TTLs need a stop time below the default.
@@ -207,10 +223,32 @@ final class JudgeProgram {
         if (request.get("timeout_ms") != null) {
             wanted.timeout(Duration.ofMillis(Json.number(request, "timeout_ms")));
         }
-        HeldLock taken = wanted.acquire();
-        set(taken);
-        token.complete(taken.tokens().values().iterator().next());
-        return Map.of("token", token.join());
+        return wanted;
+    }
+
+    private static final class WorkFailed extends RuntimeException {
+        private static final long serialVersionUID = 1;
+    }
+
+    private Map<String, Object> once(Map<String, Object> request) throws InterruptedException {
+        LockRequest wanted = withTimes(client.lock(Json.text(request, "name")), request);
+        if (request.get("max_attempts") != null) {
+            wanted.maxAttempts((int) Json.number(request, "max_attempts"));
+        }
+        if (Boolean.TRUE.equals(request.get("retry_failed"))) {
+            wanted.retryFailed();
+        }
+        Map<String, Object> answer = new HashMap<>();
+        boolean ran = wanted.once(Json.text(request, "run"), held -> {
+            if (Boolean.TRUE.equals(request.get("fails"))) {
+                throw new WorkFailed();
+            }
+            RunState previous = held.attempt().previous();
+            answer.put("attempt", held.attempt().number());
+            answer.put("previous", previous == null ? null : previous.name().toLowerCase(Locale.ROOT));
+        });
+        answer.put("ran", ran);
+        return answer;
     }
 
     private static List<String> texts(Object array) {

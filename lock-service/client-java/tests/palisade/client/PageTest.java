@@ -80,7 +80,8 @@ class PageTest {
             String imports = code.lines().filter(line -> line.startsWith("import ")).collect(Collectors.joining("\n"));
             String source = PROGRAM_TEMPLATE.formatted(imports, code.replaceAll("(?m)^import .*$", ""));
             String printed = run(folder, "Page", source);
-            assertTrue(Pattern.compile("nobody else is here; fencing token \\d+\nheld 1 time.*granted.*released.*SUPERSEDED", Pattern.DOTALL)
+            assertTrue(Pattern.compile("nobody else is here; fencing token \\d+\nmade the report\nSUCCEEDED 1\n"
+                    + "held 1 time.*granted.*released.*SUPERSEDED", Pattern.DOTALL)
                     .matcher(printed).find(), printed);
         }
     }

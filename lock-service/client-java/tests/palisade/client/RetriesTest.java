@@ -52,6 +52,25 @@ class RetriesTest {
     }
 
     @Test
+    void a_quota_that_stays_exceeded_is_reported_as_refused() throws Exception {
+        Map<String, Object> quota =
+                Map.of("code", "quota_exceeded", "retryable", true, "outcome", "not_applied", "retry_after_ms", 5_000);
+        try (var nodes = new ScriptedNodes(1, request -> Answer.of(429, quota));
+                var client = nodes.client().timeout(ofSeconds(5)).build()) {
+            // On a busy machine, an attempt can time out. Then the client rightly says that the outcome is unknown.
+            eventually("a call has got all its answers", () -> {
+                var error = assertThrows(PalisadeException.class, () -> client.lock("a").timeout(ZERO).acquire());
+                if (error instanceof RefusedException refused) {
+                    assertEquals(List.of("quota_exceeded", false), List.of(refused.code(), refused.maybeApplied()));
+                    return true;
+                }
+                assertTrue(error.getMessage().contains("no answer in time"), error.getMessage());
+                return false;
+            });
+        }
+    }
+
+    @Test
     void granted_false_means_still_waiting_whatever_the_status() throws Exception {
         var statuses = new ConcurrentLinkedQueue<>(List.of(202, 200, 409, 503));
         try (var nodes = new ScriptedNodes(1, request -> {

@@ -105,6 +105,9 @@ final class ScriptedNodes implements AutoCloseable {
         switch (request.path) {
             case "/v1/acquire" -> fields.putAll(Map.of("lease", lease, "request_id", request.body.get("request_id"), "locks",
                     Json.objects(request.body.get("locks")).stream().map(lock -> Map.of("lock", lock.get("name"), "token", 7)).toList()));
+            case "/v1/start" -> fields.putAll(Map.of("lease", lease, "request_id", request.body.get("request_id"), "attempt", 1,
+                    "locks", List.of(Map.of("lock", "a", "token", 7))));
+            case "/v1/finish" -> fields.putAll(Map.of("token", 7, "result", request.body.get("result")));
             case "/v1/renew" -> fields.put("holds", List.of(Map.of("lock", "a", "token", 7)));
             case "/v1/cancel" -> fields.put("result", "cancelled");
             case "/v1/leases/revoke" -> fields.put("was_live", true);

@@ -56,7 +56,8 @@ class Call {
      * is known too.
      */
     private static final Set<String> DECISION_CODES = Set.of("lease_not_found", "lock_held", "already_held", "already_waiting",
-            "mode_mismatch", "token_stale", "grant_ended", "lease_ended", "wait_timeout", "position_gone");
+            "mode_mismatch", "token_stale", "grant_ended", "lease_ended", "wait_timeout", "position_gone", "run_done",
+            "run_failed");
 
     private static final String PEER_PORT_HINT = "nodes use this port for each other";
     private static final String PROXY_PASSWORD_HINT = "the proxy wants a valid user and password (HTTP 407)";

@@ -11,15 +11,17 @@ import java.util.concurrent.locks.ReentrantLock;
 public final class HeldLock implements AutoCloseable {
     final Lease lease;
     final Map<String, Long> tokens;
+    private final Attempt attempt;
     /** Lets calls of {@link #setValue} run in their order, so that no call overtakes an earlier one. */
     private final ReentrantLock updating = new ReentrantLock(true);
     /** The position of the grant or the last update. The answer to the next update must be later. */
     private String position;
 
-    HeldLock(Lease lease, Map<String, Long> tokens, String position) {
+    HeldLock(Lease lease, Map<String, Long> tokens, String position, Attempt attempt) {
         this.lease = lease;
         this.tokens = tokens;
         this.position = position;
+        this.attempt = attempt;
     }
 
     /** The name of the first lock that was acquired. With {@link PalisadeClient#lockOneOf}, this is the lock you got. */
@@ -44,6 +46,11 @@ public final class HeldLock implements AutoCloseable {
     public Map<String, Long> tokens() {
         lease.check();
         return tokens;
+    }
+
+    /** In {@link LockRequest#once}, which attempt of the run this is. Otherwise null. */
+    public Attempt attempt() {
+        return attempt;
     }
 
     /**
@@ -96,7 +103,7 @@ public final class HeldLock implements AutoCloseable {
                     .answer();
             position = Json.text(answer, "position");
         } catch (RefusedException error) {
-            if (Lease.isLeaseGone(error) || error.code().equals("token_stale")) {
+            if (Lease.hasHoldEnded(error)) {
                 lease.lose("the cluster refused a new value (" + error.getMessage() + ")");
                 lease.check();
             }

@@ -7,6 +7,7 @@ import java.nio.charset.StandardCharsets;
 import java.security.MessageDigest;
 import java.security.NoSuchAlgorithmException;
 import java.security.SecureRandom;
+import java.util.HashMap;
 import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
@@ -27,6 +28,8 @@ class Lease {
     private static final long FOREVER = Long.MAX_VALUE / 2;
     /** How long a caller waits for a release. After this time, the release continues in the background. */
     static final long MAX_RELEASE_WAIT = 3_000;
+    /** A lease outlasts an outage of the whole cluster, so a result is worth sending for longer than a short TTL. */
+    private static final long MIN_FINISH_TIMEOUT = 30_000;
     /** A renewal gives up this long before the deadline, so that the report of the loss can contain its error. */
     private static final long RENEWAL_MARGIN = 50;
     /** About how many bytes a lock takes in the answer to a renewal, besides its name. */
@@ -50,6 +53,8 @@ class Lease {
     /** Is told when the hold ends. */
     volatile Reporter reporter;
 
+    /** Whether the lease has a request of its own. Such a lease does not end with its last lock. */
+    boolean isCreatedFirst;
     /** Whether the lease may exist in the cluster. */
     private boolean mayExist;
     /** The request id of an acquire whose outcome is unknown, or null. */
@@ -176,7 +181,7 @@ class Lease {
             undecidedRequest = null;
             isHeld = true;
             holdUntil = maximumHold > 0 ? now() + maximumHold : FOREVER;
-            HeldLock lock = new HeldLock(this, tokens, position);
+            HeldLock lock = new HeldLock(this, tokens, position, Attempt.of(grant));
             heldLock = new WeakReference<>(lock);
             return lock;
         }
@@ -195,9 +200,13 @@ class Lease {
             markLost("it was held for longer than its maximum hold of " + maximumHold + " ms");
         }
         if (loss != null) {
-            throw new LockLostException(names() + ": the lock is not held: " + loss);
+            throw lostError(loss);
         }
         return Math.min(deadline, holdUntil) - now;
+    }
+
+    private LockLostException lostError(String reason) {
+        return new LockLostException(names() + ": the lock is not held: " + reason);
     }
 
     /** Whether the lock was lost. A release is not a loss. */
@@ -373,7 +382,52 @@ class Lease {
         return error instanceof RefusedException refused && LEASE_GONE_CODES.contains(refused.code());
     }
 
+    /** Whether the cluster has refused a request of a holder because it no longer holds the lock. */
+    static boolean hasHoldEnded(RefusedException error) {
+        return isLeaseGone(error) || error.code().equals("token_stale");
+    }
+
     // Releasing locks.
+
+    /**
+     * Records the result of a job, which releases its lock. Throws unless the cluster confirms the result. If the lock
+     * was already lost, the caller must still call {@link #release}.
+     */
+    void finish(Map<String, Object> report) throws InterruptedException {
+        Map<String, Object> body = new HashMap<>(report);
+        synchronized (this) {
+            check();
+            isReleased = true;
+            markLost("it has been released");
+            granted.forEach((lock, token) -> body.putAll(Map.of("lock", lock, "token", token, "lease", secret)));
+        }
+        long releasedAt = now();
+        LockLostException lossError = null;
+        boolean isGone = false;
+        try {
+            call("/v1/finish", body).until(releasedAt + Math.max(ttl, MIN_FINISH_TIMEOUT)).release().answer();
+            isGone = !isCreatedFirst;
+        } catch (RefusedException error) {
+            if (!hasHoldEnded(error)) {
+                throw new UnavailableException(error.getMessage(), error.maybeApplied(), false);
+            }
+            lossError = lostError("its result was not recorded (" + error.getMessage() + ")");
+            synchronized (this) {
+                reportLoss(lossError);
+            }
+            throw lossError;
+        } finally {
+            try {
+                if (isGone) {
+                    cluster.forget(this);
+                } else {
+                    free();
+                }
+            } finally {
+                reporter.reportEnd(releasedAt, lossError);
+            }
+        }
+    }
 
     /** Releases the lock. Throws if the lock was already lost. A second call does nothing. */
     void release() {

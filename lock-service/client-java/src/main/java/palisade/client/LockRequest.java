@@ -47,6 +47,8 @@ public final class LockRequest {
     private Map<String, String> metadata = Map.of();
     private long timeout = FOREVER;
     private boolean throughOutages;
+    /** Whether the cluster records the hold. It is set only in the copy that {@link #asJob} makes. */
+    private boolean isJob;
     long ttl = 15_000;
     long stopTime = 1_000;
     long maximumHold;
@@ -174,6 +176,24 @@ public final class LockRequest {
         return this;
     }
 
+    /** For {@link #once}: how many attempts the run may have, counting those of all processes; 3 by default. */
+    public LockRequest maxAttempts(int attempts) {
+        if (attempts < 1) {
+            throw new IllegalArgumentException("a run needs at least 1 attempt, not " + attempts);
+        }
+        options.put("max_attempts", attempts);
+        return this;
+    }
+
+    /**
+     * For {@link #once}: tries the run again even if its last attempt has failed. By default, only an unfinished attempt
+     * is repeated.
+     */
+    public LockRequest retryFailed() {
+        options.put("retry_failed", true);
+        return this;
+    }
+
     /** A text that everybody can read while the lock is held, such as the holder's address. */
     public LockRequest value(String text) {
         options.put("value", text);
@@ -255,13 +275,17 @@ public final class LockRequest {
      * must be one exclusive lock.
      */
     public FencedLock asLock() {
-        if (isOneOf || locks.size() > 1 || locks.get(0).containsKey("mode")) {
-            throw new IllegalArgumentException("asLock() does not work with lockOneOf, and(...), shared() or permits(...)");
-        }
+        checkOneExclusiveLock("asLock()");
         if (timeout != FOREVER) {
             throw new IllegalArgumentException("asLock() does not work with timeout(...): pass the time to tryLock");
         }
         return new FencedLock(names(), new LockRequest(this), client.fencedHolds);
+    }
+
+    private void checkOneExclusiveLock(String method) {
+        if (isOneOf || locks.size() > 1 || locks.get(0).containsKey("mode")) {
+            throw new IllegalArgumentException(method + " does not work with lockOneOf, and(...), shared() or permits(...)");
+        }
     }
 
     /** In an election, adds the id of each new lease to {@code ownLeaseIds}. Otherwise, {@code ownLeaseIds} is null. */
@@ -272,6 +296,9 @@ public final class LockRequest {
         if (ttl < smallest) {
             throw new IllegalArgumentException("a ttl of " + ttl + " ms is too short to stop in " + stopTime
                     + " ms: take " + smallest + " ms or more");
+        }
+        if (!options.containsKey("once") && (options.containsKey("max_attempts") || options.containsKey("retry_failed"))) {
+            throw new IllegalArgumentException("maxAttempts(...) and retryFailed() work only with once(...)");
         }
         Reporter reporter = new Reporter(client, lockNames());
         reporter.reportWait();
@@ -346,6 +373,7 @@ public final class LockRequest {
                 described.put("metadata", metadata);
             }
             Call create = client.call("/v1/leases", described).patientUntil(patientUntil);
+            lease.isCreatedFirst = true;
             Map<String, Object> created = lease.create(create);
             lease.confirm(create.sent(), created);
         }
@@ -353,11 +381,11 @@ public final class LockRequest {
         Map<String, Object> body = new HashMap<>(options);
         body.putAll(fields);
         body.putAll(Map.of("request_id", id, "wait_ms", wait));
-        body.putAll(isOneOf ? Map.of("one_of", lockNames()) : Map.of("locks", locks));
+        body.putAll(isJob ? Map.of("lock", lockNames().get(0)) : isOneOf ? Map.of("one_of", lockNames()) : Map.of("locks", locks));
         Map<String, Object> reply;
         Call acquire;
         do {
-            acquire = client.call("/v1/acquire", body).patientUntil(patientUntil);
+            acquire = client.call(isJob ? "/v1/start" : "/v1/acquire", body).patientUntil(patientUntil);
             if (wait > 0) {
                 // A node can hang after it has granted the lock. Short requests let the client learn of the grant soon.
                 acquire.until(latest).waiting(Math.min(wait, Math.min(ttl / 2, MAX_POLL)));
@@ -398,11 +426,14 @@ public final class LockRequest {
 
     /**
      * If the lock did not become free, returns a {@link LockHeldException} whose advice names the methods of this
-     * client. Returns other errors unchanged.
+     * client. Returns a {@link RunFailedException} for a run that has failed, and other errors unchanged.
      */
     private RefusedException toClientError(RefusedException error) {
         Map<String, Object> problem = error.problem;
         String detail = String.valueOf(problem.get("detail"));
+        if (error.code().equals("run_failed")) {
+            return new RunFailedException(problem, detail);
+        }
         String reason = detail.split(";", 2)[0];
         if (WAIT_ENDED_CODES.contains(error.code())) {
             int why = problem.containsKey("reason") || problem.containsKey("lease_end") ? reason.indexOf(": ") : -1;
@@ -425,6 +456,52 @@ public final class LockRequest {
             lock.lease.isBoundToThread = true;
             return work.call();
         }
+    }
+
+    /**
+     * Acquires the lock and runs {@code job}, unless the run, such as a date or a version, has already succeeded. The
+     * cluster records a success if the job returns, and a failure if it throws.
+     *
+     * <p>If the lock is lost or the thread is interrupted, the attempt is unfinished, and a process that waits takes
+     * over. So work that dies just before its report runs again.
+     *
+     * @return true if this call has done the run, and false if the run had already succeeded
+     * @throws RunFailedException if the run gets no further attempt
+     * @throws LockLostException after the job, if the lock was lost
+     * @throws UnavailableException before the job as in {@link #acquire}, and after it if no node confirms the success
+     */
+    public <E extends Exception> boolean once(String run, Job<E> job) throws E, InterruptedException {
+        if (run == null) {
+            throw new IllegalArgumentException("once(...) needs the name of a run, such as a date or a version");
+        }
+        LockRequest request = asJob("once(...)", job);
+        request.options.put("once", run);
+        HeldLock lock;
+        try {
+            lock = request.acquire();
+        } catch (RefusedException error) {
+            if (error.code().equals("run_done")) {
+                return false;
+            }
+            throw error;
+        }
+        JobRunner.run(lock, job);
+        return true;
+    }
+
+    /** Like {@link #once} without a run: every call runs {@code job}, and the cluster records the hold and its result. */
+    public <E extends Exception> void record(Job<E> job) throws E, InterruptedException {
+        JobRunner.run(asJob("record(...)", job).acquire(), job);
+    }
+
+    private LockRequest asJob(String method, Job<?> job) {
+        checkOneExclusiveLock(method);
+        if (job == null) {
+            throw new IllegalArgumentException(method + " needs a job");
+        }
+        LockRequest request = new LockRequest(this);
+        request.isJob = true;
+        return request;
     }
 
     /** What a leader does. */

@@ -98,6 +98,17 @@ public class PalisadeClient implements AutoCloseable {
         return Fence.valueOf(Json.text(reply, "verdict").toUpperCase(Locale.ROOT));
     }
 
+    /** Returns the holds that {@link LockRequest#once} and {@link LockRequest#record} have recorded for a lock. */
+    public History history(String name) throws InterruptedException {
+        return history(name, null);
+    }
+
+    /** Like {@link #history(String)}, but returns only the attempts of one run, and its state. */
+    public History history(String name, String run) throws InterruptedException {
+        String query = "lock=" + encoded(name) + (run == null ? "" : "&run=" + encoded(run));
+        return History.of(call("/v1/history?" + query, null).answer());
+    }
+
     /** The events of one lock. */
     public Watch watch(String name) {
         return new Watch(cluster, "lock=" + encoded(name));

@@ -16,15 +16,18 @@ import java.util.stream.Collectors;
  */
 final class Question {
     /** The fields that a successful reply of each route has. */
-    private static final Map<String, List<String>> FIELDS = Map.of(
-            "/v1/acquire", List.of("lease_id", "request_id", "granted", "locks"),
-            "/v1/leases", List.of("lease_id", "lease"),
-            "/v1/renew", List.of("position"),
-            "/v1/update", List.of("lock"),
-            "/v1/leases/revoke", List.of("lease_id", "was_live"),
-            "/v1/cancel", List.of("result"),
-            "/v1/locks", List.of("lock", "holders"),
-            "/v1/fence", List.of("lock", "token", "verdict"));
+    private static final Map<String, List<String>> FIELDS = Map.ofEntries(
+            Map.entry("/v1/acquire", List.of("lease_id", "request_id", "granted", "locks")),
+            Map.entry("/v1/start", List.of("lease_id", "request_id", "granted", "locks")),
+            Map.entry("/v1/finish", List.of("token", "result")),
+            Map.entry("/v1/history", List.of("lock", "holds")),
+            Map.entry("/v1/leases", List.of("lease_id", "lease")),
+            Map.entry("/v1/renew", List.of("position")),
+            Map.entry("/v1/update", List.of("lock")),
+            Map.entry("/v1/leases/revoke", List.of("lease_id", "was_live")),
+            Map.entry("/v1/cancel", List.of("result")),
+            Map.entry("/v1/locks", List.of("lock", "holders")),
+            Map.entry("/v1/fence", List.of("lock", "token", "verdict")));
 
     private final String route;
     private final Map<String, Object> asked;
@@ -44,17 +47,21 @@ final class Question {
         String secret = Json.text(asked, "lease");
         if (differs(reply.get("lease"), secret) || differs(reply.get("request_id"), asked.get("request_id"))
                 || differs(reply.get("lease_id"), secret == null ? null : Lease.idOf(secret))
-                || route.equals("/v1/update") && differs(reply.get("token"), asked.get("token"))) {
+                || (route.equals("/v1/update") || route.equals("/v1/finish")) && differs(reply.get("token"), asked.get("token"))) {
             return false;
         }
         if (Boolean.FALSE.equals(reply.get("granted"))) {
-            return route.equals("/v1/acquire");
+            return route.equals("/v1/acquire") || route.equals("/v1/start");
         }
         if (reply.containsKey("code")) {
             return true;
         }
         return reply.keySet().containsAll(FIELDS.get(route)) && condition.test(reply) && switch (route) {
             case "/v1/acquire" -> isGrantedBy(tokensOf(reply.get("locks")).keySet());
+            case "/v1/start" -> tokensOf(reply.get("locks")).keySet().equals(Set.of(asked.get("lock")))
+                    && asked.containsKey("once") == (Json.number(reply, "attempt") > 0);
+            case "/v1/finish" -> asked.get("token").equals(reply.get("token")) && asked.get("result").equals(reply.get("result"));
+            case "/v1/history" -> asked.get("lock").equals(reply.get("lock"));
             case "/v1/locks" -> asked.get("name").equals(reply.get("lock"));
             case "/v1/fence" -> asked.get("lock").equals(reply.get("lock"))
                     && asked.get("token").equals(String.valueOf(reply.get("token")));

@@ -9,9 +9,9 @@ import palisade.client.PalisadeClient;
 /**
  * A cluster in memory, for unit tests. Its clients are real clients, but they use no sockets.
  *
- * <p>It imitates exclusive locks, waits, elections, values, {@code holders} and {@code fence}. Its leases never expire,
- * but a minimum hold ends in real time. It refuses shared locks, permits and watches: test those with a
- * {@link TestNode}.
+ * <p>It imitates exclusive locks, waits, elections, values, jobs with their histories, {@code holders} and
+ * {@code fence}. Its leases never expire, but a minimum hold ends in real time. It refuses shared locks, permits and
+ * watches: test those with a {@link TestNode}.
  */
 public final class FakeCluster implements AutoCloseable {
     private final FakeLocks locks = new FakeLocks();

@@ -1,5 +1,6 @@
 package palisade.client.testing;
 
+import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -29,6 +30,10 @@ final class FakeLocks {
         final Map<String, Long> tokens = new LinkedHashMap<>();
         final Map<String, Object> valueByName = new HashMap<>();
         long minimumHoldUntil;
+        /** The fields of the grant about the attempt of its run. */
+        Map<String, Object> attempt = Map.of();
+        /** The code of the refusal, if the claim must not try its run. */
+        String refusal;
 
         Claim(String lease, List<String> names, Map<String, Object> request) {
             this.lease = lease;
@@ -43,12 +48,17 @@ final class FakeLocks {
     private final Map<String, Claim> holderByName = new HashMap<>();
     /** The newest grant of each lock, even if it has ended. */
     private final Map<String, Claim> newestByName = new HashMap<>();
+    private final Map<Object, FakeHistory> historyByName = new HashMap<>();
     private final List<Claim> queue = new ArrayList<>();
     private long lastToken;
     private long position;
 
     synchronized boolean isHeld(String name) {
         return holderByName.containsKey(name);
+    }
+
+    private FakeHistory history(Object name) {
+        return historyByName.computeIfAbsent(name, unused -> new FakeHistory());
     }
 
     /** How many milliseconds of the lock's minimum hold are left. */
@@ -81,6 +91,7 @@ final class FakeLocks {
             throw new IllegalStateException("the program does not hold " + name);
         }
         String lease = holderByName.remove(name).lease;
+        history(name).end("lease_expired");
         grantToWaiters();
         return lease;
     }
@@ -93,7 +104,9 @@ final class FakeLocks {
         String lease = (String) request.get("lease");
         return switch (path) {
             case "/healthz" -> Map.of();
-            case "/v1/acquire" -> acquire(lease, request, now() + limit);
+            case "/v1/acquire", "/v1/start" -> acquire(lease, request, now() + limit);
+            case "/v1/finish" -> finish(lease, request);
+            case "/v1/history" -> reply(history(request.get("lock")).view(request.get("lock"), request.get("run")));
             case "/v1/leases" -> {
                 ttlByLease.put(lease, (Long) request.get("ttl_ms"));
                 yield leaseReply(lease, Map.of());
@@ -105,9 +118,9 @@ final class FakeLocks {
                 if (claimByLease.containsKey(lease)) {
                     claimByLease.get(lease).minimumHoldUntil = now();
                 }
-                yield end(lease);
+                yield end(lease, "cancel");
             }
-            case "/v1/leases/revoke" -> end(lease);
+            case "/v1/leases/revoke" -> end(lease, "revoke");
             case "/v1/locks" -> view((String) request.get("name"));
             case "/v1/fence" -> fence((String) request.get("lock"), Long.parseLong((String) request.get("token")));
             default -> notImitated(path.equals("/v1/events") ? "watches" : path);
@@ -118,6 +131,7 @@ final class FakeLocks {
             throws InterruptedException {
         List<Map<?, ?>> locks = request.get("one_of") instanceof List<?> oneOf
                 ? oneOf.stream().<Map<?, ?>>map(name -> Map.of("name", name)).toList()
+                : request.containsKey("lock") ? List.of(Map.of("name", request.get("lock")))
                 : ((List<?>) request.get("locks")).stream().<Map<?, ?>>map(Map.class::cast).toList();
         if (locks.stream().anyMatch(lock -> lock.containsKey("mode"))) {
             return notImitated("shared locks and permits");
@@ -128,6 +142,10 @@ final class FakeLocks {
         }
         if (names.size() > MAX_LOCKS) {
             return problem("invalid_request", "expected 1 to " + MAX_LOCKS + " locks");
+        }
+        if (request.get("once") instanceof String run
+                && (!run.matches("\\P{Cc}+") || run.getBytes(StandardCharsets.UTF_8).length > 128)) {
+            return problem("invalid_request", "the name of a run has 1 to 128 bytes, and no control characters");
         }
         if (!claimByLease.containsKey(lease) && !endedLeases.contains(lease)) {
             Claim claim = new Claim(lease, names, request);
@@ -157,17 +175,35 @@ final class FakeLocks {
                 grantToWaiters();
             }
         }
+        if (claim != null && claim.refusal != null) {
+            return problem(claim.refusal, "the run " + request.get("once") + " of " + names.get(0) + " is over");
+        }
         if (claim == null || holdsOf(lease).size() < claim.names.size()) {
             return problem("grant_ended", "the request has ended");
         }
-        return leaseReply(lease,
-                Map.of("granted", true, "request_id", request.get("request_id"), "locks", holdsOf(lease)));
+        Map<String, Object> grant = new HashMap<>(claim.attempt);
+        grant.putAll(Map.of("granted", true, "request_id", request.get("request_id"), "locks", holdsOf(lease)));
+        return leaseReply(lease, grant);
     }
 
-    /** Grants locks in the order of the queue. A waiter reserves all its locks. */
+    private Map<String, Object> finish(String lease, Map<String, Object> request) {
+        if (!history(request.get("lock")).report(request)) {
+            return problem("token_stale", "the hold has ended without a result");
+        }
+        end(lease, "release");
+        return reply(Map.of("token", request.get("token"), "result", request.get("result")));
+    }
+
+    /** Grants locks in the order of the queue. A waiter reserves all its locks, or is refused if its run is over. */
     private void grantToWaiters() {
         Set<String> reserved = new HashSet<>();
         for (Claim claim : List.copyOf(queue)) {
+            claim.refusal = history(claim.names.get(0)).refusalOf(claim.request);
+            if (claim.refusal != null) {
+                queue.remove(claim);
+                notifyAll();
+                continue;
+            }
             List<String> free = claim.names.stream().filter(name -> !isBlocked(name) && !reserved.contains(name)).toList();
             int needed = claim.request.containsKey("one_of") ? 1 : claim.names.size();
             if (free.size() >= needed) {
@@ -186,6 +222,10 @@ final class FakeLocks {
             claim.tokens.put(name, ++lastToken);
             claim.valueByName.put(name, claim.request.get("value"));
             newestByName.put(name, claim);
+        }
+        // Only /v1/start has this field.
+        if (claim.request.get("lock") instanceof String name) {
+            claim.attempt = history(name).begin(claim.request, lastToken);
         }
         claim.minimumHoldUntil = now() + (Long) claim.request.getOrDefault("minimum_hold_ms", 0L);
     }
@@ -217,12 +257,16 @@ final class FakeLocks {
                 .toList();
     }
 
-    private Map<String, Object> end(String lease) {
+    private Map<String, Object> end(String lease, String how) {
         Claim claim = claimByLease.remove(lease);
         endedLeases.add(lease);
         queue.remove(claim);
         if (claim != null) {
-            claim.names.forEach(name -> holderByName.remove(name, claim));
+            for (String name : claim.names) {
+                if (holderByName.remove(name, claim)) {
+                    history(name).end(how);
+                }
+            }
         }
         grantToWaiters();
         notifyAll();

@@ -1,0 +1,59 @@
+package palisade.client;
+
+import java.nio.ByteBuffer;
+import java.nio.CharBuffer;
+import java.nio.charset.StandardCharsets;
+import java.util.Map;
+import java.util.Objects;
+import java.util.stream.Stream;
+
+/** Runs the work of a job, and reports its result unless the work may be incomplete. */
+final class JobRunner {
+    private static final int MAX_MESSAGE_BYTES = 512;
+    /** The causes of an exception can form a circle. */
+    private static final int MAX_CAUSES = 32;
+
+    private JobRunner() {}
+
+    /** Returns only if the cluster has recorded a success. Always closes the lock. */
+    static <E extends Exception> void run(HeldLock lock, Job<E> job) throws E, InterruptedException {
+        lock.lease.isBoundToThread = true;
+        try (lock) {
+            try {
+                job.run(lock);
+            } catch (Throwable error) {
+                if (lock.isHeld() && !wasInterrupted(error)) {
+                    reportFailure(lock, error);
+                }
+                throw error;
+            }
+            if (Thread.interrupted()) {
+                throw new InterruptedException("the job was interrupted, so its result is not recorded");
+            }
+            lock.lease.finish(Map.of("result", "succeeded"));
+        }
+    }
+
+    private static boolean wasInterrupted(Throwable error) {
+        return Thread.currentThread().isInterrupted() || Stream.iterate(error, Objects::nonNull, Throwable::getCause)
+                .limit(MAX_CAUSES).anyMatch(InterruptedException.class::isInstance);
+    }
+
+    private static void reportFailure(HeldLock lock, Throwable error) {
+        try {
+            // Others can read the history, so it does not get the exception's message, which may contain secrets.
+            lock.lease.finish(Map.of("result", "failed", "message", shortened(error.getClass().getName())));
+        } catch (PalisadeException notRecorded) {
+            error.addSuppressed(notRecorded);
+        } catch (InterruptedException notRecorded) {
+            error.addSuppressed(notRecorded);
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    static String shortened(String text) {
+        CharBuffer characters = CharBuffer.wrap(text);
+        StandardCharsets.UTF_8.newEncoder().encode(characters, ByteBuffer.allocate(MAX_MESSAGE_BYTES), true);
+        return text.substring(0, characters.position());
+    }
+}

@@ -1,0 +1,67 @@
+package palisade.client;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static palisade.client.ScriptedNodes.GRANT;
+import static palisade.client.TestCluster.eventually;
+
+import java.io.IOException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import palisade.client.Observation.Kind;
+import palisade.client.ScriptedNodes.Answer;
+
+/** Tests the requests of jobs. {@link TestingTest} tests the rules for runs, with the fake and a real node. */
+class JobsTest {
+    @Test
+    void wrong_arguments_of_a_job_send_nothing() throws Exception {
+        try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, GRANT)); var client = nodes.client().build()) {
+            for (LockRequest request : List.of(client.lock("a").and("b"), client.lock("a").shared(),
+                    client.lock("a").permits(1, 2), client.lockOneOf(List.of("a")))) {
+                assertThrows(IllegalArgumentException.class, () -> request.once("v1", HeldLock::check));
+                assertThrows(IllegalArgumentException.class, () -> request.record(HeldLock::check));
+            }
+            assertThrows(IllegalArgumentException.class, () -> client.lock("a").once(null, HeldLock::check));
+            assertThrows(IllegalArgumentException.class, () -> client.lock("a").once("v1", null));
+            assertThrows(IllegalArgumentException.class, () -> client.lock("a").maxAttempts(0));
+            assertThrows(IllegalArgumentException.class, () -> client.lock("a").maxAttempts(2).acquire());
+            assertThrows(IllegalArgumentException.class, () -> client.lock("a").retryFailed().record(HeldLock::check));
+            assertEquals(List.of(), nodes.paths());
+        }
+    }
+
+    @Test
+    void after_a_result_only_a_lease_that_was_created_first_is_revoked() throws Exception {
+        List<Kind> seen = new ArrayList<>();
+        try (var nodes = new ScriptedNodes(1, request -> Answer.of(200, GRANT));
+                var client = nodes.client().observer(step -> seen.add(step.kind())).build()) {
+            client.lock("a").once("v1", HeldLock::check);
+            assertEquals(List.of(), nodes.at("/v1/leases/revoke"));
+            assertEquals(List.of(Kind.WAITING, Kind.ACQUIRED, Kind.RELEASED), seen);
+            client.lock("a").metadata(Map.of("version", "2")).once("v2", HeldLock::check);
+            eventually("the lease is revoked", () -> !nodes.at("/v1/leases/revoke").isEmpty());
+        }
+    }
+
+    @Test
+    void a_failure_that_is_not_recorded_does_not_hide_the_exception_of_the_work() throws Exception {
+        Answer refusal = Answer.problem(404, "hold_not_found", false);
+        try (var nodes = new ScriptedNodes(1, request -> request.path().equals("/v1/finish") ? refusal : Answer.of(200, GRANT));
+                var client = nodes.client().build()) {
+            var error = assertThrows(IOException.class, () -> client.lock("a").once("v1", lock -> {
+                throw new IOException();
+            }));
+            assertInstanceOf(UnavailableException.class, error.getSuppressed()[0]);
+            eventually("the lock is released", () -> !nodes.at("/v1/leases/revoke").isEmpty());
+        }
+    }
+
+    @Test
+    void a_long_message_is_cut_between_characters() {
+        String face = Character.toString(0x1F600);
+        assertEquals("a" + face.repeat(127), JobRunner.shortened("a" + face.repeat(200)));
+    }
+}
